@@ -7,7 +7,7 @@ use tonic::transport::Channel;
 use crate::accounts::Accounts;
 use crate::cases::{Data, clients_of, load, puts, reads};
 use crate::load::{Seen, connect};
-use crate::process::{reset_peak, usage};
+use crate::process::{pid, reset_peak, usage};
 use crate::report::{Outcome, Turn};
 
 const DATA: Data = Data { keys: 10_000, value: 256, shuffled: false };
@@ -57,7 +57,7 @@ impl Side {
     }
 
     async fn turn(&self, load: Load, scale: f64, caller: Caller) -> Result<Turn> {
-        let pid = self.member.pid().context("the member has ended")?.as_raw_nonzero().get() as u32;
+        let pid = pid(&self.member)?;
         let (requests, client) = ((REQUESTS * scale) as u64, clients_of(&self.channels));
         reset_peak(pid)?;
         let before = usage(pid)?;

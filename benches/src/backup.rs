@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use tests::{Caller, Member, Options, Program};
 
 use crate::cases::{Data, load};
 use crate::cluster::{Writers, percentile};
 use crate::load::connect;
-use crate::process::{reset_peak, usage};
+use crate::process::{pid, reset_peak, usage};
 
 /// How long puts are measured before the snapshot is taken.
 const BASELINE: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ pub async fn backup(side: &Side, data: Data, clients: usize) -> Result<Backup> {
 
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("snapshot.db");
-    let pid = member.pid().context("the member has ended")?.as_raw_nonzero().get() as u32;
+    let pid = pid(&member)?;
     reset_peak(pid)?;
     let before = usage(pid)?;
     let mut save = Command::new(&side.etcdctl);
@@ -109,7 +109,7 @@ pub fn options(server: &Program) -> Options {
 }
 
 /// Runs a tool, and measures its time and memory. The kernel reports the peak of its memory only while it runs.
-async fn run(mut command: Command) -> Result<Ran> {
+pub(crate) async fn run(mut command: Command) -> Result<Ran> {
     let began = Instant::now();
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
     let mut rss_peak = 0;

@@ -1,5 +1,6 @@
 //! The benchmark cases, and the data that they need.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -60,7 +61,7 @@ pub struct Data {
 
 impl Data {
     /// The number in the key that is written at this place. Each number appears once.
-    fn number(self, at: u64) -> u64 {
+    pub(crate) fn number(self, at: u64) -> u64 {
         // A prime, so it shares no factor with the number of keys.
         if self.shuffled { at * 1_000_000_007 % self.keys } else { at }
     }
@@ -70,6 +71,8 @@ impl Data {
 pub(crate) const PREFIX: &str = "loaded/";
 /// The beginning of the keys that [`puts`] writes.
 pub(crate) const PUT_PREFIX: &str = "put/";
+/// The puts in a transaction that loads data. etcd allows 128 operations.
+pub(crate) const TXN_PUTS: u64 = 80;
 
 impl Case {
     /// The name in the table.
@@ -150,7 +153,8 @@ impl Case {
                 closed_loop(100, requests, move |at, number| {
                     let mut client = client(at);
                     async move {
-                        client.txn(create(format!("txn/{:x}/{number}", rand::random::<u64>()))).await?;
+                        let key = format!("txn/{:x}/{number}", rand::random::<u64>());
+                        client.txn(update(key, 0, 256)).await?;
                         Ok(())
                     }
                 })
@@ -168,26 +172,29 @@ impl Case {
 /// # Errors
 /// When a put fails.
 pub async fn load(channels: &[Channel], data: Data) -> Result<()> {
-    let kv: Vec<_> = channels.iter().map(|c| KvClient::new(c.clone())).collect();
-    // 80 puts in a transaction are well below etcd's limit of 128 operations.
-    let batches = data.keys.div_ceil(80);
-    closed_loop(32, batches, move |at, batch| {
-        let mut client = kv[at % kv.len()].clone();
-        async move {
-            let keys = batch * 80..((batch + 1) * 80).min(data.keys);
-            let put = |number| pb::PutRequest {
-                key: loaded_key(data.number(number)).into(),
-                value: value(data.value),
-                ..Default::default()
-            };
-            let op = |put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
-            let success = keys.map(|number| op(put(number))).collect();
-            client.txn(pb::TxnRequest { success, ..Default::default() }).await?;
-            Ok(())
-        }
+    load_part(channels, data, 0..data.keys).await
+}
+
+/// Loads the keys at these places of the order in which [`load`] writes them.
+pub(crate) async fn load_part(channels: &[Channel], data: Data, places: Range<u64>) -> Result<()> {
+    let client = clients_of(channels);
+    closed_loop(32, (places.end - places.start).div_ceil(TXN_PUTS), move |at, batch| {
+        let (mut client, first) = (client(at), places.start + batch * TXN_PUTS);
+        let puts = (first..places.end.min(first + TXN_PUTS)).map(move |place| pb::PutRequest {
+            key: loaded_key(data.number(place)).into(),
+            value: value(data.value),
+            ..Default::default()
+        });
+        async move { Ok(client.txn(put_all(puts)).await.map(drop)?) }
     })
     .await?;
     Ok(())
+}
+
+/// A transaction with these puts.
+pub(crate) fn put_all(puts: impl IntoIterator<Item = pb::PutRequest>) -> pb::TxnRequest {
+    let op = |put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
+    pb::TxnRequest { success: puts.into_iter().map(op).collect(), ..Default::default() }
 }
 
 /// Clients of these connections, which take turns.
@@ -333,28 +340,31 @@ async fn watch_fan_out(channels: &[Channel], watchers: usize, requests: u64) -> 
     Ok(seen)
 }
 
-async fn watch(channel: &Channel, key: bytes::Bytes) -> Result<tonic::Streaming<pb::WatchResponse>> {
-    let (send, receive) = mpsc::channel(1);
-    let create = pb::WatchCreateRequest { key, ..Default::default() };
-    let union = pb::watch_request::RequestUnion::CreateRequest(create);
-    send.send(pb::WatchRequest { request_union: Some(union) }).await?;
+pub(crate) async fn watch(
+    channel: &Channel,
+    key: bytes::Bytes,
+) -> Result<tonic::Streaming<pb::WatchResponse>> {
     // The server continues a watch stream after the client has closed its side.
-    drop(send);
-    let mut events =
-        WatchClient::new(channel.clone()).watch(ReceiverStream::new(receive)).await?.into_inner();
+    let requests = tokio_stream::once(create_watch(pb::WatchCreateRequest { key, ..Default::default() }));
+    let mut events = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
     ensure!(events.message().await?.is_some_and(|first| first.created), "the watch was not created");
     Ok(events)
 }
 
-fn create(key: String) -> pb::TxnRequest {
+pub(crate) fn create_watch(create: pb::WatchCreateRequest) -> pb::WatchRequest {
+    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
+}
+
+/// The transaction with which a kube-apiserver updates a key that has this revision. Revision 0 creates the key.
+pub(crate) fn update(key: String, revision: i64, value_bytes: usize) -> pb::TxnRequest {
     let compare = pb::Compare {
         result: pb::compare::CompareResult::Equal as i32,
         target: pb::compare::CompareTarget::Mod as i32,
         key: key.clone().into(),
-        target_union: Some(pb::compare::TargetUnion::ModRevision(0)),
+        target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
         ..Default::default()
     };
-    let put = pb::PutRequest { key: key.clone().into(), value: value(256), ..Default::default() };
+    let put = pb::PutRequest { key: key.clone().into(), value: value(value_bytes), ..Default::default() };
     let get = pb::RangeRequest { key: key.into(), ..Default::default() };
     let op = |request| vec![pb::RequestOp { request: Some(request) }];
     pb::TxnRequest {
@@ -370,7 +380,7 @@ pub(crate) fn all(limit: i64) -> pb::RangeRequest {
     pb::RangeRequest { key: PREFIX.into(), range_end: end.into(), limit, ..Default::default() }
 }
 
-fn loaded_key(number: u64) -> String {
+pub(crate) fn loaded_key(number: u64) -> String {
     format!("{PREFIX}{number:057}")
 }
 
@@ -378,7 +388,7 @@ fn random_key() -> bytes::Bytes {
     format!("{PUT_PREFIX}{:060x}", rand::random::<u128>()).into()
 }
 
-fn value(len: usize) -> bytes::Bytes {
+pub(crate) fn value(len: usize) -> bytes::Bytes {
     let mut value = vec![0; len];
     rand::rng().fill(&mut value[..]);
     value.into()

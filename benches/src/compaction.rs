@@ -11,7 +11,7 @@ use tests::{Caller, Member, Options};
 use crate::cases::{Data, load};
 use crate::cluster::{Writers, percentile};
 use crate::load::connect;
-use crate::process::usage;
+use crate::process::{pid, usage};
 
 /// How long puts are measured before the compaction.
 const BASELINE: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ pub async fn compaction(options: Options, data: Data, clients: usize) -> Result<
     let header =
         client.range(RangeRequest { key: "x".into(), ..Default::default() }).await?.into_inner().header;
     let revision = header.context("no header")?.revision;
-    let pid = member.pid().context("the member has ended")?.as_raw_nonzero().get() as u32;
+    let pid = pid(&member)?;
 
     let writers = Writers::start(&channels, clients, &Caller::nobody());
     tokio::time::sleep(BASELINE).await;

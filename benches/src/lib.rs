@@ -6,14 +6,15 @@
 //! ratio of the pairs.
 
 pub mod accounts;
+pub mod archive;
 pub mod auth;
 pub mod backup;
 pub mod cases;
 pub mod cluster;
 pub mod compaction;
-pub mod flood;
 pub mod load;
 pub mod logins;
 pub mod plot;
 pub mod process;
 pub mod report;
+pub mod stress;

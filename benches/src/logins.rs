@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
 use tests::{Member, Options, Program};
@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use crate::accounts::{Accounts, PASSWORD, USERS, user};
 use crate::cluster::{Writers, percentile};
 use crate::load::connect;
-use crate::process::usage;
+use crate::process::{pid, usage};
 
 /// How long puts are measured without logins, and then with them.
 const PHASE: Duration = Duration::from_secs(8);
@@ -66,7 +66,7 @@ pub async fn logins(program: &Program, storm: Storm) -> Result<Logins> {
     let options = Options::new(program.clone()).arg(format!("--bcrypt-cost={}", storm.cost));
     let mut member = Member::start_with(options).await?;
     let caller = Accounts::create(&member).await?.enable().await?;
-    let pid = member.pid().context("the member has ended")?.as_raw_nonzero().get() as u32;
+    let pid = pid(&member)?;
     let writers =
         Writers::start(&connect(&member.client_url(), storm.clients.min(50)).await?, storm.clients, &caller);
     let channels = connect(&member.client_url(), CONNECTIONS).await?;

@@ -3,17 +3,19 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use benches::archive;
 use benches::auth::auth_cost;
 use benches::backup::{Side as Tools, backup, options};
 use benches::cases::{Case, Data, load};
 use benches::cluster::{failover, join, soak};
 use benches::compaction::compaction;
-use benches::flood::flood;
 use benches::load::connect;
 use benches::logins::{Storm, logins};
-use benches::process::{Usage, reset_peak, usage};
+use benches::process::{Usage, pid, reset_peak, usage};
 use benches::report::{Outcome, Turn, table};
+use benches::stress::{self, Scenario};
 use clap::Parser;
+use futures::{StreamExt, TryStreamExt};
 use tests::{Cluster, Program, Shape};
 use tonic::transport::Channel;
 
@@ -54,9 +56,13 @@ struct Args {
     /// Instead of the cases: writes the data twice, compacts and defragments it while this many clients put.
     #[arg(long)]
     compaction: Option<usize>,
-    /// Instead of the cases: this many clients list all loaded keys again and again while 10 clients put.
+    /// Instead of the cases: an extreme load on one member, beside a modest client. `--scale` changes its size.
+    /// `--only ours` or `--only etcd` selects one server.
     #[arg(long)]
-    flood: Option<usize>,
+    stress: Option<Scenario>,
+    /// Instead of the cases: puts on our server with and without an archive, and restores of the loaded data from it.
+    #[arg(long)]
+    archive: bool,
     /// Instead of the cases: puts and reads with and without authentication, on each server.
     #[arg(long)]
     auth: bool,
@@ -76,6 +82,19 @@ struct Args {
     /// The SVG file to write.
     #[arg(long)]
     plot: Option<PathBuf>,
+}
+
+impl Args {
+    /// Returns false if `--only` excludes this name.
+    fn selects(&self, name: &str) -> bool {
+        self.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
+    }
+
+    /// Writes the picture, if `--plot` names a file.
+    fn write_plot(&self, svg: &str) -> Result<()> {
+        let Some(path) = &self.plot else { return Ok(()) };
+        std::fs::write(path, svg).with_context(|| path.display().to_string())
+    }
 }
 
 /// The members that the clients of a case use.
@@ -148,8 +167,7 @@ impl Side {
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
-        let pid = |at: usize| self.cluster[at].pid().context("a member has ended");
-        (0..self.cluster.len()).map(|at| Ok(pid(at)?.as_raw_nonzero().get() as u32)).collect()
+        (0..self.cluster.len()).map(|at| pid(&self.cluster[at])).collect()
     }
 
     /// The resources that all members together have used.
@@ -277,23 +295,32 @@ async fn compactions(etcd: Program, data: Data, clients: usize, pairs: usize) ->
     Ok(())
 }
 
-/// Measures puts beside many lists, on both servers in turns.
-async fn floods(etcd: Program, data: Data, clients: usize, pairs: usize) -> Result<()> {
-    for _ in 0..pairs {
-        for (name, program) in [("ours", Program::ours()), ("etcd", etcd.clone())] {
-            let seen = flood(options(&program), data, clients).await.context(name)?;
-            println!(
-                "{name}: {clients} clients list {} keys of {} B again and again, and get {:.0} MB a second; put p99 \
-                 {:.1} ms before, {:.1} ms meanwhile, {:.1} ms at the worst; memory up to {} MiB",
-                data.keys,
-                data.value,
-                seen.bytes_per_s / 1e6,
-                seen.before_us / 1e3,
-                seen.meanwhile_us / 1e3,
-                seen.worst_us / 1e3,
-                seen.rss_peak >> 20,
-            );
-        }
+/// Runs a stress scenario on both servers.
+async fn stresses(etcd: Program, scenario: Scenario, data: Data, args: &Args) -> Result<()> {
+    let sides =
+        [("ours", Program::ours()), ("etcd", etcd)].into_iter().filter(|(name, _)| args.selects(name));
+    let runs = sides.map(async |(name, program)| {
+        anyhow::Ok((name, stress::run(scenario, program, data, args.scale).await.context(name)?))
+    });
+    // The churn takes an hour, and needs little CPU time. So both servers run it at the same time.
+    let at_once = if scenario == Scenario::Churn { 2 } else { 1 };
+    let recordings: Vec<_> = futures::stream::iter(runs).buffered(at_once).try_collect().await?;
+    ensure!(!recordings.is_empty(), "with --stress, --only must be \"ours\" or \"etcd\"");
+    println!("{}", stress::report::table(&recordings));
+    args.write_plot(&stress::report::picture(&recordings)?)
+}
+
+/// Measures the cost of the archive.
+async fn archives(data: Data, args: &Args) -> Result<()> {
+    if args.selects("put") {
+        let outcome = archive::cost_of_puts(args.pairs, (200_000.0 * args.scale) as u64).await?;
+        println!("{}", table(&[outcome], "with / without an archive"));
+    }
+    if args.selects("restore") {
+        let archive::Restores { file, base, hour } = archive::restores(data).await?;
+        println!(
+            "restore of a file: {file:.1?}; from the archive: {base:.1?}, with the puts of an hour: {hour:.1?}"
+        );
     }
     Ok(())
 }
@@ -336,8 +363,11 @@ async fn main() -> Result<()> {
     if let Some(minutes) = args.soak {
         return soaks(args.members, minutes).await;
     }
-    let etcd = Program::etcd().context("REAL_ETCD_BIN names no etcd to compare with")?;
     let data = Data { keys: args.keys, value: args.value, shuffled: args.shuffled };
+    if args.archive {
+        return archives(data, &args).await;
+    }
+    let etcd = Program::etcd().context("REAL_ETCD_BIN names no etcd to compare with")?;
     if let Some(rounds) = args.failover {
         return failovers(etcd, args.members, rounds).await;
     }
@@ -350,8 +380,8 @@ async fn main() -> Result<()> {
     if let Some(clients) = args.compaction {
         return compactions(etcd, data, clients, args.pairs).await;
     }
-    if let Some(clients) = args.flood {
-        return floods(etcd, data, clients, args.pairs).await;
+    if let Some(scenario) = args.stress {
+        return stresses(etcd, scenario, data, &args).await;
     }
     if args.auth {
         let sides = [("ours", Program::ours()), ("etcd", etcd)];
@@ -388,7 +418,7 @@ async fn main() -> Result<()> {
         CLUSTER_CASES.to_vec()
     };
     for (case, via, name) in cases {
-        if args.only.as_ref().is_some_and(|only| !name.contains(only.as_str())) {
+        if !args.selects(name) {
             continue;
         }
         let case = (case, via);
@@ -413,10 +443,7 @@ async fn main() -> Result<()> {
         side.cluster.ready().await?;
         println!("{name}: serves {:.2} s after a start that follows kill -9", start.elapsed().as_secs_f64());
     }
-    if let Some(path) = args.plot {
-        std::fs::write(&path, benches::plot::ratios(&outcomes))
-            .with_context(|| path.display().to_string())?;
-    }
+    args.write_plot(&benches::plot::ratios(&outcomes))?;
     // This also checks that all members have the same data.
     ours.cluster.finish().await?;
     etcd.cluster.finish().await

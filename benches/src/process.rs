@@ -1,6 +1,7 @@
 //! The resources that a process uses, from `/proc`: CPU, memory, bytes written to disk.
 
 use anyhow::{Context, Result};
+use tests::Member;
 
 /// The resources that a process has used until now.
 #[derive(Debug, Clone, Copy, Default)]
@@ -9,6 +10,8 @@ pub struct Usage {
     pub cpu_s: f64,
     /// Resident bytes now.
     pub rss: u64,
+    /// The resident bytes that are no pages of files. The kernel cannot drop them.
+    pub allocated: u64,
     /// The highest number of resident bytes since the last [`reset_peak`].
     pub rss_peak: u64,
     /// Bytes it caused to be written to disk.
@@ -20,10 +23,19 @@ impl std::iter::Sum for Usage {
         all.fold(Self::default(), |a, b| Self {
             cpu_s: a.cpu_s + b.cpu_s,
             rss: a.rss + b.rss,
+            allocated: a.allocated + b.allocated,
             rss_peak: a.rss_peak + b.rss_peak,
             disk: a.disk + b.disk,
         })
     }
+}
+
+/// The process ID of a member.
+///
+/// # Errors
+/// When the member has ended.
+pub fn pid(member: &Member) -> Result<u32> {
+    Ok(member.pid().context("the member has ended")?.as_raw_pid().cast_unsigned())
 }
 
 /// Reads the resource usage of a process.
@@ -46,6 +58,7 @@ pub fn usage(pid: u32) -> Result<Usage> {
     Ok(Usage {
         cpu_s,
         rss: number(&status, "VmRSS:")? * 1024,
+        allocated: number(&status, "RssAnon:")? * 1024,
         rss_peak: number(&status, "VmHWM:")? * 1024,
         disk: number(&io, "write_bytes:").unwrap_or(0),
     })

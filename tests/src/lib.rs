@@ -13,6 +13,7 @@
 mod caller;
 mod client;
 mod cluster;
+mod disk;
 mod faulty;
 mod http;
 mod member;
@@ -27,6 +28,7 @@ use std::io::Write;
 pub use caller::Caller;
 pub use client::Client;
 pub use cluster::{Cluster, Environments, Shape, eventually};
+pub use disk::Disk;
 pub use faulty::{Fault, FaultyProxy};
 pub use http::{http, http_with};
 pub use member::{Member, Options};
