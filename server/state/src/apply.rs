@@ -233,12 +233,10 @@ impl State {
     /// Checks whether the client may execute the command. All members decide alike, from the same entry on.
     fn check_caller(&mut self, caller: &Caller, op: &Op) -> Result<(), Stop> {
         let Self { auth, mvcc, storage, applied, fingerprint, .. } = self;
-        let mut committed = false;
         auth.check(caller, op, &mut |lease, from| {
-            if !committed {
+            if mvcc.has_staged_keys_of(lease) {
                 // Keys that earlier commands attached or detached may only be staged. The scan reads committed rows.
                 mvcc.commit(*applied, *fingerprint)?;
-                committed = true;
             }
             lease::first_attached(storage, lease, from)
         })
@@ -319,7 +317,9 @@ impl State {
             return Err(Refusal::LeaseNotFound.into());
         }
         // Keys that earlier commands attached or detached may only be staged. The scan reads committed rows.
-        self.mvcc.commit(self.applied, self.fingerprint)?;
+        if self.mvcc.has_staged_keys_of(id) {
+            self.mvcc.commit(self.applied, self.fingerprint)?;
+        }
         for key in lease::attached(&self.storage, id)? {
             if mutants::on(Mutant::LeaseLeavesKeys) {
                 break;

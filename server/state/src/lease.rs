@@ -176,25 +176,20 @@ pub(crate) fn attach(batch: &mut Batch, key: &[u8], from: i64, to: i64) {
 
 /// The keys attached to a lease, in ascending order. Rows that are not committed yet are missing.
 pub(crate) fn attached(storage: &Storage, id: i64) -> Result<Vec<Bytes>, Fault> {
-    let from = attached_key(id, &[]);
-    let mut keys = Vec::new();
-    for row in storage.scan(Column::Lease, &from, None) {
-        let (row, _) = row?;
-        // The prefix ends the scan. The key of `id + 1` would be a wrong upper bound for id -1, whose rows are the last
-        // ones.
-        if !row.starts_with(&from) || !is_wanted() {
-            break;
-        }
-        keys.push(row.slice(from.len()..));
-    }
-    Ok(keys)
+    attached_from(storage, id, &[]).take_while(|_| is_wanted()).collect()
 }
 
 /// The first key that is attached to a lease and not less than `from`. Rows that are not committed yet are missing.
 pub(crate) fn first_attached(storage: &Storage, id: i64, from: &[u8]) -> Result<Option<Bytes>, Fault> {
-    let (lease, first) = (attached_key(id, &[]), attached_key(id, from));
-    let row = storage.scan(Column::Lease, &first, None).next().transpose()?;
-    Ok(row.filter(|(row, _)| row.starts_with(&lease)).map(|(row, _)| row.slice(lease.len()..)))
+    attached_from(storage, id, from).next().transpose()
+}
+
+fn attached_from(storage: &Storage, id: i64, from: &[u8]) -> impl Iterator<Item = Result<Bytes, Fault>> {
+    // Without an upper bound, RocksDB would step over the deleted rows of all later leases. The rows of lease -1 are the
+    // last ones.
+    let end = if id == -1 { vec![ATTACHED + 1] } else { attached_key(id.wrapping_add(1), &[]) };
+    let rows = storage.scan(Column::Lease, &attached_key(id, from), Some(&end));
+    rows.map(|row| Ok(row?.0.slice(1 + size_of::<i64>()..)))
 }
 
 /// The rows of etcd's lease bucket, in order: `BE64(id)` and the encoded lease. `with_grants`: also with the log index
@@ -289,5 +284,22 @@ mod tests {
             state.fingerprint()
         });
         assert_eq!(fingerprints[0], fingerprints[1]);
+    }
+
+    /// The rows are ordered by unsigned ids, so -1 is the last lease and `i64::MIN` follows `i64::MAX`.
+    #[test]
+    fn a_lease_has_only_its_own_keys() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (state, _reader) = State::open(Options::new(dir.path().join("db"))).expect("open");
+        let (ids, mut batch) = ([1, 2, i64::MAX, i64::MIN, -2, -1], state.storage.batch());
+        for id in ids {
+            put_record(&mut batch, id, &[]);
+            attach(&mut batch, id.to_string().as_bytes(), 0, id);
+        }
+        state.storage.write(batch).expect("written");
+        for id in ids {
+            assert_eq!(attached(&state.storage, id).expect("read"), [id.to_string()]);
+            assert_eq!(first_attached(&state.storage, id, b"z").expect("read"), None);
+        }
     }
 }

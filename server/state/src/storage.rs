@@ -14,7 +14,8 @@ use bytes::Bytes;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB,
     DBCompressionType, DBIteratorWithThreadMode, DBRawIteratorWithThreadMode, Direction, FlushOptions,
-    IteratorMode, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteBufferManager, WriteOptions,
+    IteratorMode, MemtableFactory, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteBufferManager,
+    WriteOptions,
     checkpoint::Checkpoint,
     properties::{self, PropName},
 };
@@ -119,6 +120,8 @@ impl Storage {
         options.create_if_missing(create);
         options.create_missing_column_families(true);
         options.set_atomic_flush(true);
+        // There is only one writer at a time.
+        options.set_allow_concurrent_memtable_write(false);
         options.set_write_buffer_manager(&memory.buffers);
         options.set_max_background_jobs(2);
         options.set_bytes_per_sync(1 << 20);
@@ -135,6 +138,7 @@ impl Storage {
     pub(crate) fn open_read_only(dir: &Path) -> Result<Self, Fault> {
         let mut options = rocksdb::Options::default();
         options.set_max_open_files(16);
+        options.set_allow_concurrent_memtable_write(false);
         let cache = Cache::new_lru_cache(1 << 20);
         Self::wrap(DB::open_cf_descriptors_read_only(&options, dir, columns(&cache, true), false), dir)
     }
@@ -300,6 +304,10 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
     let mut options = rocksdb::Options::default();
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
+    if column == Column::Pages {
+        // Each new key writes a row here, and only a start reads them. So the rows are sorted only for a flush.
+        options.set_memtable_factory(MemtableFactory::Vector);
+    }
     options.set_write_buffer_size(32 << 20);
     options.set_max_write_buffer_number(3);
     options.set_level_compaction_dynamic_level_bytes(true);

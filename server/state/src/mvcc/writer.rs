@@ -2,7 +2,7 @@
 
 pub(crate) mod import;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
@@ -111,6 +111,8 @@ struct Staged {
     entries: BTreeMap<Bytes, StagedEntry>,
     /// The records that the group has written, without deletes, in the order of their revisions.
     rows: Vec<(Revision, Bytes)>,
+    /// The leases to which the group has attached keys, or from which it has detached keys.
+    leases: BTreeSet<i64>,
 }
 
 /// A key that the current group of commands changes.
@@ -353,6 +355,11 @@ impl Mvcc {
         &mut self.stage().batch
     }
 
+    /// Returns true if a key was attached to this lease or detached from it since the last commit.
+    pub(crate) fn has_staged_keys_of(&self, lease: i64) -> bool {
+        self.staged.as_ref().is_some_and(|staged| staged.leases.contains(&lease))
+    }
+
     /// The newest live record of a key.
     pub fn lookup(&mut self, key: &[u8]) -> Result<Option<Record>, Fault> {
         self.stage();
@@ -533,7 +540,7 @@ impl Mvcc {
     fn write_staged(&mut self, applied: LogId, fingerprint: Fingerprint) -> Result<(), Fault> {
         (self.applied, self.fingerprint) = (applied, fingerprint);
         self.stage();
-        let Staged { mut core, mut batch, entries, rows } = self.staged.take().expect("just staged");
+        let Staged { mut core, mut batch, entries, rows, .. } = self.staged.take().expect("just staged");
         let mut encoded = Vec::with_capacity(entries.len() * 24);
         let mut written = Vec::with_capacity(entries.len());
         for (key, staged) in entries {
@@ -571,7 +578,7 @@ impl Mvcc {
         self.staged.get_or_insert_with(|| {
             let mut core = shared.core.lock_arc();
             let batch = core.take_batch(&shared.storage);
-            Staged { core, batch, entries: BTreeMap::new(), rows: Vec::new() }
+            Staged { core, batch, entries: BTreeMap::new(), rows: Vec::new(), leases: BTreeSet::new() }
         })
     }
 
@@ -592,6 +599,10 @@ impl Mvcc {
         let (revision, delete) = (newest.modified, newest.tombstone);
         let previous = known.record().map(|record| record.modified);
         let staged = self.stage();
+        let lease_before = known.record().map_or(0, |record| record.lease);
+        if lease_before != newest.lease {
+            staged.leases.extend([lease_before, newest.lease]);
+        }
         staged.add(key.clone(), known, newest, &row);
         if !delete {
             staged.rows.push((revision, row));
