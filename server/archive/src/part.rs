@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ┌──────────┬───────────────────────────────────┬─────────┐
-//!   │ QUORLOG1 │ entries and moments, compressed   │ SHA-256 │
+//!   │ QUORLOG2 │ entries and moments, an LZ4 frame │ SHA-256 │
 //!   └──────────┴───────────────────────────────────┴─────────┘
 //! ```
 //!
@@ -11,9 +11,8 @@
 use std::io::{Read, Write};
 
 use bytes::Bytes;
-use flate2::Compression;
 use flate2::read::DeflateDecoder;
-use flate2::write::DeflateEncoder;
+use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use state::{Entry, EntryBody, LogId, Node};
@@ -21,7 +20,9 @@ use state::{Entry, EntryBody, LogId, Node};
 use crate::{Branch, Moment};
 
 /// The first bytes of an object. The last one is the version of the format.
-const MAGIC: &[u8; 8] = b"QUORLOG1";
+const MAGIC: &[u8; 8] = b"QUORLOG2";
+/// The first bytes of the first version. It used DEFLATE, which needs much more CPU time.
+const MAGIC_DEFLATE: &[u8; 8] = b"QUORLOG1";
 /// The length of the digest in bytes.
 const DIGEST_LEN: usize = 32;
 
@@ -119,8 +120,8 @@ impl Part {
             entries: self.entries.into_iter().map(record).collect(),
             moments: self.moments,
         };
-        let mut encoder = DeflateEncoder::new(MAGIC.to_vec(), Compression::fast());
-        let written = encoder.write_all(&content.encode_to_vec()).and_then(|()| encoder.finish());
+        let mut encoder = FrameEncoder::new(MAGIC.to_vec());
+        let written = encoder.write_all(&content.encode_to_vec()).and_then(|()| Ok(encoder.finish()?));
         let mut bytes = written.expect("writing to a vector never fails");
         let digest = Sha256::digest(&bytes);
         bytes.extend_from_slice(&digest);
@@ -132,13 +133,17 @@ impl Part {
     /// # Errors
     /// If the object is damaged, or was not written by [`Part::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, Damage> {
-        let compressed = bytes.strip_prefix(MAGIC).ok_or(Damage::Format)?;
+        let compressed =
+            bytes.strip_prefix(MAGIC).or_else(|| bytes.strip_prefix(MAGIC_DEFLATE)).ok_or(Damage::Format)?;
         let (compressed, digest) = compressed.split_last_chunk::<DIGEST_LEN>().ok_or(Damage::Digest)?;
         if Sha256::digest(&bytes[..bytes.len() - DIGEST_LEN])[..] != digest[..] {
             return Err(Damage::Digest);
         }
         let mut content = Vec::new();
-        let read = DeflateDecoder::new(compressed).read_to_end(&mut content);
+        let read = match bytes.starts_with(MAGIC) {
+            true => FrameDecoder::new(compressed).read_to_end(&mut content),
+            false => DeflateDecoder::new(compressed).read_to_end(&mut content),
+        };
         read.map_err(|error| Damage::Content(error.to_string()))?;
         let content = Content::decode(Bytes::from(content));
         let Content { cluster_id, branch, first, entries, moments } =
@@ -202,6 +207,19 @@ mod tests {
             (vec(any::<u8>(), 0..9), vec(node, 0..3))
                 .prop_map(|(opaque, nodes)| EntryBody::Membership { opaque: opaque.into(), nodes }),
         ]
+    }
+
+    /// An archive keeps its objects for weeks, also across an upgrade.
+    #[test]
+    fn objects_of_the_first_version_can_be_read() {
+        let entry = Entry { log_id: LogId { term: 2, index: 5 }, body: EntryBody::Command("put".into()) };
+        let content = Content { first: 5, entries: vec![record(entry.clone())], ..Content::default() };
+        let mut encoder =
+            flate2::write::DeflateEncoder::new(b"QUORLOG1".to_vec(), flate2::Compression::fast());
+        encoder.write_all(&content.encode_to_vec()).expect("a vector");
+        let mut bytes = encoder.finish().expect("a vector");
+        bytes.extend(Sha256::digest(&bytes));
+        assert_eq!(Part::decode(&bytes).map(|part| part.entries), Ok(vec![entry]));
     }
 
     proptest! {
