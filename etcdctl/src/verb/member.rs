@@ -1,16 +1,21 @@
 //! `member`: lists and changes the members of the cluster.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use gotext::quote;
 use proto::etcdserverpb as pb;
+use tonic::Code;
 
 use super::{serializable, text};
-use crate::client::Client;
+use crate::client::{CallError, Client};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::help;
 use crate::output::{self, Format, Reply};
+
+/// The pause between two requests of `--promote-when-ready`.
+const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The commands under `member`.
 #[derive(Debug, clap::Args)]
@@ -24,15 +29,7 @@ pub struct Group {
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
     /// Adds a member
-    Add {
-        #[arg(long, value_name = "string", default_value = "")]
-        #[arg(help = "peer URLs of the new member, separated by commas")]
-        peer_urls: String,
-        #[arg(long, help = "add the member as a learner, without a vote")]
-        learner: bool,
-        #[arg(value_name = "<name>")]
-        words: Vec<OsString>,
-    },
+    Add(Add),
     /// Lists the members
     List {
         #[arg(long, value_name = "string", default_value = "l")]
@@ -61,12 +58,25 @@ enum Verb {
     },
 }
 
+#[derive(Debug, clap::Args)]
+struct Add {
+    #[arg(long, value_name = "string", default_value = "")]
+    #[arg(help = "peer URLs of the new member, separated by commas")]
+    peer_urls: String,
+    #[arg(long, help = "add the member as a learner, without a vote")]
+    learner: bool,
+    #[arg(long, help = "wait until the learner runs and has caught up, and then promote it")]
+    promote_when_ready: bool,
+    #[arg(value_name = "<name>")]
+    words: Vec<OsString>,
+}
+
 impl Group {
     /// Runs the command that was given.
     pub async fn run(self, globals: Globals) -> Result<(), Failure> {
         match self.verb {
             None => help::show(&["member".to_owned()]),
-            Some(Verb::Add { peer_urls, learner, words }) => add(globals, &words, &peer_urls, learner).await,
+            Some(Verb::Add(flags)) => add(globals, flags).await,
             Some(Verb::List { consistency, .. }) => list(globals, &consistency).await,
             Some(Verb::Promote { words }) => promote(globals, &words).await,
             Some(Verb::Remove { words }) => remove(globals, &words).await,
@@ -84,8 +94,12 @@ async fn list(globals: Globals, consistency: &str) -> Result<(), Failure> {
     settings.printer.print(&Reply::MemberList(&reply))
 }
 
-async fn add(globals: Globals, words: &[OsString], urls: &str, learner: bool) -> Result<(), Failure> {
-    let name = match words {
+async fn add(globals: Globals, flags: Add) -> Result<(), Failure> {
+    let Add { peer_urls: urls, learner, promote_when_ready, words } = flags;
+    if promote_when_ready && !learner {
+        return Err(Failure::args("--promote-when-ready needs --learner"));
+    }
+    let name = match &words[..] {
         [] => return Err(Failure::args("member name not provided")),
         [name] => text(name),
         many => {
@@ -101,17 +115,67 @@ async fn add(globals: Globals, words: &[OsString], urls: &str, learner: bool) ->
     }
     let settings = globals.into_settings(&[])?;
     let client = Client::open(&settings).await?;
-    let peer_ur_ls = peer_urls(urls)?;
+    let peer_ur_ls = peer_urls(&urls)?;
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner: learner };
     let reply = client.member_add(client.deadline(), request).await.map_err(Failure::general)?;
     settings.printer.print(&Reply::MemberAdd(&reply))?;
-    if settings.printer.format != Format::Simple {
-        return Ok(());
-    }
-    // The environment variables for the new member.
     let added = reply.member.as_ref().map_or(0, |member| member.id);
+    if settings.printer.format == Format::Simple {
+        print_environment(&reply, added, &name, &urls)?;
+    }
+    if promote_when_ready {
+        output::eprint_line(format!(
+            "\nStart the new member now. If you end this command, run `etcdctl member promote {added:x}` later."
+        ));
+        settings
+            .printer
+            .print(&Reply::MemberPromote(added, &promote_when_caught_up(&client, added).await?))?;
+    }
+    Ok(())
+}
+
+/// Asks for the promotion of a learner until the leader accepts it.
+async fn promote_when_caught_up(client: &Client, id: u64) -> Result<pb::MemberPromoteResponse, Failure> {
+    let _quiet = gocli::log::quiet();
+    loop {
+        tokio::time::sleep(PROMOTE_INTERVAL).await;
+        match client.member_promote(client.deadline(), pb::MemberPromoteRequest { id }).await {
+            Ok(reply) => return Ok(reply),
+            // The response to an earlier request was lost, or another client has promoted the member.
+            Err(error) if error.says("etcdserver: can only promote a learner member") => {
+                let list =
+                    client.member_list(client.deadline(), pb::MemberListRequest { linearizable: true });
+                let pb::MemberListResponse { header, members } = list.await.map_err(Failure::general)?;
+                return Ok(pb::MemberPromoteResponse { header, members });
+            }
+            Err(error)
+                if error
+                    .says("etcdserver: can only promote a learner member which is in sync with leader") => {}
+            Err(error) if is_temporary(&error) => {
+                output::eprint_line(format!("The promotion failed, trying again: {error}"))
+            }
+            Err(error) => return Err(Failure::general(error)),
+        }
+    }
+}
+
+/// Returns true if a member or the leader is away.
+fn is_temporary(error: &CallError) -> bool {
+    match error {
+        CallError::DeadlineExceeded => true,
+        CallError::Status(status) => status.code() == Code::Unavailable,
+    }
+}
+
+/// Prints the environment variables for the new member, whose id is `added`.
+fn print_environment(
+    reply: &pb::MemberAddResponse,
+    added: u64,
+    name: &str,
+    urls: &str,
+) -> Result<(), Failure> {
     let pair = |member: &pb::Member, url: &String| {
-        let name = if member.id == added { &name } else { &member.name };
+        let name = if member.id == added { name } else { &member.name };
         format!("{name}={url}")
     };
     let cluster: Vec<String> = reply

@@ -331,3 +331,33 @@ async fn strict_reconfig_check_of_the_called_member_is_used() -> Result<()> {
     cluster.client(0).cluster.member_add(add).await?;
     cluster.finish().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcdctl_promotes_a_learner_when_it_is_ready() -> Result<()> {
+    let mut cluster = Cluster::start(shape(1)).await?;
+    let at = cluster.create_member().await?;
+    let mut etcdctl = tokio::process::Command::new(Program::etcdctl())
+        .args(["member", "add", cluster[at].name(), "--learner", "--promote-when-ready"])
+        .args(["--peer-urls", &cluster[at].peer_url(), "--endpoints", &cluster[0].client_url()])
+        .stdout(std::process::Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    let client = cluster.client(0);
+    let learners =
+        async || anyhow::Ok(client.members(true).await?.members.iter().filter(|m| m.is_learner).count());
+    eventually("the learner is added", || async {
+        (learners().await? == 1).then_some(()).context("no learner")
+    })
+    .await?;
+    // Meanwhile the leader refuses the first promotion.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    ensure!(etcdctl.try_wait()?.is_none(), "the tool waits for the learner");
+
+    let urls = [0, at].map(|at| format!("{}={}", cluster[at].name(), cluster[at].peer_url()));
+    cluster[at].options_mut().initial_cluster = Some(urls.join(","));
+    cluster[at].options_mut().args.push("--initial-cluster-state=existing".to_owned());
+    cluster[at].start_again().await?;
+    ensure!(tokio::time::timeout(4 * EXIT_MAX, etcdctl.wait()).await??.success());
+    ensure!(learners().await? == 0);
+    cluster.finish().await
+}
