@@ -82,7 +82,7 @@ impl Default for Options {
             segment_bytes: 64 << 20,
             first_segment_bytes: 1 << 20,
             first_segment: 1,
-            ring_bytes: 64 << 20,
+            ring_bytes: 8 << 20,
             fsync: true,
         }
     }
