@@ -26,7 +26,7 @@ const ROUND: Duration = Duration::from_millis(500);
 /// Revocations started in one round.
 const REVOKES_PER_ROUND: usize = 500;
 /// Revocations that may wait for the log at once.
-const REVOKES_IN_FLIGHT: usize = 16;
+const REVOKES_IN_FLIGHT: usize = 128;
 /// Leases in one checkpoint command.
 const CHECKPOINTS_PER_COMMAND: usize = 1_000;
 

@@ -9,6 +9,7 @@ const LAYERS: &[&str] = &[
     "clock",
     "error",
     "repeats",
+    "stages",
     "simulation",
     "shutdown",
     "metrics",

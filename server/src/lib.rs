@@ -32,6 +32,7 @@ pub mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod spans;
+pub mod stages;
 pub mod threads;
 pub mod tls;
 pub mod ui;

@@ -26,6 +26,8 @@ pub const BLOCKING_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// The time slice of all threads: how long a thread runs while others wait for its processor. Linux has 3 ms.
 const TIME_SLICE: Duration = Duration::from_micros(300);
+/// How much lower the priority of long work is. Such a thread gets a third of the processor time of other threads.
+const BACKGROUND_NICE: i32 = 5;
 
 /// Gives this thread, and all threads that it starts later, a shorter time slice.
 ///
@@ -74,7 +76,31 @@ fn set_scheduling(attributes: &libc::sched_attr) -> io::Result<()> {
 /// # Errors
 /// When the system provides no file descriptors.
 pub fn runtime(name: &str, blocking_max: usize) -> io::Result<Runtime> {
-    let runtime = Builder::new_current_thread()
+    build(&mut Builder::new_current_thread(), name, blocking_max)
+}
+
+/// Like [`runtime`], but the threads for blocking work have a lower priority than the other threads of the member.
+///
+/// # Errors
+/// Those of [`runtime`].
+pub fn runtime_with_background_work(name: &str, blocking_max: usize) -> io::Result<Runtime> {
+    build(Builder::new_current_thread().on_thread_start(lower_priority), name, blocking_max)
+}
+
+/// Lowers the priority of this thread, for long work that must not delay short requests. The thread also gets the usual
+/// time slice again. So a thread with a short slice interrupts it when it wakes up.
+pub fn lower_priority() {
+    let lowered = |current: libc::sched_attr| libc::sched_attr {
+        sched_nice: (current.sched_nice + BACKGROUND_NICE).min(19),
+        sched_runtime: 0,
+        ..current
+    };
+    // After an error, the thread keeps its priority.
+    scheduling().and_then(|current| set_scheduling(&lowered(current))).ok();
+}
+
+fn build(builder: &mut Builder, name: &str, blocking_max: usize) -> io::Result<Runtime> {
+    let runtime = builder
         .enable_all()
         .max_blocking_threads(blocking_max)
         .thread_keep_alive(IDLE_MAX)

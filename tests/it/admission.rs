@@ -1,7 +1,11 @@
 //! The memory for requests (`--request-memory`): one client must not take what others need.
 
-use anyhow::{Result, ensure};
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest};
+use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest, WatchCancelRequest, WatchCreateRequest,
+    WatchRequest,
+};
 use tests::{Member, Options, eventually, http};
 use tonic::Code;
 
@@ -74,5 +78,67 @@ async fn large_puts_do_not_stop_their_connection() -> Result<()> {
         put.await??;
         sender.send(LeaseKeepAliveRequest { id }).await?;
     }
+    Ok(())
+}
+
+/// Regression test: one client could create watches until the member had no memory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watches_beyond_the_memory_are_refused_until_one_ends() -> Result<()> {
+    let member = Member::start_with(Options::new(program()).arg("--request-memory=1048576")).await?;
+    let request = |union| WatchRequest { request_union: Some(union) };
+    let create = WatchCreateRequest { key: vec![b'k'; 1_000_000].into(), ..Default::default() };
+    let create = request(RequestUnion::CreateRequest(create));
+    let (sender, requests) = tokio::sync::mpsc::channel(1);
+    let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
+    let mut responses = member.connect().await?.watch.watch(requests).await?.into_inner();
+    let mut ask = async |request| {
+        sender.send(request).await?;
+        responses.message().await?.context("the stream has ended")
+    };
+    for _ in 0..16 {
+        ensure!(!ask(create.clone()).await?.canceled, "the reserve of a connection has 16 MiB");
+    }
+    let refused = ask(create.clone()).await?;
+    ensure!(
+        refused.canceled && refused.cancel_reason.ends_with("etcdserver: too many requests"),
+        "{refused:?}"
+    );
+
+    let mut other =
+        member.connect().await?.watch.watch(tokio_stream::once(create.clone())).await?.into_inner();
+    ensure!(
+        other.message().await?.is_some_and(|response| !response.canceled),
+        "another connection gets its watch"
+    );
+    ask(request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 3 }))).await?;
+    ensure!(!ask(create.clone()).await?.canceled, "the memory of the cancelled watch is free");
+    ensure!(ask(create).await?.canceled);
+    Ok(())
+}
+
+/// Regression test: each slow request had a line in the log, and the line did not show the stages.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_requests_are_explained_once_in_a_second() -> Result<()> {
+    let member =
+        Member::start_with(Options::new(program()).arg("--warning-unary-request-duration=1us")).await?;
+    let (client, began) = (member.connect().await?, std::time::Instant::now());
+    for at in 0..100 {
+        client.put(format!("k/{at}"), vec![b'x'; 20_000]).await?;
+    }
+    let lines_max = began.elapsed().as_secs() as usize + 1;
+    client.list("k/").await?;
+    let lines = |method: &str| -> Vec<serde_json::Value> {
+        let log = member.log();
+        let lines = log.lines().filter(|line| line.contains("request stats") && line.contains(method));
+        lines.filter_map(|line| serde_json::from_str(line).ok()).collect()
+    };
+    let list = eventually("a line for the list", || async { lines(RANGE).pop().context("no line") }).await?;
+    let puts = lines("KV/Put");
+    ensure!((1..=lines_max).contains(&puts.len()), "{puts:?}");
+    let zero = &list["consensus"];
+    ensure!(
+        &list["sending"] != zero && &puts[0]["consensus"] != zero && &puts[0]["sending"] == zero,
+        "{list} {puts:?}"
+    );
     Ok(())
 }

@@ -241,7 +241,11 @@ where
             self.unblock();
             let was_full = self.output.len() >= OUTPUT_MAX;
             let is_sent = self.output.poll_flush(&mut self.stream, context)?.is_ready();
-            if has_read || is_sent && was_full {
+            if is_sent && was_full {
+                // Long responses are being sent. The other connections of the thread get their turn first.
+                break;
+            }
+            if has_read {
                 continue;
             }
             if is_sent && self.is_stop_confirmed && self.places.is_empty() {

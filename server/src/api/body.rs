@@ -17,6 +17,7 @@ use http_body_util::{BodyExt, Full};
 use tonic::{Code, Status};
 
 use super::message::Counter;
+use super::slow::Sending;
 use crate::metrics::METRICS;
 use crate::metrics::grpc::Method as Series;
 use crate::node::Permit;
@@ -65,6 +66,8 @@ pub struct Body {
     kind: Kind,
     /// The request, which is open until the client has received the response.
     _request: Option<OpenRequest>,
+    /// Measures how long it takes to send a long response.
+    _sending: Option<Box<Sending>>,
 }
 
 enum Kind {
@@ -98,11 +101,21 @@ impl Body {
     pub fn of(self, request: Option<OpenRequest>) -> Self {
         Self { _request: request, ..self }
     }
+
+    /// Returns false for an empty body and for a short message.
+    pub(super) fn is_long(&self) -> bool {
+        matches!(self.kind, Kind::Other(_))
+    }
+
+    /// Keeps the value until the client has received the body, or has given up.
+    pub(super) fn keep(&mut self, sending: Sending) {
+        self._sending = Some(Box::new(sending));
+    }
 }
 
 impl From<Kind> for Body {
     fn from(kind: Kind) -> Self {
-        Self { kind, _request: None }
+        Self { kind, _request: None, _sending: None }
     }
 }
 

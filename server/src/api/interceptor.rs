@@ -4,7 +4,6 @@
 //! (always true in this version), learner, the client's version, the leader.
 
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use tracing::warn;
 use super::body::{Body, Monitored, reply};
 use super::message::framed;
 use super::method::OnLearner;
+use super::slow::{Sending, Times};
 use super::{Method, decode};
 use crate::error::Unavailable;
 use crate::metrics::METRICS;
@@ -154,9 +154,9 @@ impl<'a> Call<'a> {
 }
 
 /// Counts and logs a stream that ends because of an invalid request. A truncated one only means that the client has
-/// disconnected.
+/// disconnected. Requests without memory have their own counter.
 pub fn failed_to_receive(api: &str, invalid: &Invalid) {
-    if *invalid != Invalid::Truncated {
+    if !matches!(invalid, Invalid::Truncated | Invalid::NoMemory) {
         METRICS.network.stream_failures.with_label_values(&["receive", api]).inc();
         warn!(api, error = ?invalid, "failed to receive a request from gRPC stream");
     }
@@ -195,11 +195,8 @@ impl AdmittedStream {
 /// Counts the status and the duration of a call, and logs slow calls. A call without a result counts as cancelled.
 pub struct CallMetrics<'a> {
     node: &'a Node,
-    method: Method,
     series: Option<&'static Series>,
-    started: Instant,
-    /// Whether the request message has arrived.
-    is_received: AtomicBool,
+    times: Times,
     ended: bool,
 }
 
@@ -210,24 +207,24 @@ impl<'a> CallMetrics<'a> {
         if let Some(series) = series {
             series.started.inc();
         }
-        let is_received = AtomicBool::new(false);
-        Self { node, method, series, started: Instant::now(), is_received, ended: false }
+        Self { node, series, times: Times::begin(method), ended: false }
     }
 
-    /// Counts the received message.
-    pub fn received(&self) {
-        self.is_received.store(true, Ordering::Relaxed);
-        if let Some(series) = self.series {
-            series.received.inc();
-        }
+    /// Calls `poll`, which polls the handler, and measures the stages of the call.
+    pub fn during<T>(&mut self, poll: impl FnOnce() -> T) -> T {
+        self.times.stages.during(poll)
     }
 
     /// The handler returned a response. For a stream this is only the beginning: [`Monitored`] counts its end.
-    pub fn answered(mut self) {
-        if !self.method.is_stream() {
+    pub fn answered(mut self, body: &mut Body) {
+        if self.times.method.is_stream() {
+            self.ended = true;
+        } else if body.is_long() {
+            let now = self.count(Code::Ok);
+            body.keep(Sending::begin(self.node.clone(), self.times, now));
+        } else {
             self.end(Code::Ok);
         }
-        self.ended = true;
     }
 
     /// The handler returned an error.
@@ -236,32 +233,23 @@ impl<'a> CallMetrics<'a> {
     }
 
     fn end(&mut self, code: Code) {
+        let now = self.count(code);
+        self.times.log_if_slow(self.node, code, now);
+    }
+
+    /// Counts the result of the handler. Returns the current time.
+    fn count(&mut self, code: Code) -> Instant {
         self.ended = true;
-        let took = self.started.elapsed();
+        let now = Instant::now();
         if let Some(series) = self.series {
             // An error also counts as a sent message.
-            if !self.method.is_stream() {
+            if !self.times.method.is_stream() {
                 series.sent.inc();
             }
             series.handled(code);
-            series.observe_seconds(took.as_secs_f64());
+            series.observe_seconds((now - self.times.started).as_secs_f64());
         }
-        let slow = self.node.settings().slow_request;
-        // A call without a message says nothing about this member, and clients could fill the log with such calls.
-        let is_slow = !slow.is_zero() && took > slow && self.is_received.load(Ordering::Relaxed);
-        if is_slow && !self.method.is_stream() {
-            // The work of this member that the request may have waited for. The rest is network, other members or CPU.
-            let (log_write, apply) = self.node.raft().delays_since(self.started);
-            warn!(
-                "response type" = self.method.path(),
-                "time spent" = ?took,
-                expected = ?slow,
-                code = ?code,
-                "longest log write" = ?log_write,
-                "longest apply" = ?apply,
-                "request stats"
-            );
-        }
+        now
     }
 }
 

@@ -93,7 +93,7 @@ fn answers(
 ) -> impl Stream<Item = Result<Bytes, Status>> {
     futures::stream::unfold(Some((node, messages)), move |state| async move {
         let (node, mut messages) = state?;
-        let message = match messages.next().await? {
+        let (message, _memory) = match messages.next_admitted(&node).await? {
             Ok(message) => message,
             Err(invalid) => {
                 failed_to_receive("lease-keepalive", &invalid);

@@ -11,7 +11,8 @@ use http_body::Body;
 use prost::Message;
 
 use crate::metrics::METRICS;
-use crate::node::Invalid;
+use crate::node::admission::{Held, SHORT_BYTES};
+use crate::node::{Invalid, Node};
 
 /// Bytes before each message: one flag, four of length.
 pub const PREFIX_LEN: usize = 5;
@@ -33,6 +34,9 @@ pub fn put_prefix(bytes: &mut BytesMut, len: usize) {
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(len).expect("answers are bounded well below 4 GiB"));
 }
+
+/// Gets the length of a message as soon as it is known, perhaps several times. An error refuses the message.
+type Admit<'a> = &'a mut dyn FnMut(usize) -> Result<(), Invalid>;
 
 /// Reads the messages in the body of a request.
 pub struct Messages<B> {
@@ -62,12 +66,35 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
     /// # Errors
     /// When the bytes are not a message that this member can read.
     pub async fn next(&mut self) -> Option<Result<Bytes, Invalid>> {
-        std::future::poll_fn(|context| self.poll_next(context)).await
+        std::future::poll_fn(|context| self.poll_next(context, &mut |_| Ok(()))).await
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Invalid>>> {
+    /// Like [`Messages::next`], but a long message takes memory of the client's connection before it is collected. Keep
+    /// the memory until the request is answered.
+    ///
+    /// # Errors
+    /// Those of [`Messages::next`], and [`Invalid::NoMemory`].
+    pub async fn next_admitted(&mut self, node: &Node) -> Option<Result<(Bytes, Option<Held>), Invalid>> {
+        let (mut memory, mut admitted) = (None, SHORT_BYTES);
+        let mut admit = |len| {
+            if len > admitted {
+                // A decompressed message replaces the compressed one.
+                drop(memory.take());
+                (memory, admitted) = (Some(node.hold_message(len)?), len);
+            }
+            Ok(())
+        };
+        let message = std::future::poll_fn(|context| self.poll_next(context, &mut admit)).await?;
+        Some(message.map(|message| (message, memory)))
+    }
+
+    fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+        admit: Admit<'_>,
+    ) -> Poll<Option<Result<Bytes, Invalid>>> {
         loop {
-            match self.take_message() {
+            match self.take_message(admit) {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Ok(None) => {}
                 Err(invalid) => return Poll::Ready(Some(Err(invalid))),
@@ -100,7 +127,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
     }
 
     /// Returns the next message if all its bytes have arrived.
-    fn take_message(&mut self) -> Result<Option<Bytes>, Invalid> {
+    fn take_message(&mut self, admit: Admit<'_>) -> Result<Option<Bytes>, Invalid> {
         let seen = if self.partial.is_empty() { &self.piece[..] } else { &self.partial[..] };
         if seen.len() < PREFIX_LEN {
             return Ok(None);
@@ -112,6 +139,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         if len > self.limit {
             return Err(Invalid::MessageTooLong { size: len as u64, limit: self.limit });
         }
+        admit(len)?;
         let whole = PREFIX_LEN + len;
         if seen.len() < whole {
             if !self.partial.is_empty() {
@@ -125,11 +153,20 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         let mut message = if self.partial.is_empty() {
             self.piece.split_to(whole)
         } else {
-            self.partial.split_to(whole).freeze()
+            let message = self.partial.split_to(whole).freeze();
+            if self.partial.is_empty() {
+                // Otherwise an idle stream would keep the buffer of its last message.
+                self.partial = BytesMut::new();
+            }
+            message
         };
         message.advance(PREFIX_LEN);
         METRICS.network.client_received_bytes.inc_by(len as u64);
-        if compressed { unzipped(&message, self.limit).map(Some) } else { Ok(Some(message)) }
+        if compressed {
+            message = unzipped(&message, self.limit)?;
+            admit(message.len())?;
+        }
+        Ok(Some(message))
     }
 }
 
@@ -276,5 +313,33 @@ mod tests {
             let count: u64 = bytes.chunks(size).map(|piece| counter.count(piece)).sum();
             assert_eq!(count, 3, "pieces of {size}");
         }
+    }
+
+    /// A client could begin any number of long messages without ending them. Each one took its whole length of memory.
+    #[tokio::test]
+    async fn unfinished_long_messages_have_a_limit() {
+        use futures::{FutureExt, StreamExt, stream};
+
+        let member =
+            crate::node::test_member::TestMember::leading(|settings| settings.request_memory = 32 << 20)
+                .await;
+        let (greedy, modest) = (member.node.for_connection(), member.node.for_connection());
+        let begin = |node: &Node| {
+            let (node, mut prefix) = (node.clone(), BytesMut::new());
+            put_prefix(&mut prefix, 1 << 20);
+            let frames =
+                stream::iter([Ok::<_, ()>(http_body::Frame::data(prefix.freeze()))]).chain(stream::pending());
+            let mut messages =
+                Messages::new(&HeaderMap::new(), http_body_util::StreamBody::new(frames), 2 << 20);
+            Box::pin(async move { messages.next_admitted(&node).await.and_then(Result::err) })
+        };
+        // The reserve has 64 MiB, and the connection gets half of the 4 MiB of the class.
+        let mut open: Vec<_> = (0..66).map(|_| begin(&greedy)).collect();
+        assert!(open.iter_mut().all(|message| message.now_or_never().is_none()));
+        assert_eq!(begin(&greedy).now_or_never(), Some(Some(Invalid::NoMemory)));
+        assert_eq!(begin(&modest).now_or_never(), None);
+        drop(open.pop());
+        assert_eq!(begin(&greedy).now_or_never(), None);
+        member.end().await;
     }
 }

@@ -21,6 +21,7 @@ mod method;
 mod quota;
 mod range;
 mod range_stream;
+mod slow;
 mod snapshot;
 pub mod status;
 mod timing;
@@ -29,7 +30,9 @@ mod turn;
 pub mod watch;
 
 use std::borrow::Cow;
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +52,7 @@ use method::Method;
 
 use crate::node::{Credentials, Failure, Invalid, Node};
 use crate::spans;
+use crate::stages::{self, Stage};
 
 /// How long the server waits for the request message of a refused call.
 const READ_REFUSED_TIMEOUT: Duration = Duration::from_millis(100);
@@ -114,10 +118,11 @@ impl Service {
                 return body::refusal(&unknown.into());
             }
         };
-        let metrics = CallMetrics::new(&self.node, method);
-        match self.dispatch(method, request, &metrics).await {
-            Ok(response) => {
-                metrics.answered();
+        let mut metrics = CallMetrics::new(&self.node, method);
+        let mut handler = pin!(self.dispatch(method, request));
+        match poll_fn(|context| metrics.during(|| handler.as_mut().poll(context))).await {
+            Ok(mut response) => {
+                metrics.answered(response.body_mut());
                 response
             }
             Err(failure) => {
@@ -133,7 +138,7 @@ impl Service {
     async fn read_refused(&self, request: Request<RequestBody>) {
         let (parts, body) = request.into_parts();
         let mut messages = Messages::new(&parts.headers, body, self.node.settings().message_bytes_max());
-        if timeout(READ_REFUSED_TIMEOUT, messages.next()).await.is_err() {
+        if timeout(READ_REFUSED_TIMEOUT, messages.next_admitted(&self.node)).await.is_err() {
             tracing::debug!("a refused call sent nothing");
         }
     }
@@ -142,7 +147,6 @@ impl Service {
         &self,
         method: Method,
         request: Request<RequestBody>,
-        metrics: &CallMetrics<'_>,
     ) -> Result<Response<Body>, Failure> {
         let (parts, body) = request.into_parts();
         // Authentication may be enabled during a long call.
@@ -164,9 +168,12 @@ impl Service {
             Method::Watch => return watch::watch(&call, messages),
             _ => {}
         }
-        let message = messages.next().await.unwrap_or(Err(Invalid::Truncated))?;
+        let (message, _memory) = messages.next_admitted(&node).await.unwrap_or(Err(Invalid::Truncated))?;
         // These methods have one request message. The response does not wait for the end of the body.
-        metrics.received();
+        if let Some(series) = method.series() {
+            series.received.inc();
+        }
+        stages::enter(Stage::Handling);
         // Long calls do not count: a client may wait for hundreds of locks.
         let request = match is_long {
             true => None,

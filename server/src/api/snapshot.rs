@@ -90,6 +90,7 @@ async fn start(reader: Reader) -> Result<ReceiverStream<Message>, Status> {
     // receives.
     let started = thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _thread = thread;
+        crate::threads::lower_priority();
         read(&reader, &sender);
     });
     started.map_err(|error| {

@@ -7,6 +7,8 @@
 //! adds the header, the watch id and the gRPC prefix, and sends many waiting
 //! responses in one piece.
 
+mod requests;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,23 +18,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::Stream;
 use prost::Message;
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use state::{Fault, KeyRange};
+use state::Fault;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
-use super::audit::Draft;
+use self::requests::{Checked, Memory, create, requests};
 use super::body::{Pieces, RequestBody, stream};
-use super::interceptor::{Answer, Call, failed_to_receive};
+use super::interceptor::{Answer, Call};
 use super::message::{Messages, PREFIX_LEN, put_prefix};
 use super::status::ANSWER_BYTES_MAX;
-use super::{Method, decode};
 use crate::error::Unavailable;
 use crate::node::long_read::blocking;
 use crate::node::{Failure, Invalid, Node, read_failure};
 use crate::watch::store::Store;
-use crate::watch::{self, Batch, Create, Item, first_event};
+use crate::watch::{self, Batch, Item, first_event};
 
 /// The size of fragments of a [`Batch`], in bytes. It is smaller than etcd's, because each stream keeps a fragment in
 /// memory, even if its client is slow.
@@ -62,53 +62,6 @@ pub fn watch(call: &Call<'_>, messages: Messages<RequestBody>) -> Answer {
     Ok(stream(admitted.over(Pieces::new(responses))))
 }
 
-/// A request, after the check of the client's rights.
-struct Checked {
-    request: pb::WatchRequest,
-    /// The reason why the client may not watch the keys.
-    refusal: Option<String>,
-}
-
-/// The requests of a client, until it closes its side.
-fn requests(
-    node: Node,
-    messages: Messages<RequestBody>,
-    method: Method,
-) -> impl Stream<Item = Result<Checked, Status>> + Send {
-    futures::stream::unfold((node, messages), move |(node, mut messages)| async move {
-        let message = messages.next().await?;
-        let message = message.inspect_err(|invalid| failed_to_receive("watch", invalid));
-        if let Some(series) = method.series() {
-            series.received.inc();
-        }
-        let request = message.and_then(decode).map_err(Status::from);
-        let checked = match request {
-            Ok(request) => Ok(check(&node, request).await),
-            Err(status) => Err(status),
-        };
-        Some((checked, (node, messages)))
-    })
-}
-
-/// Checks whether the client may watch the keys. As in etcd, the rights count only when a watch is created.
-async fn check(node: &Node, request: pb::WatchRequest) -> Checked {
-    let refusal = match &request.request_union {
-        Some(RequestUnion::CreateRequest(create)) if node.auth_enabled() => {
-            let status = node.check_read(&range(create)).await.err().map(Status::from);
-            // etcd 3.7: the text of Go's gRPC errors.
-            status.map(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
-        }
-        _ => None,
-    };
-    if node.auth().audit.is_some()
-        && let Some(RequestUnion::CreateRequest(create)) = &request.request_union
-        && let Some(draft) = Draft::new(node, Method::Watch, &create.encode_to_vec().into()).await
-    {
-        draft.finish(if refusal.is_some() { Code::PermissionDenied } else { Code::Ok });
-    }
-    Checked { request, refusal }
-}
-
 /// Creates the headers of responses.
 enum Headers {
     Node(Node),
@@ -131,6 +84,7 @@ struct Responses<R> {
     /// `None` after the client has closed its side. Its watches go on.
     requests: Option<Pin<Box<R>>>,
     stream: watch::Stream,
+    memory: Memory,
     headers: Headers,
     ticker: Interval,
     /// A response with this many bytes or more may be sent in fragments.
@@ -161,6 +115,7 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
         Self {
             requests: Some(Box::pin(requests)),
             stream,
+            memory: Memory::default(),
             headers,
             ticker,
             fragment_bytes,
@@ -189,7 +144,10 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
         Ok(())
     }
 
-    fn serve(&self, Checked { request, refusal }: Checked) {
+    fn serve(&mut self, Checked { request, refusal, memory }: Checked) {
+        if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
+            self.memory.requested(memory);
+        }
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) if request.start_revision < 0 => {
                 self.stream.refuse("etcdserver: mvcc: required revision has been compacted".to_owned());
@@ -270,6 +228,7 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
     }
 
     fn put_item(&mut self, item: Item) {
+        self.memory.responded(&item);
         let header = |revision| Some(self.headers.at(revision));
         let none = pb::WatchResponse::default();
         let (response, events) = match item {
@@ -433,30 +392,6 @@ impl Fragments {
     }
 }
 
-/// Converts a create request. Keys are copied, because they live longer than the buffer with the request.
-fn create(request: &pb::WatchCreateRequest) -> Create {
-    let filtered = |kind: FilterType| request.filters.contains(&i32::from(kind));
-    Create {
-        range: range(request),
-        start_revision: request.start_revision,
-        watch_id: request.watch_id,
-        progress_notify: request.progress_notify,
-        no_put: filtered(FilterType::Noput),
-        no_delete: filtered(FilterType::Nodelete),
-        prev_kv: request.prev_kv,
-        fragment: request.fragment,
-    }
-}
-
-/// The keys of a watch. An empty key means the smallest one.
-fn range(request: &pb::WatchCreateRequest) -> KeyRange {
-    let key = match &request.key[..] {
-        [] => Bytes::from_static(&[0]),
-        key => Bytes::copy_from_slice(key),
-    };
-    KeyRange::parse(key, Bytes::copy_from_slice(&request.range_end))
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Buf;
@@ -493,7 +428,7 @@ mod tests {
 
         fn ask(&self, request: RequestUnion) {
             let request = pb::WatchRequest { request_union: Some(request) };
-            self.requests.as_ref().unwrap().send(Ok(Checked { request, refusal: None })).unwrap();
+            self.requests.as_ref().unwrap().send(Ok(Checked { request, ..Checked::default() })).unwrap();
         }
 
         fn create(&self, request: pb::WatchCreateRequest) {

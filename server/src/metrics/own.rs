@@ -15,7 +15,7 @@ metrics! {
         prefix_keys: gauges "quorate_prefix_keys" ["Prefix"] "Number of keys with a prefix of --prefix-quotas.";
         prefix_limit_bytes: gauges "quorate_prefix_quota_in_bytes" ["Prefix"] "Limit for the size under a prefix of --prefix-quotas. 0: no limit.";
         prefix_writes: counters "quorate_prefix_writes_total" ["Prefix"] "Changes of keys with a prefix of --prefix-quotas, by clients of all members.";
-        request_bytes: gauges "quorate_request_memory_in_bytes" ["Class"] "Memory that open requests have taken, of --request-memory. Each connection has 256 short requests that are not counted.";
+        request_bytes: gauges "quorate_request_memory_in_bytes" ["Class"] "Memory that open requests have taken, of --request-memory. The reserve of each connection is not counted.";
         requests_waiting: gauges "quorate_requests_waiting" ["Class"] "Requests that wait for memory.";
         requests_refused: counters "quorate_requests_refused_total" ["Class"] "Requests that were refused because they got no memory.";
         memtable_bytes: gauge "quorate_rocksdb_memtable_size_in_bytes" "Size of the changes of the state that are in memory, and on disk only in the Raft log.";

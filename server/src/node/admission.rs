@@ -5,18 +5,21 @@
 //! is none, they wait, and are refused after 30 seconds. `decisions/0020-admission.md` names all limits for memory.
 //!
 //! A request waits only after the member has read its message. Otherwise the message would fill the window of the
-//! connection, and other requests could not send theirs.
+//! connection, and other requests could not send theirs. So long messages and new watches never wait. Each connection
+//! has a reserve for them. Beyond it, they take their memory from a pool at once, or are refused.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use prometheus::{IntCounter, IntGauge};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::pool::{Asked, Permit, Pool};
 use super::{Failure, Invalid, Node, long_read};
 use crate::metrics::METRICS;
+use crate::stages::{self, Stage};
 
 /// A request and a response up to this length are short, in bytes.
 pub const SHORT_BYTES: usize = 16 << 10;
@@ -24,23 +27,37 @@ pub const SHORT_BYTES: usize = 16 << 10;
 const SHORT_REQUESTS: usize = 256;
 /// The memory that each further short request takes.
 const SHORT_REQUEST_BYTES: usize = 8 << 10;
+/// The bytes of long messages that each connection may always have open: 42 puts of the largest default size.
+const MESSAGE_RESERVE: usize = 64 << 20;
+/// The bytes that the watches of each connection may always have: more than 20,000 watches.
+const WATCH_RESERVE: usize = 16 << 20;
+/// The memory of a watch without its keys, in bytes.
+const WATCH_BYTES: usize = 640;
 /// How long a request waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of requests of one connection and one class that may wait at the same time.
 const WAITING_MAX: usize = 10_000;
 
-/// The kinds of requests that may wait. Each one has its own part of the memory. So long lists cannot stop writes.
+/// The kinds of requests. Each one has its own part of the memory. So long lists cannot stop writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// Short requests, beyond those that are always allowed.
     Short,
     /// Requests with long responses.
     Read,
+    /// Requests with long messages, beyond the reserve of their connection.
+    Message,
+    /// Watches, beyond the reserve of their connection.
+    Watch,
 }
 
-/// The classes, with their names in the metrics and their parts of the memory, in quarters. The rest is for long
-/// messages, which never wait.
-const CLASSES: [(Class, &str, usize); 2] = [(Class::Short, "short", 1), (Class::Read, "read", 2)];
+/// The classes, with their names in the metrics and their parts of the memory, in eighths.
+const CLASSES: [(Class, &str, usize); 4] = [
+    (Class::Short, "short", 2),
+    (Class::Read, "read", 4),
+    (Class::Message, "message", 1),
+    (Class::Watch, "watch", 1),
+];
 
 /// The memory for all requests.
 pub(super) struct Memory([Budget; CLASSES.len()]);
@@ -55,10 +72,10 @@ struct Budget {
 impl Memory {
     /// Divides this number of bytes between the classes.
     pub(super) fn new(bytes: usize) -> Self {
-        Self(CLASSES.map(|(_, name, quarters)| {
+        Self(CLASSES.map(|(_, name, eighths)| {
             let taken = METRICS.own.request_bytes.with_label_values(&[name]);
             Budget {
-                pool: Pool::new(bytes / 4 * quarters, WAITING_MAX, Some(taken)),
+                pool: Pool::new(bytes / 8 * eighths, WAITING_MAX, Some(taken)),
                 waiting: METRICS.own.requests_waiting.with_label_values(&[name]),
                 refused: METRICS.own.requests_refused.with_label_values(&[name]),
             }
@@ -72,15 +89,25 @@ impl Budget {
             Asked::Taken(permit) => return Ok(permit),
             Asked::Waits(turn) => {
                 let _waiting = Waiting::new(&self.waiting);
-                timeout(WAIT_MAX, turn).await.ok().flatten()
+                queued(timeout(WAIT_MAX, turn)).await.ok().flatten()
             }
             Asked::Refused => None,
         };
-        granted.ok_or_else(|| {
-            self.refused.inc();
-            Invalid::NoMemory.into()
-        })
+        Ok(granted.ok_or_else(|| self.refuse())?)
     }
+
+    fn refuse(&self) -> Invalid {
+        self.refused.inc();
+        Invalid::NoMemory
+    }
+}
+
+/// Waits for a turn, and counts the time for the current request.
+async fn queued<T>(turn: impl Future<Output = T>) -> T {
+    stages::enter(Stage::Queue);
+    let granted = turn.await;
+    stages::enter(Stage::Handling);
+    granted
 }
 
 /// Counts a request while it waits.
@@ -105,6 +132,10 @@ pub(super) struct Connection {
     id: u64,
     /// The number of open requests.
     requests: AtomicUsize,
+    /// The free bytes of [`MESSAGE_RESERVE`].
+    messages: Arc<Semaphore>,
+    /// The free bytes of [`WATCH_RESERVE`].
+    watches: Arc<Semaphore>,
     /// The threads for long reads of the thread that serves this connection.
     readers: Arc<Pool>,
 }
@@ -112,7 +143,13 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(readers: Arc<Pool>) -> Arc<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Arc::new(Self { id: NEXT.fetch_add(1, Ordering::Relaxed), requests: AtomicUsize::new(0), readers })
+        Arc::new(Self {
+            id: NEXT.fetch_add(1, Ordering::Relaxed),
+            requests: AtomicUsize::new(0),
+            messages: Arc::new(Semaphore::new(MESSAGE_RESERVE)),
+            watches: Arc::new(Semaphore::new(WATCH_RESERVE)),
+            readers,
+        })
     }
 
     pub(super) fn readers(&self) -> &Arc<Pool> {
@@ -130,6 +167,14 @@ impl Drop for OpenRequest {
     fn drop(&mut self) {
         self.connection.requests.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// The memory of a long message or of a watch. It is free again when this value is dropped.
+pub enum Held {
+    /// A part of the connection's reserve.
+    Reserved(OwnedSemaphorePermit),
+    /// A part of the pool that all connections share.
+    Shared(Permit),
 }
 
 impl Node {
@@ -159,6 +204,31 @@ impl Node {
         Box::pin(self.budget(class).take(self.connection.id, bytes)).await.map(Some)
     }
 
+    /// Takes the memory for a long message of this length in bytes, without waiting.
+    ///
+    /// # Errors
+    /// [`Invalid::NoMemory`]
+    pub fn hold_message(&self, bytes: usize) -> Result<Held, Invalid> {
+        // `--max-request-bytes` may allow more than the reserve. Such a message is still accepted if it comes alone.
+        self.hold(&self.connection.messages, Class::Message, bytes.min(MESSAGE_RESERVE))
+    }
+
+    /// Takes the memory for a watch whose keys have this length in bytes, without waiting.
+    ///
+    /// # Errors
+    /// [`Invalid::NoMemory`]
+    pub fn hold_watch(&self, key_bytes: usize) -> Result<Held, Invalid> {
+        self.hold(&self.connection.watches, Class::Watch, WATCH_BYTES + key_bytes)
+    }
+
+    fn hold(&self, reserve: &Arc<Semaphore>, class: Class, bytes: usize) -> Result<Held, Invalid> {
+        let reserved = Arc::clone(reserve).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        reserved.map(Held::Reserved).or_else(|_used_up| {
+            let budget = self.budget(class);
+            budget.pool.take_now(self.connection.id, bytes).map(Held::Shared).ok_or_else(|| budget.refuse())
+        })
+    }
+
     fn budget(&self, class: Class) -> &Budget {
         &self.shared.memory.0[class as usize]
     }
@@ -179,7 +249,7 @@ impl Readers {
     pub async fn blocking<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = match self.0.readers.ask(self.0.id, 1) {
             Asked::Taken(turn) => Some(turn),
-            Asked::Waits(turn) => turn.await,
+            Asked::Waits(turn) => queued(turn).await,
             Asked::Refused => None,
         };
         long_read::blocking(move || {
@@ -200,11 +270,7 @@ mod tests {
     #[test]
     fn each_class_has_its_place() {
         assert!(CLASSES.iter().enumerate().all(|(at, (class, ..))| *class as usize == at));
-        assert_eq!(
-            CLASSES.iter().map(|(.., quarters)| quarters).sum::<usize>(),
-            3,
-            "the rest is for messages"
-        );
+        assert_eq!(CLASSES.iter().map(|(.., eighths)| eighths).sum::<usize>(), 8);
     }
 
     /// A client with thousands of open requests must not delay the requests of others.

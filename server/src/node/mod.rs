@@ -58,6 +58,7 @@ use crate::quota::Quota;
 use crate::raft::{Raft, Status};
 use crate::shutdown::fatal;
 use crate::spans;
+use crate::stages::{self, Stage};
 use crate::watch::Hub;
 
 /// If more committed entries than this are not applied yet, proposals are refused.
@@ -366,8 +367,10 @@ impl Node {
         proposed: impl Future<Output = Result<Reply, Unavailable>>,
     ) -> Result<Applied, Failure> {
         let pending = Pending::new();
+        stages::enter(Stage::Consensus);
         let reply = timeout(self.shared.settings.request_timeout(), proposed).await;
         let reply = reply.unwrap_or(Err(Unavailable::TimedOut));
+        stages::enter(Stage::Handling);
         drop(pending);
         let reply = reply.inspect_err(|_| METRICS.server.proposals_failed.inc())?;
         Ok(Applied { revision: reply.revision, response: reply.result? })
@@ -379,8 +382,10 @@ impl Node {
     /// When the leader cannot be asked in time.
     pub async fn linearizable_view(&self) -> Result<state::mvcc::View, Failure> {
         let _part = spans::part("read_index");
+        stages::enter(Stage::ReadIndex);
         let read = timeout(self.shared.settings.request_timeout(), self.reads.wait(&self.shared.raft));
         let read = read.await.inspect_err(|_elapsed| METRICS.server.slow_read_indexes.inc());
+        stages::enter(Stage::Handling);
         read.unwrap_or(Err(Unavailable::TimedOut))
             .inspect_err(|_| METRICS.server.read_indexes_failed.inc())?;
         Ok(self.shared.reader.view())

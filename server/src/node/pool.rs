@@ -101,6 +101,19 @@ impl Pool {
         Asked::Waits(Turn { pool: Arc::clone(self), granted })
     }
 
+    /// Takes a part without waiting. `None`: the connection has its share.
+    pub(super) fn take_now(self: &Arc<Self>, connection: u64, amount: usize) -> Option<Permit> {
+        let mut state = self.state.lock();
+        let taken = state.connections.get(&connection).map_or(0, |share| share.taken);
+        if taken + amount > state.free {
+            return None;
+        }
+        state.connections.entry(connection).or_default().taken += amount;
+        state.free -= amount;
+        self.show(state.free);
+        Some(self.permit(connection, amount))
+    }
+
     fn give_back(self: &Arc<Self>, connection: u64, amount: usize) {
         let mut state = self.state.lock();
         state.free += amount;
