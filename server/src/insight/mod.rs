@@ -232,6 +232,7 @@ mod tests {
             kv: vec![0; 10].into(),
             delete: false,
             previous: None,
+            previous_len: 0,
         };
         Block { revision: 2, events: keys.iter().map(event).collect() }
     }

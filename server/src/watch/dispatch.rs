@@ -25,7 +25,7 @@ pub(super) struct Inbox {
 struct Inner {
     blocks: Vec<Block>,
     bytes: usize,
-    /// The last revision published.
+    /// The last revision that was put into the inbox.
     head: i64,
     /// Blocks up to this revision were dropped. Watchers have to read them from the store.
     skipped: i64,
@@ -182,6 +182,8 @@ impl Dispatcher {
     }
 
     fn dispatch(&mut self, taken: Taken) -> Result<(), Fault> {
+        // The apply thread may have dispatched revisions itself.
+        self.dispatched = self.shared.table.lock().dispatched();
         if taken.skipped > self.dispatched {
             self.skip(taken.skipped);
         }

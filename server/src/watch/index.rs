@@ -99,12 +99,12 @@ impl<T: Default> Index<T> {
         std::mem::take(&mut node.value)
     }
 
-    /// Adds the slots of all ranges that contain `key` to `found`.
-    pub(super) fn find_containing(&self, key: &[u8], found: &mut Vec<Slot>) {
+    /// Adds the slots of all ranges that contain `key` to `found`, until it has about `max` slots.
+    pub(super) fn find_containing(&self, key: &[u8], max: usize, found: &mut Vec<Slot>) {
         if let Some(slot) = self.singles.get(key) {
             found.push(*slot);
         }
-        self.descend(self.root, key, found);
+        self.descend(self.root, key, max, found);
     }
 
     /// Any used slot.
@@ -112,17 +112,17 @@ impl<T: Default> Index<T> {
         if self.root != NONE { Some(self.root) } else { self.singles.values().next().copied() }
     }
 
-    fn descend(&self, at: Slot, key: &[u8], found: &mut Vec<Slot>) {
-        if at == NONE || self.node(self.node(at).farthest).range.is_before(key) {
+    fn descend(&self, at: Slot, key: &[u8], max: usize, found: &mut Vec<Slot>) {
+        if at == NONE || found.len() >= max || self.node(self.node(at).farthest).range.is_before(key) {
             return;
         }
         let node = self.node(at);
-        self.descend(node.left, key, found);
+        self.descend(node.left, key, max, found);
         if &node.range.start()[..] <= key {
             if !node.range.is_before(key) {
                 found.push(at);
             }
-            self.descend(node.right, key, found);
+            self.descend(node.right, key, max, found);
         }
     }
 
@@ -282,7 +282,7 @@ mod tests {
                 assert_eq!(index.any().is_some(), !list.is_empty());
                 let key = some_key(&mut rng);
                 let mut found = Vec::new();
-                index.find_containing(&key, &mut found);
+                index.find_containing(&key, usize::MAX, &mut found);
                 found.sort_unstable();
                 let expected: Vec<Slot> =
                     list.iter().filter(|(_, r)| r.contains(&key)).map(|(slot, _)| *slot).collect();

@@ -117,10 +117,17 @@ impl Matcher {
         Some(watchers)
     }
 
+    /// The watchers of all ranges that contain a key: all of them, or at least `max`.
+    pub(super) fn watchers_of(&self, key: &[u8], max: usize) -> impl Iterator<Item = Key> {
+        let mut found = Vec::new();
+        self.index.find_containing(key, max, &mut found);
+        found.into_iter().flat_map(|slot| self.index.get(slot).watchers.iter().copied())
+    }
+
     /// Adds the change at index `at` to all ranges that contain its key. False if there is none.
     pub(super) fn add_change(&mut self, key: &[u8], at: usize) -> bool {
         let mut found = std::mem::take(&mut self.found);
-        self.index.find_containing(key, &mut found);
+        self.index.find_containing(key, usize::MAX, &mut found);
         let any = !found.is_empty();
         let at = u32::try_from(at).expect("a slice is small");
         for slot in found.drain(..) {

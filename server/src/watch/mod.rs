@@ -3,7 +3,8 @@
 //! The apply thread publishes each change and does not wait. The thread `watch` gives the change to the watchers that
 //! are up to date. The thread `watch-catchup` reads the history for the others. Both only put responses into the queues
 //! of the streams. When the queue of a stream is full, its watchers lag and catch up later. So nothing waits for a slow
-//! client, and a slow client costs no more memory than its queue.
+//! client, and a slow client costs no more memory than its queue. If there is little to do, the apply thread does the
+//! work of the thread `watch` itself (`direct`).
 //!
 //! ```text
 //!   apply ─ publish ─► inbox ─► watch ──────────┐      ┌─► queue ─► a gRPC stream
@@ -13,6 +14,7 @@
 
 mod batch;
 mod catch_up;
+mod direct;
 mod dispatch;
 mod index;
 mod lane;
@@ -40,6 +42,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::metrics::METRICS;
+use crate::shutdown::fatal;
 use crate::threads;
 pub use batch::Batch;
 use catch_up::CatchUp;
@@ -118,7 +121,7 @@ impl Hub {
 
     /// Takes applied changes in revision order, after views of the store show them. Never waits for a watcher.
     pub fn publish(&self, blocks: Vec<Block>) {
-        self.shared.inbox.put(blocks, self.shared.options.inbox_bytes_max);
+        self.shared.publish(blocks);
     }
 
     /// The store was replaced by a newer one with the same history, and views show it. Watchers read the events that
@@ -162,6 +165,13 @@ impl Shared {
             behind: Notify::new(),
             ended: AtomicBool::new(false),
         }
+    }
+
+    fn publish(&self, mut blocks: Vec<Block>) {
+        if let Err(fault) = direct::try_dispatch(self, &mut blocks) {
+            fatal(&fault);
+        }
+        self.inbox.put(blocks, self.options.inbox_bytes_max);
     }
 
     fn replaced(&self) {

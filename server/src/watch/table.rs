@@ -114,6 +114,11 @@ impl Table {
         self.dispatched
     }
 
+    /// The synced watchers whose ranges contain a key: all of them, or at least `max`.
+    pub(super) fn synced_watchers_of(&self, key: &[u8], max: usize) -> impl Iterator<Item = &Watcher> {
+        self.synced.watchers_of(key, max).filter_map(|watcher| self.watchers.get(watcher))
+    }
+
     // Requests of a stream.
 
     pub(super) fn open(&mut self, queue: Arc<Queue>) -> Key {

@@ -264,7 +264,7 @@ fn random_history(seed: u64, steps: usize) {
             0..30 => unpublished.extend(store.apply(&changes(&mut rng))),
             30..45 => {
                 let some = rng.random_range(0..=unpublished.len());
-                shared.inbox.put(unpublished.drain(..some).collect(), options.inbox_bytes_max);
+                shared.publish(unpublished.drain(..some).collect());
             }
             45..55 => dispatcher.step().unwrap(),
             55..65 => {
@@ -429,6 +429,42 @@ fn a_watch_from_the_past_joins_the_present() {
     bench.dispatcher.step().unwrap();
     let Some(Item::Events { id: 0, revision: 4, count: 1, .. }) = client.next() else { panic!("the third") };
     assert_eq!(client.next(), None);
+}
+
+#[test]
+fn a_quick_change_needs_no_dispatcher() {
+    let mut bench = Bench::new(Options::default());
+    let (store, shared) = (Arc::clone(&bench.store), Arc::clone(&bench.shared));
+    let mut client = Client::new(&shared);
+    let single = |key: &'static str| watch(KeyRange::Single(key.into()), 0);
+    client.create(single("plain"));
+    client.create(Create { prev_kv: true, ..single("previous") });
+    (0..=direct::EVENTS_MAX).for_each(|_| client.create(single("many")));
+    let mut responses = || std::iter::from_fn(|| client.next()).count();
+    responses();
+    let publish = |key| shared.publish(store.apply(&put(key, "1")).into_iter().collect());
+    // The key of a put, and the responses before and after a step of the dispatcher.
+    for (key, before, after) in [
+        ("plain", 1, 0),
+        ("previous", 1, 0),
+        ("previous", 0, 1),
+        ("plain", 1, 0),
+        ("many", 0, direct::EVENTS_MAX + 1),
+        ("plain", 1, 0),
+    ] {
+        publish(key);
+        assert_eq!(responses(), before, "{key}");
+        bench.dispatcher.step().unwrap();
+        assert_eq!(responses(), after, "{key}");
+    }
+
+    let locked = shared.table.lock();
+    publish("plain");
+    drop(locked);
+    publish("plain");
+    assert_eq!(responses(), 0, "the second change must not overtake the first one");
+    bench.dispatcher.step().unwrap();
+    assert!(matches!(client.next(), Some(Item::Events { count: 2, .. })));
 }
 
 #[test]

@@ -24,4 +24,6 @@ pub struct Event {
     pub delete: bool,
     /// The revision of the record that this change replaced. `None`: the key did not exist.
     pub previous: Option<Revision>,
+    /// The length of that record in bytes, encoded like `kv`. 0: the key did not exist.
+    pub previous_len: u32,
 }

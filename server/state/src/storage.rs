@@ -29,6 +29,8 @@ const READ_AHEAD: usize = 2 << 20;
 const METADATA_BLOCK: usize = 4 << 10;
 /// The most memory that a batch reserves before its first row, in bytes.
 const BATCH_RESERVED_MAX: usize = 64 << 10;
+/// The write buffers may use this many bytes, even if there is little data.
+const WRITE_BUFFERS_MIN: usize = 8 << 20;
 /// How often the code checks whether a replaced database is still in use.
 const RETIRE_POLL: Duration = Duration::from_millis(50);
 
@@ -71,6 +73,8 @@ struct Inner {
     db: OpenDb,
     dir: PathBuf,
     write_options: WriteOptions,
+    /// `None`: the database is read-only.
+    memory: Option<Memory>,
     /// The size of the last batch in bytes, up to [`BATCH_RESERVED_MAX`]. The next one probably needs as much.
     batch_len: AtomicUsize,
 }
@@ -100,6 +104,7 @@ pub(crate) struct Memory {
     open_files_max: i32,
     cache: Cache,
     buffers: WriteBufferManager,
+    buffers_max: usize,
 }
 
 impl Memory {
@@ -107,9 +112,10 @@ impl Memory {
     pub(crate) fn new(options: &Options) -> Self {
         let &Options { memory_budget: budget, rocksdb_compaction, open_files_max, .. } = options;
         let cache = Cache::new_lru_cache(budget * 3 / 8);
+        let buffers_max = budget / 4;
         let buffers =
-            WriteBufferManager::new_write_buffer_manager_with_cache(budget / 4, false, cache.clone());
-        Self { rocksdb_compaction, open_files_max, cache, buffers }
+            WriteBufferManager::new_write_buffer_manager_with_cache(buffers_max, false, cache.clone());
+        Self { rocksdb_compaction, open_files_max, cache, buffers, buffers_max }
     }
 }
 
@@ -131,7 +137,7 @@ impl Storage {
         options.set_stats_dump_period_sec(0);
         options.set_paranoid_checks(true);
         let db = DB::open_cf_descriptors(&options, dir, columns(&memory.cache, memory.rocksdb_compaction));
-        Self::wrap(db, dir)
+        Self::wrap(db, dir, Some(memory.clone()))
     }
 
     /// Opens the database in a directory without changing its files.
@@ -140,10 +146,10 @@ impl Storage {
         options.set_max_open_files(16);
         options.set_allow_concurrent_memtable_write(false);
         let cache = Cache::new_lru_cache(1 << 20);
-        Self::wrap(DB::open_cf_descriptors_read_only(&options, dir, columns(&cache, true), false), dir)
+        Self::wrap(DB::open_cf_descriptors_read_only(&options, dir, columns(&cache, true), false), dir, None)
     }
 
-    fn wrap(db: Result<DB, rocksdb::Error>, dir: &Path) -> Result<Self, Fault> {
+    fn wrap(db: Result<DB, rocksdb::Error>, dir: &Path, memory: Option<Memory>) -> Result<Self, Fault> {
         let dir = dir.to_owned();
         let db = db.map_err(|source| Fault::Storage { path: dir.clone(), source })?;
         let mut write_options = WriteOptions::default();
@@ -151,7 +157,7 @@ impl Storage {
         let db = OpenDb::new(db, |db| {
             COLUMNS.map(|(_, name)| db.cf_handle(name).expect("opening creates every column"))
         });
-        Ok(Self { inner: Arc::new(Inner { db, dir, write_options, batch_len: AtomicUsize::new(0) }) })
+        Ok(Self { inner: Arc::new(Inner { db, dir, write_options, memory, batch_len: AtomicUsize::new(0) }) })
     }
 
     /// Closes the database and removes its files, once it is not in use any more.
@@ -220,6 +226,14 @@ impl Storage {
         let len = batch.writes.size_in_bytes().min(BATCH_RESERVED_MAX);
         self.inner.batch_len.store(len, Ordering::Relaxed);
         self.db().write_opt(batch.writes, &self.inner.write_options).map_err(|e| self.fault(e))
+    }
+
+    /// Limits the write buffers to a quarter of `data_bytes`, but to at least [`WRITE_BUFFERS_MIN`]. So a small
+    /// database needs little memory. The limit stays within the memory budget.
+    pub(crate) fn fit_write_buffers(&self, data_bytes: usize) {
+        if let Some(Memory { buffers, buffers_max, .. }) = &self.inner.memory {
+            buffers.set_buffer_size((data_bytes / 4).max(WRITE_BUFFERS_MIN).min(*buffers_max));
+        }
     }
 
     /// Writes all changes in memory to disk, and returns when they are there.

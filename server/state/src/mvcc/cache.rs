@@ -19,6 +19,10 @@ use crate::Revision;
 const OVERHEAD: u64 = 96;
 /// Written rows may use this part of the cache: one fourth.
 const WRITTEN_PART: usize = 4;
+/// They also use no more than this part of the size of all data …
+const WRITTEN_PART_OF_DATA: usize = 16;
+/// … unless this is less than so many bytes.
+const WRITTEN_MIN: usize = 2 << 20;
 
 #[derive(Clone)]
 struct ByBytes;
@@ -100,8 +104,9 @@ impl RowCache {
         self.read.insert(revision, row);
     }
 
-    /// Adds the rows of a commit, in the order of their revisions. Each one must own its bytes.
-    pub(super) fn add_commit(&self, rows: Vec<(Revision, Bytes)>) {
+    /// Adds the rows of a commit, in the order of their revisions. Each one must own its bytes. `data_bytes` is the
+    /// size of all data.
+    pub(super) fn add_commit(&self, rows: Vec<(Revision, Bytes)>, data_bytes: usize) {
         if rows.is_empty() {
             return;
         }
@@ -111,7 +116,8 @@ impl RowCache {
         written.bytes += bytes;
         written.commits.push_back(Commit { rows, bytes });
         let mut removed = Vec::new();
-        while written.bytes > written.bytes_max
+        let bytes_max = (data_bytes / WRITTEN_PART_OF_DATA).max(WRITTEN_MIN).min(written.bytes_max);
+        while written.bytes > bytes_max
             && let Some(commit) = written.commits.pop_front()
         {
             written.bytes -= commit.bytes;
@@ -138,6 +144,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn written_rows_get_more_memory_when_the_data_grows() {
+        let cache = RowCache::new(64 << 20);
+        let (mut mains, row) = (1.., Bytes::from(vec![0; 100_000]));
+        for (data_bytes, expected) in [(0, WRITTEN_MIN), (128 << 20, 8 << 20), (1 << 30, 16 << 20)] {
+            for main in mains.by_ref().take(200) {
+                cache.add_commit(vec![(Revision { main, sub: 0 }, row.clone())], data_bytes);
+            }
+            let bytes = cache.written.lock().bytes;
+            assert!((expected - 2 * row.len()..=expected).contains(&bytes), "{bytes} for {data_bytes}");
+        }
+    }
+
+    #[test]
     fn keeps_the_rows_of_the_last_commits_and_rows_that_were_read() {
         let cache = RowCache::new(1 << 20);
         let at = |main, sub| Revision { main, sub };
@@ -145,7 +164,7 @@ mod tests {
         // Each commit has two transactions of three puts, and a delete between them.
         for main in (2..2000).step_by(3) {
             let rows = [main, main + 2].into_iter().flat_map(|main| (0..3).map(move |sub| (main, sub)));
-            cache.add_commit(rows.map(|(main, sub)| (at(main, sub), row(main, sub))).collect());
+            cache.add_commit(rows.map(|(main, sub)| (at(main, sub), row(main, sub))).collect(), usize::MAX);
         }
         assert!(cache.written.lock().bytes <= (1 << 20) / WRITTEN_PART);
         assert_eq!(cache.get(at(2, 0)), None);

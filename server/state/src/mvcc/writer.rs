@@ -565,7 +565,9 @@ impl Mvcc {
             .collect();
         (core.revision, core.compacted) = (self.revision, self.compacted);
         (core.applied, core.fingerprint) = (applied, fingerprint);
-        self.shared.rows.add_commit(rows);
+        let data_bytes = usize::try_from(core.in_use).unwrap_or(0);
+        self.shared.rows.add_commit(rows, data_bytes);
+        self.shared.storage.fit_write_buffers(data_bytes);
         core.commit(&self.shared, batch, &changes)
     }
 
@@ -598,6 +600,8 @@ impl Mvcc {
     fn write(&mut self, key: Bytes, known: StagedEntry, newest: Entry, row: Bytes, event: Bytes) {
         let (revision, delete) = (newest.modified, newest.tombstone);
         let previous = known.record().map(|record| record.modified);
+        let before = known.newest.as_ref().or(known.committed.as_ref());
+        let previous_len = before.map_or(0, |entry| entry.mark(key.len()).row_len);
         let staged = self.stage();
         let lease_before = known.record().map_or(0, |record| record.lease);
         if lease_before != newest.lease {
@@ -607,7 +611,7 @@ impl Mvcc {
         if !delete {
             staged.rows.push((revision, row));
         }
-        self.events.push(Event { key, kv: event, delete, previous });
+        self.events.push(Event { key, kv: event, delete, previous, previous_len });
     }
 
     /// Calls [`Staged::walk`]. The caller must have called [`Mvcc::stage`].

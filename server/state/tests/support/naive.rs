@@ -303,6 +303,7 @@ impl Naive {
             kv: seen.encode_to_vec().into(),
             delete: put.is_none(),
             previous: before.as_ref().map(|(revision, _)| *revision),
+            previous_len: before.as_ref().map_or(0, |(_, kv)| kv.encoded_len() as u32),
         });
         self.rows.push(Row { revision, key, put });
         before.map(|(_, kv)| kv)

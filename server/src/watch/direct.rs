@@ -1,0 +1,52 @@
+//! Gives a few changes to the watchers on the apply thread, without the thread `watch`.
+//!
+//! So the events of a quiet cluster are queued before the response to their put, and one thread less wakes up. The apply
+//! thread must not wait. So it leaves the changes to the dispatcher if the table is locked, if many watchers match, or if
+//! a watcher needs a previous record, which may be on disk.
+
+use state::{Block, Fault};
+
+use super::slice::Slice;
+use super::{Shared, queue};
+use crate::metrics::METRICS;
+
+/// The most changes that are sent directly.
+const CHANGES_MAX: usize = 4;
+/// The most bytes of their records.
+const BYTES_MAX: usize = 64 << 10;
+/// The most events: one for each change and each of its watchers.
+pub(super) const EVENTS_MAX: usize = 128;
+
+/// Offers the blocks to the watchers and takes them, if this is quick. Otherwise `blocks` stays as it is.
+pub(super) fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(), Fault> {
+    let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(()) };
+    let (first, last) = (first.revision, last.revision);
+    let changes = || blocks.iter().flat_map(|block| &block.events);
+    let is_small = changes().nth(CHANGES_MAX).is_none()
+        && changes().map(|change| change.kv.len()).sum::<usize>() <= BYTES_MAX;
+    if !is_small || shared.queued.is_full() {
+        return Ok(());
+    }
+    let Some(mut table) = shared.table.try_lock() else { return Ok(()) };
+    // The dispatcher has no work left if the table has reached the revision before the first block.
+    if table.counts().streams == 0 || table.dispatched() + 1 != first {
+        return Ok(());
+    }
+    let mut events = 0;
+    for change in changes() {
+        for watcher in table.synced_watchers_of(&change.key, EVENTS_MAX + 1) {
+            events += 1;
+            if events > EVENTS_MAX || watcher.form.prev_kv && change.previous.is_some() {
+                return Ok(());
+            }
+        }
+    }
+    let (mut slice, mut to_wake) = (Slice::default(), Vec::new());
+    blocks.drain(..).for_each(|block| slice.push_block(block));
+    let sent = table.dispatch(&mut slice, last, &*shared.store.view())?;
+    table.take_queues_to_wake(&mut to_wake);
+    drop(table);
+    queue::wake(&mut to_wake);
+    METRICS.storage.events.inc_by(sent);
+    Ok(())
+}
