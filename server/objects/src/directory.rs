@@ -21,6 +21,9 @@ use crate::store::{Content, Created, Object};
 
 /// The end of the names of unfinished files.
 const PART: &str = ".part";
+/// A new file is synced after this many bytes. A single large sync at the end would delay the log of a member on the same
+/// disk.
+const SYNC_BYTES: usize = 8 << 20;
 /// An unfinished file counts as abandoned if nobody holds its lock and nobody wrote to it for this time. The lock alone is
 /// not enough: hosts that share a file system do not always see each other's locks. Their clocks may differ too.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
@@ -196,6 +199,8 @@ pub(crate) struct Draft {
     file: tokio::fs::File,
     /// `None` if the file has its name.
     path: Option<TempPath>,
+    /// The bytes written since the last sync.
+    unsynced: usize,
 }
 
 impl Draft {
@@ -213,12 +218,29 @@ impl Draft {
             Ok(file)
         });
         let (file, path) = created.await.map_err(|error| directory.failed(&error, url.clone()))?.into_parts();
-        Ok(Self { directory: directory.clone(), target, url, file: file.into(), path: Some(path) })
+        Ok(Self {
+            directory: directory.clone(),
+            target,
+            url,
+            file: file.into(),
+            path: Some(path),
+            unsynced: 0,
+        })
     }
 
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let written = self.file.write_all(bytes).await;
-        written.map_err(|error| self.directory.failed(&error, self.url.clone()))
+        let written = async {
+            self.file.write_all(bytes).await?;
+            self.unsynced += bytes.len();
+            if self.unsynced >= SYNC_BYTES {
+                self.unsynced = 0;
+                // Only `flush` reports the error of the last write.
+                self.file.flush().await?;
+                self.file.sync_data().await?;
+            }
+            Ok(())
+        };
+        written.await.map_err(|error| self.directory.failed(&error, self.url.clone()))
     }
 
     /// Syncs the file to disk and gives it its name. With `if_new`, only if no file has this name.

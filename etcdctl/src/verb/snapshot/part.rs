@@ -19,12 +19,18 @@ pub const SUFFIX: &str = ".db.part";
 /// not enough: hosts that share a file system do not always see each other's locks. Their clocks may differ too.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
+/// The file is synced after this many bytes. A single large sync at the end would delay the log of a member on the same
+/// disk.
+const SYNC_BYTES: usize = 8 << 20;
+
 /// A partial file.
 #[derive(Debug)]
 pub struct Part {
     file: File,
     path: PathBuf,
     renamed: bool,
+    /// The bytes written since the last sync.
+    unsynced: usize,
 }
 
 impl Part {
@@ -53,7 +59,7 @@ impl Part {
             let emptied =
                 file.set_len(0).and_then(|()| file.set_permissions(fs::Permissions::from_mode(0o600)));
             emptied.map_err(|error| failed(&error))?;
-            return Ok(Self { file, path, renamed: false });
+            return Ok(Self { file, path, renamed: false, unsynced: 0 });
         }
     }
 
@@ -67,7 +73,12 @@ impl Part {
     /// # Errors
     /// With etcd's text.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let written = self.file.write_all(bytes);
+        let mut written = self.file.write_all(bytes);
+        self.unsynced += bytes.len();
+        if self.unsynced >= SYNC_BYTES {
+            self.unsynced = 0;
+            written = written.and_then(|()| self.file.sync_data());
+        }
         written.map_err(|error| format!("write {}: {}", self.path.display(), gotext::io_error(&error)))
     }
 
