@@ -48,7 +48,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MOMENTS_MAX: usize = 100_000;
 /// The bytes of commands in one object, before the compression.
 const PART_BYTES: usize = 16 << 20;
-/// The same problem is logged again after this time.
+/// A failure is logged again after this time.
 const REPEATED_AFTER: Duration = Duration::from_secs(60);
 
 /// The settings of the archive.
@@ -175,6 +175,7 @@ impl Archiver {
             if !self.node.is_leader() {
                 self.place = None;
                 self.base = JoinSet::new();
+                METRICS.own.archive_failing.set(0);
                 continue;
             }
             match self.upload().await {
@@ -188,15 +189,16 @@ impl Archiver {
                 Err(error) => {
                     works = false;
                     METRICS.own.archive_failures.inc();
-                    let error = format!("{error:#}");
-                    if repeats.allow(&error) {
+                    // Most errors name an object, so their texts differ.
+                    if repeats.allow("failure") {
                         warn!(
-                            error,
+                            error = format!("{error:#}"),
                             "cannot write to the archive: the Raft log keeps the entries, up to 1 GiB"
                         );
                     }
                 }
             }
+            METRICS.own.archive_failing.set((!works).into());
         }
     }
 
@@ -213,6 +215,7 @@ impl Archiver {
                 place
             }
         };
+        self.check_base(&place).await?;
         let now = self.moments.note(self.node.reader());
         let mut place = self.upload_entries(place, now).await?;
         self.finish_base(&mut place).await?;
@@ -226,6 +229,17 @@ impl Archiver {
         }
         self.begin_base(&place);
         Ok(())
+    }
+
+    /// Checks that the store still has the newest state. Without a state, the entries after it are useless. If it is gone,
+    /// the next upload examines the archive again.
+    async fn check_base(&mut self, place: &Place) -> Result<()> {
+        let Some(at) = place.base else { return Ok(()) };
+        let found = self.settings.store.head(&Base { branch: place.branch, at }.to_string()).await;
+        if let Err(objects::Error::Missing { .. }) = found {
+            self.place = None;
+        }
+        found.map(drop).context("check the newest state in the archive")
     }
 
     /// Uploads the entries up to `now`.
@@ -356,12 +370,26 @@ impl Archiver {
     /// Begins a branch with the current state. Records it at once, so that the next leader continues it if the state is
     /// complete by then. `gap` is the last revision in an earlier branch of the same history.
     async fn begin_branch(&self, term: u64, gap: Option<i64>) -> Result<Place> {
+        self.check_owner().await?;
         let branch = Branch { cluster_id: self.node.cluster_id(), id: rand::random() };
         info!(%branch, url = self.settings.store.url(), "a new branch of the archive begins");
         let (now, base) = (self.moments.note(self.node.reader()), None);
         let place = Place { term, branch, base, archived: now, begin: now.index, recorded: now.index, gap };
         self.record(place).await?;
         Ok(place)
+    }
+
+    /// Refuses an archive that has only states of other clusters.
+    async fn check_owner(&self) -> Result<()> {
+        let bases = catalog::all_bases(&self.settings.store).await?;
+        let owners: Vec<u64> = bases.iter().map(|base| base.name.branch.cluster_id).collect();
+        let own = self.node.cluster_id();
+        if let Some(other) = owners.first().filter(|_| !owners.contains(&own)) {
+            bail!(
+                "the archive belongs to the cluster {other:x}, and this is {own:x}: set --archive to another URL"
+            );
+        }
+        Ok(())
     }
 
     /// Records the progress in the state of all members.

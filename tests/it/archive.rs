@@ -78,6 +78,11 @@ async fn a_deleted_key_comes_back_from_the_archive() -> Result<()> {
     let after = client.put("later", "1").await?.revision;
     archived(dir.path(), 1, after).await?;
 
+    let mut get = Command::new(Program::etcdutl());
+    get.args(["snapshot", "get"]).arg(dir.path()).args(["k/7", "--keys-only", &format!("--rev={before}")]);
+    let found = get.output()?;
+    ensure!(found.stdout.starts_with(b"k/7\n"), "{found:?}");
+
     member.kill().await?;
     member.wipe()?;
     let mut restore = member.restore(&Program::etcdutl(), dir.path());
@@ -151,7 +156,48 @@ async fn the_next_leader_continues_the_archive() -> Result<()> {
     cluster.finish().await
 }
 
-/// The same with a bucket that is overloaded, refuses all requests, and loses connections during uploads.
+/// Regression: after somebody had deleted the archive, the leader uploaded useless entries for a day, and reported success.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_archive_begins_again() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let member = Member::start_with(archiving(dir.path()).arg("--archive-base-interval=24h")).await?;
+    let client = member.connect().await?;
+    archived(dir.path(), 1, put(&client, 5).await?).await?;
+    fs::remove_dir_all(dir.path().join("base"))?;
+    archived(dir.path(), 1, put(&client, 5).await?).await?;
+    ensure!(member.log().contains("check the newest state in the archive"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_archive_of_another_cluster_is_refused() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let owner = archiving_member(dir.path()).await?;
+    archived(dir.path(), 1, put(&owner.connect().await?, 5).await?).await?;
+    let other = archiving_member(dir.path()).await?;
+    put(&other.connect().await?, 5).await?;
+    eventually("the doctor reports the refusal", || async {
+        let mut doctor = Command::new(Program::etcdctl());
+        let report = doctor.args(["doctor", "--endpoints", &other.client_url()]).output()?;
+        ensure!(
+            String::from_utf8_lossy(&report.stdout).contains("cannot write to the archive"),
+            "{report:?}"
+        );
+        Ok(())
+    })
+    .await?;
+    ensure!(other.log().contains("the archive belongs to the cluster"));
+    ensure!(fs::read_dir(dir.path().join("base"))?.count() == 1);
+    Ok(())
+}
+
+/// Nothing is missing after a bucket was overloaded, refused all requests, and lost connections during uploads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_has_no_gap_after_faults_of_a_bucket() -> Result<()> {
     if !program().is_ours() {

@@ -45,6 +45,13 @@ impl PastSnapshot {
 }
 
 impl PastState {
+    /// Selects the state with this revision, unless a flag names a revision or a time.
+    pub fn default_to_revision(&mut self, revision: u64) {
+        if self.to_time.is_none() {
+            self.to_revision.get_or_insert(revision);
+        }
+    }
+
     /// Returns true if a flag selects a state.
     pub fn is_given(&self) -> bool {
         self.to_revision.is_some() || self.to_time.is_some() || self.branch.is_some()

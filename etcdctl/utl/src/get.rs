@@ -60,7 +60,7 @@ impl Get {
     /// # Errors
     /// With the texts of etcd's `get`, if that can fail in the same way.
     pub fn run(self, printer: impl FnOnce() -> Result<Printer, Failure>) -> Result<(), Failure> {
-        let Self { selection, past, keys, words } = self;
+        let Self { selection, mut past, keys, words } = self;
         let mut words = words.into_iter();
         let bytes = |word: OsString| Bytes::from(word.into_vec());
         let (path, key, end) = (words.next(), words.next().map(bytes), words.next().map(bytes));
@@ -84,6 +84,9 @@ impl Get {
         let path = file::path(&path);
         file::must_exist(path)?;
         let (keys, timeout) = (keys.read()?, Settings::default().lock_timeout);
+        if request.revision > 0 && (past.is_given() || is_archive(path)) {
+            past.default_to_revision(request.revision.cast_unsigned());
+        }
         let state = past.is_given().then(|| past.fetch(path, &object::temporary_directory(), keys.clone()));
         let state = state.transpose()?;
         let held = match &state {
@@ -108,10 +111,19 @@ impl Get {
     }
 }
 
+/// Returns true if the path looks like a directory or a folder in a bucket.
+fn is_folder(path: &Path) -> bool {
+    path.is_dir() || (object::url(path).is_some() && path.extension().is_none())
+}
+
+/// Returns true if the path is a folder, and not an object whose name has no extension.
+fn is_archive(path: &Path) -> bool {
+    is_folder(path) && !object::url(path).is_some_and(object::exists)
+}
+
 /// Adds the advice for an archive if the path is no file or object.
 fn explain(failure: Failure, path: &Path) -> Failure {
-    let is_folder = path.is_dir() || (object::url(path).is_some() && path.extension().is_none());
-    let Some(message) = failure.message.as_ref().filter(|_| is_folder) else { return failure };
+    let Some(message) = failure.message.as_ref().filter(|_| is_folder(path)) else { return failure };
     let advice = "for the archive of a cluster, use \"etcdutl snapshot get\" with --to-revision or --to-time";
     Failure { message: Some(format!("{message}: {advice}")), ..failure }
 }

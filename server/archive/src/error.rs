@@ -21,10 +21,39 @@ pub enum Error {
         /// The URL.
         url: String,
     },
+    /// Two branches have entries of the same period, and no branch was chosen.
+    #[error(
+        "the branches {earlier} and {later} were written at the same time, or a clock was wrong: choose one with --branch"
+    )]
+    Overlap {
+        /// The branch that began first.
+        earlier: Branch,
+        /// The other branch.
+        later: Branch,
+    },
+    /// The archive does not have the chosen branch.
+    #[error("the archive has no branch {branch}: `snapshot list` shows all branches")]
+    NoBranch {
+        /// The chosen branch.
+        branch: Branch,
+    },
+    /// The clock of the archive has reached the requested time more than once.
+    #[error(
+        "a member's clock was set back, so it passed {} at revision {first} and again at revision {last}: choose one \
+         with --to-revision", time::show(*time)
+    )]
+    ClockSetBack {
+        /// The requested time, in milliseconds since 1970.
+        time: u64,
+        /// The revision when the clock first reached this time.
+        first: i64,
+        /// The revision when the clock last reached it.
+        last: i64,
+    },
     /// The archive has several clusters, and no branch was chosen.
     #[error("the archive has several clusters: choose a branch with --branch: {}", list(branches))]
     SeveralClusters {
-        /// The newest branch of each cluster.
+        /// The branches of these clusters.
         branches: Vec<Branch>,
     },
     /// The first state is newer than the target.

@@ -17,6 +17,7 @@
 //! | [`catalog`] | lists the archive, and removes old objects |
 //! | [`save`] | writes objects |
 //! | [`restore`] | makes a snapshot file of the state at a revision or time |
+//! | `clocks` | finds the cases in which a time does not select one state |
 //! | [`time`] | times as text |
 //!
 //! Invariants
@@ -26,6 +27,7 @@
 //!     some of them. Then a new state follows the gap.
 
 pub mod catalog;
+mod clocks;
 mod error;
 pub mod names;
 pub mod part;

@@ -19,7 +19,7 @@ use state::{Options, Reader, State};
 use crate::catalog::{self, Listed};
 use crate::error::BaseError;
 use crate::part::Damage;
-use crate::{Base, Branch, Error, Log, Moment, Part, save};
+use crate::{Base, Branch, Error, Log, Moment, Part, clocks, save};
 
 /// The number of entries that are applied at once. This limits the memory for their results.
 const GROUP_ENTRIES_MAX: u64 = 4096;
@@ -71,9 +71,18 @@ pub async fn snapshot(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Restored, Error> {
     let bases = catalog::all_bases(store).await?;
-    let (history, chosen) = choose(store, &bases, branch, target)?;
+    let (history, chosen) = choose(store, &bases, branch, target).await?;
     let base = history[chosen].name;
-    let logs = logs_after(store, history, chosen).await?;
+    // All entries are listed: while a state is written, they still refer to an earlier one, which may be removed by now.
+    let mut listed = catalog::logs(store, base.branch).await?;
+    listed.sort_by_key(|log| (log.name.end.index, log.name.first));
+    if let Target::Time(time) = target {
+        clocks::check_time(store, history, &listed, time).await?;
+    }
+    // Only the entries between this state and the next one may be needed.
+    let next = history.get(chosen + 1).map_or(u64::MAX, |next| next.name.at.index);
+    let logs = listed.into_iter().map(|log| log.name);
+    let logs: Vec<Log> = logs.filter(|log| log.end.index > base.at.index && log.first <= next).collect();
     let newest = logs.iter().map(|log| log.end.index).max().unwrap_or(0);
     let last = match target {
         Target::Newest => catalog::end_without_gap(base.at, logs.clone()).index,
@@ -112,7 +121,7 @@ pub async fn snapshot(
 }
 
 /// Returns the states of the chosen branch, and the position of the newest state before the target.
-fn choose<'a>(
+async fn choose<'a>(
     store: &Store,
     bases: &'a [Listed<Base>],
     branch: Option<Branch>,
@@ -120,9 +129,12 @@ fn choose<'a>(
 ) -> Result<(&'a [Listed<Base>], usize), Error> {
     let mut branches: Vec<&[Listed<Base>]> = bases.chunk_by(|a, b| a.name.branch == b.name.branch).collect();
     branches.retain(|bases| branch.is_none_or(|branch| bases[0].name.branch == branch));
-    branches.sort_by_key(|bases| bases[0].name.at.time);
+    branches.sort_by_key(|bases| clocks::start_of(bases));
     let Some(first) = branches.first().map(|bases| bases[0].name) else {
-        return Err(Error::NoArchive { url: store.url().to_owned() });
+        return Err(match branch {
+            Some(branch) if !bases.is_empty() => Error::NoBranch { branch },
+            _ => Error::NoArchive { url: store.url().to_owned() },
+        });
     };
     if branches.iter().any(|bases| bases[0].name.branch.cluster_id != first.branch.cluster_id) {
         return Err(Error::SeveralClusters {
@@ -134,25 +146,16 @@ fn choose<'a>(
         Target::Time(time) => bases.iter().rposition(|base| base.name.at.time <= time),
         Target::Revision(revision) => bases.iter().rposition(|base| base.name.at.revision <= revision),
     };
-    let found = branches.iter().rev().find_map(|bases| Some((*bases, before(bases)?)));
+    let found = branches.iter().enumerate().rev().find_map(|(at, bases)| Some((at, before(bases)?)));
     let Moment { revision, time, .. } = first.at;
-    found.ok_or(Error::TooEarly { revision, time })
-}
-
-/// The log entries that may be needed to go from a state to the next one.
-async fn logs_after(store: &Store, history: &[Listed<Base>], chosen: usize) -> Result<Vec<Log>, Error> {
-    let Base { branch, at } = history[chosen].name;
-    // All entries are listed: while a state is written, they still refer to an earlier one, which may be removed by now.
-    let logs = catalog::logs(store, branch).await?.into_iter().map(|log| log.name);
-    let next = history.get(chosen + 1).map_or(u64::MAX, |next| next.name.at.index);
-    let mut logs: Vec<Log> = logs.filter(|log| log.end.index > at.index && log.first <= next).collect();
-    logs.sort_by_key(|log| (log.end.index, log.first));
-    Ok(logs)
+    let (at, base) = found.ok_or(Error::TooEarly { revision, time })?;
+    clocks::check_earlier_branches(store, &branches[..at], branches[at]).await?;
+    Ok((branches[at], base))
 }
 
 /// The last entry that was applied before a time; 0 if all are later. `logs` must be ordered by their last entries.
 ///
-/// A clock may have been set back. So the last known time before `time` counts, in the order of the log, and not the
+/// The clocks of two leaders may differ a little. So the last known time before `time` counts, in the order of the log, and not the
 /// first one after it.
 async fn last_entry_before(store: &Store, logs: &[Log], time: u64) -> Result<u64, Error> {
     let until = logs.iter().rposition(|log| log.end.time <= time).map_or(0, |at| at + 1);

@@ -10,6 +10,9 @@ use std::time::Duration;
 use archive::restore::{self, Target};
 use archive::{Branch, Error, Moment, Part, catalog, save, time};
 use objects::Store;
+use prost::Message;
+use proto::command::{Command, command::Op};
+use proto::etcdserverpb::PutRequest;
 use rand::RngExt;
 use snapshot::bbolt::Database;
 use snapshot::schema::Bucket;
@@ -115,8 +118,7 @@ fn every_restored_state_is_one_that_the_cluster_had() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let mut generator = Generator::new(seed);
-            let dir = tempfile::tempdir().expect("a temporary directory");
-            let store = Store::open(&format!("file://{}", dir.path().display())).expect("a store");
+            let (_dir, store) = temporary_store();
             let history = archive(&mut generator, &store).await;
             let periods = catalog::periods(&store).await.expect("listed");
             assert_eq!(periods.len(), 1, "there is no gap: {periods:?}");
@@ -149,11 +151,62 @@ fn every_restored_state_is_one_that_the_cluster_had() {
     });
 }
 
+/// Archives a branch. It has a state at the first of the times, and one put at each further time.
+async fn archive_puts(store: &Store, branch: Branch, times: &[u64]) {
+    let (mut world, start) = (World::new(8 << 20), times[0]);
+    world.append(vec![EntryBody::Blank]);
+    save::base(store, branch, world.reader().clone(), move || start).await.expect("written");
+    for &time in &times[1..] {
+        let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        world.append(vec![EntryBody::Command(Command::from(put).encode_to_vec().into())]);
+        let now = Moment { index: world.log.len() as u64, revision: world.model.revision, time };
+        let part = Part { branch, entries: world.log[world.log.len() - 1..].to_vec(), moments: vec![now] };
+        save::log(store, 1, part, now).await.expect("written");
+    }
+}
+
+fn temporary_store() -> (tempfile::TempDir, Store) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let store = Store::open(&format!("file://{}", dir.path().display())).expect("a store");
+    (dir, store)
+}
+
+/// Regression: a clock was behind for a while. A restore to an earlier, correct time gave the state after the mistake.
+#[tokio::test]
+async fn a_time_that_the_clock_showed_twice_is_refused() {
+    let (_dir, store) = temporary_store();
+    archive_puts(&store, BRANCH, &[100_000, 110_000, 120_000, 5_000, 130_000]).await;
+    let found = restored(&store, Target::Time(115_000)).await;
+    assert!(matches!(found, Err(Error::ClockSetBack { first: 2, last: 4, .. })), "{found:?}");
+    assert_eq!(restored(&store, Target::Time(135_000)).await.expect("restored").1.revision, 5);
+}
+
+/// Regression: the newest state came from an abandoned branch, because its member's clock was ahead.
+#[tokio::test]
+async fn a_branch_from_the_future_is_not_the_newest() {
+    let ((_dir, store), tomorrow) = (temporary_store(), time::now() + 86_400_000);
+    archive_puts(&store, BRANCH, &[tomorrow, tomorrow + 1, tomorrow + 2]).await;
+    // The times of files have a coarse resolution.
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    archive_puts(&store, Branch { id: 1, ..BRANCH }, &[time::now(); 2]).await;
+    assert_eq!(restored(&store, Target::Newest).await.expect("restored").1.revision, 2);
+}
+
+/// Regression: a restored copy ran beside its original, with the same id. The newest state came from the copy.
+#[tokio::test]
+async fn branches_of_the_same_period_need_a_choice() {
+    let (_dir, store) = temporary_store();
+    archive_puts(&store, BRANCH, &[100_000, 110_000, 300_000]).await;
+    archive_puts(&store, Branch { id: 1, ..BRANCH }, &[200_000, 210_000]).await;
+    let found = restored(&store, Target::Newest).await;
+    assert!(matches!(found, Err(Error::Overlap { .. })), "{found:?}");
+    assert_eq!(restored(&store, Target::Time(150_000)).await.expect("before the copy").1.revision, 2);
+}
+
 /// Each problem has an error that names it.
 #[tokio::test]
 async fn missing_and_damaged_objects_are_named() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let store = Store::open(&format!("file://{}", dir.path().display())).expect("a store");
+    let (_dir, store) = temporary_store();
     let error = async |target| restored(&store, target).await.expect_err("refused").to_string();
     assert!(error(Target::Newest).await.contains("there is no archive"));
 
@@ -180,6 +233,9 @@ async fn missing_and_damaged_objects_are_named() {
     let foreign = save::base(&store, other, world.reader().clone(), time::now).await.expect("written");
     let found = error(Target::Newest).await;
     assert!(found.contains("several clusters") && found.contains(&other.to_string()), "{found}");
+    let unknown = Some(Branch { cluster_id: 1, id: 1 });
+    let found = restore::snapshot(&store, unknown, Target::Newest, copy.path(), &mut |_, _| {}).await;
+    assert!(matches!(found, Err(Error::NoBranch { .. })), "{found:?}");
     store.remove(&foreign.to_string()).await.expect("removed");
 
     let damaged = save::log(&store, 3, part(5..8), end).await.expect("written").to_string();

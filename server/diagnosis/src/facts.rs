@@ -62,6 +62,8 @@ pub struct Member {
     pub hash: Option<Hash>,
     /// The number of seconds for which it has sent no snapshot, at least.
     pub seconds_without_snapshot: Option<f64>,
+    /// True if it leads and cannot write to the archive.
+    pub archive_failing: bool,
 }
 
 /// A clock, compared with the observer's.
@@ -152,6 +154,7 @@ impl Member {
             certificates: Vec::new(),
             hash: None,
             seconds_without_snapshot: None,
+            archive_failing: false,
         }
     }
 
@@ -173,6 +176,7 @@ impl Member {
     /// since 1970.
     pub fn add_health(&mut self, health: &insight::Health, asked: f64, answered: f64) {
         let running = health.running_nanos as f64 / 1e9;
+        self.archive_failing = health.archive_failing;
         let now = health.unix_nanos as f64 / 1e9;
         self.needs_defrag = false;
         self.has_vote = Some(health.has_vote);

@@ -17,6 +17,7 @@ const BACKUP_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
 const NO_SPACE: &str = "server/docs/emergencies.md#no-space-is-left";
 const BACKUPS: &str = "server/docs/backups.md";
+const ARCHIVE: &str = "server/docs/archive.md";
 
 /// Checks the data of the members.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
@@ -25,6 +26,7 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(cluster.members.iter().filter_map(unused));
     findings.extend(different_data(cluster));
     findings.extend(backup(cluster));
+    findings.extend(cluster.members.iter().filter_map(archive));
     findings
 }
 
@@ -189,6 +191,15 @@ fn different_data(cluster: &Cluster) -> Vec<Finding> {
         Some(finding)
     };
     comparable.into_iter().filter_map(finding).collect()
+}
+
+fn archive(member: &Member) -> Option<Finding> {
+    let advice = "Its log has the reason, in the line \"cannot write to the archive\". After 1 GiB of further writes, \
+                  the archive has a gap.";
+    member.archive_failing.then(|| {
+        let fact = format!("{} cannot write to the archive", member.label());
+        Finding::warning("archive", fact, advice).of(member).see(ARCHIVE)
+    })
 }
 
 /// Only known if all members answered, and count the snapshots that they send.

@@ -121,7 +121,8 @@ impl Error {
         let reason = match element(text, "Message") {
             Some(message) if !message.is_empty() => format!("{message} ({code})"),
             _ if !code.is_empty() => code.to_owned(),
-            _ => text.split("<?xml").next().unwrap_or_default().trim_end_matches([' ', ':']).to_owned(),
+            // Without the body, which may be a whole page of a proxy.
+            _ => text.split(['<', '\n']).next().unwrap_or_default().trim_end_matches([' ', ':']).to_owned(),
         };
         match code {
             "NoSuchBucket" | "ContainerNotFound" => return Self::NoBucket { url, reason },

@@ -7,6 +7,7 @@ metrics! {
         disk_full: gauge "quorate_disk_full" "Whether this member refuses writes because its disk is full: 1 yes, 0 no.";
         log_disk_hangs: gauge "quorate_log_disk_hangs" "Whether the disk of the Raft log has not answered for two seconds: 1 yes, 0 no.";
         archived_until: gauge "quorate_archive_complete_until_seconds" "Unix time of the last successful upload to the archive. 0: this member has not led since its start, or there is no archive.";
+        archive_failing: gauge "quorate_archive_failing" "Whether this member leads and cannot write to the archive: 1 yes, 0 no.";
         archive_failures: counter "quorate_archive_failures_total" "Failed uploads to the archive.";
         archive_gaps: counter "quorate_archive_gaps_total" "Gaps in the archive, because the object store was away for too long.";
         log_bytes: gauge "quorate_log_size_in_bytes" "Size of the Raft log's files.";

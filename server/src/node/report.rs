@@ -49,6 +49,7 @@ impl Node {
             disk_free_bytes: condition.disk_free_bytes,
             disk_bytes: condition.disk_bytes,
             snapshot_unix_seconds: INSIGHT.snapshot_sent(),
+            archive_failing: METRICS.own.archive_failing.get() != 0,
             certificates: condition.certificates,
             recent: INSIGHT.history.intervals(),
             silent_peers: self.raft().silent_peers().into_iter().map(silent_peer).collect(),
