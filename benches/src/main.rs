@@ -105,6 +105,13 @@ enum Via {
     Followers,
 }
 
+/// A cluster has a table for each of these groups, with the CPU time and the memory of its members.
+const GROUPS: [(Via, &str); 3] = [
+    (Via::All, "ours / etcd"),
+    (Via::Leader, "ours / etcd, leader"),
+    (Via::Followers, "ours / etcd, followers"),
+];
+
 const CASES: [Case; 13] = [
     Case::Put(1),
     Case::Put(100),
@@ -153,14 +160,19 @@ impl Side {
         Ok(Self { cluster, channels })
     }
 
-    /// Connections to the chosen members, in turns.
-    async fn channels(&mut self, via: Via) -> Result<Vec<Channel>> {
-        let leader = self.cluster.leader().await?;
-        let members = match via {
+    /// The positions of the chosen members in the cluster.
+    fn members(&self, via: Via, leader: usize) -> Vec<usize> {
+        match via {
             Via::All => self.cluster.others(&[]),
             Via::Leader => vec![leader],
             Via::Followers => self.cluster.others(&[leader]),
-        };
+        }
+    }
+
+    /// Connections to the chosen members, in turns.
+    async fn channels(&mut self, via: Via) -> Result<Vec<Channel>> {
+        let leader = self.cluster.leader().await?;
+        let members = self.members(via, leader);
         ensure!(!members.is_empty(), "a single member has no followers");
         let each = (0..CONNECTIONS).flat_map(|at| members.iter().map(move |&member| (member, at)));
         Ok(each.filter_map(|(member, at)| self.channels[member].get(at).cloned()).collect())
@@ -175,14 +187,20 @@ impl Side {
         self.pids()?.into_iter().map(usage).sum()
     }
 
-    async fn turn(&mut self, (case, via): (Case, Via), data: Data, scale: f64) -> Result<Turn> {
+    /// Runs a case. Returns the turn once for each of [`GROUPS`], with the resources of those members.
+    async fn turn(&mut self, (case, via): (Case, Via), data: Data, scale: f64) -> Result<Vec<Turn>> {
         let channels = self.channels(via).await?;
-        for pid in self.pids()? {
-            reset_peak(pid)?;
-        }
-        let before = self.usage()?;
+        let (pids, leader) = (self.pids()?, self.cluster.leader().await?);
+        pids.iter().copied().try_for_each(reset_peak)?;
+        let of_each = || pids.iter().copied().map(usage).collect::<Result<Vec<_>>>();
+        let before = of_each()?;
         let seen = case.run(&channels, data, scale).await?;
-        Ok(Turn { seen, before, after: self.usage()? })
+        let after = of_each()?;
+        let turns = GROUPS.map(|(group, _)| {
+            let sum = |each: &[Usage]| self.members(group, leader).into_iter().map(|at| each[at]).sum();
+            Turn { seen: seen.clone(), before: sum(&before), after: sum(&after) }
+        });
+        Ok(turns.into())
     }
 }
 
@@ -411,7 +429,7 @@ async fn main() -> Result<()> {
             loaded.rss >> 20,
         );
     }
-    let mut outcomes = Vec::new();
+    let mut outcomes = GROUPS.map(|_| Vec::new());
     let cases: Vec<(Case, Via, &str)> = if args.members == 1 {
         CASES.iter().map(|case| (*case, Via::All, case.name())).collect()
     } else {
@@ -429,9 +447,15 @@ async fn main() -> Result<()> {
             pairs.push((ours, etcd));
         }
         eprintln!("{name} done");
-        outcomes.push(Outcome { case: name.to_owned(), pairs });
+        for (group, outcomes) in outcomes.iter_mut().enumerate() {
+            let pairs = pairs.iter().map(|(ours, etcd)| (ours[group].clone(), etcd[group].clone()));
+            outcomes.push(Outcome { case: name.to_owned(), pairs: pairs.collect() });
+        }
     }
-    println!("\n{}", table(&outcomes, "ours / etcd"));
+    let tables = if args.members == 1 { 1 } else { GROUPS.len() };
+    for (outcomes, (_, title)) in outcomes.iter().zip(GROUPS).take(tables) {
+        println!("\n{}", table(outcomes, title));
+    }
     for (name, side) in [("ours", &mut ours), ("etcd", &mut etcd)] {
         for at in 0..side.cluster.len() {
             side.cluster[at].kill().await?;
@@ -443,7 +467,7 @@ async fn main() -> Result<()> {
         side.cluster.ready().await?;
         println!("{name}: serves {:.2} s after a start that follows kill -9", start.elapsed().as_secs_f64());
     }
-    args.write_plot(&benches::plot::ratios(&outcomes))?;
+    args.write_plot(&benches::plot::ratios(&outcomes[0]))?;
     // This also checks that all members have the same data.
     ours.cluster.finish().await?;
     etcd.cluster.finish().await

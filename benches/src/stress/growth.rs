@@ -11,7 +11,7 @@ use crate::cases::{Data, PREFIX, load_part, loaded_key, value};
 use crate::load::connect;
 
 /// The time limit for each step of the load.
-const LOAD_MAX: Duration = Duration::from_mins(6);
+const LOAD_MAX: Duration = Duration::from_mins(40);
 /// After each step, a client overwrites this many random keys in a second.
 const PUTS_PER_SECOND: f64 = 1000.0;
 
