@@ -2,7 +2,7 @@
 //!
 //! Only the leader compacts, so that a cluster compacts once. Two modes are
 //! etcd's: `periodic` keeps all revisions of a period, `revision` keeps a fixed
-//! number of them. The mode `growth` compacts when the database has grown.
+//! number of them. The mode `growth` compacts when old revisions need too much space.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,14 +26,9 @@ const GROWTH_INTERVAL: Duration = Duration::from_secs(30);
 /// The mode `growth` keeps the revisions of this many polling intervals. A watcher that was disconnected for a moment
 /// finds all events since then.
 const GROWTH_KEPT: usize = 10;
-
-/// The state of the database at a poll.
-#[derive(Debug, Clone, Copy)]
-struct Polled {
-    revision: i64,
-    /// Bytes, including old revisions.
-    in_use: i64,
-}
+/// The mode `growth` reads the whole index to measure the old revisions. The pause after a measurement is at least this
+/// many times as long as the measurement.
+const PAUSE_FACTOR: u32 = 20;
 
 /// Decides when to compact, and to which revision.
 #[derive(Debug)]
@@ -46,32 +41,42 @@ enum Plan {
 #[derive(Debug)]
 struct Growth {
     percent: i64,
-    /// The smallest size since the last compaction. A compaction frees space over some time.
-    smallest: i64,
     /// The revision at each poll, the oldest first.
     samples: VecDeque<i64>,
     last: i64,
+    /// The earliest time of the next measurement.
+    paused_until: Instant,
 }
 
 impl Growth {
-    fn new(percent: i64) -> Self {
-        Self { percent, smallest: i64::MAX, samples: VecDeque::new(), last: 0 }
+    fn new(percent: i64, now: Instant) -> Self {
+        Self { percent, samples: VecDeque::new(), last: 0, paused_until: now }
     }
 
-    fn poll(&mut self, now: Polled) -> Option<i64> {
-        self.smallest = self.smallest.min(now.in_use);
-        self.samples.push_back(now.revision);
+    /// Returns the revision up to which a compaction is allowed. [`Growth::is_needed`] decides about it.
+    fn poll(&mut self, revision: i64) -> Option<i64> {
+        self.samples.push_back(revision);
         if self.samples.len() > GROWTH_KEPT + 1 {
             self.samples.pop_front();
         }
-        let grown = now.in_use - self.smallest > self.smallest.saturating_mul(self.percent) / 100;
         let oldest = self.samples[0];
-        (grown && self.samples.len() > GROWTH_KEPT && oldest > self.last).then_some(oldest)
+        (self.samples.len() > GROWTH_KEPT && oldest > self.last).then_some(oldest)
     }
 
-    fn done(&mut self, revision: i64) {
-        self.last = revision;
-        self.smallest = i64::MAX;
+    /// Returns true if the old revisions exceed their share, or if the quota is nearly reached.
+    async fn is_needed(&mut self, node: &Node) -> bool {
+        if node.quota().is_nearly_reached() {
+            return true;
+        }
+        let began = Instant::now();
+        if began < self.paused_until {
+            return false;
+        }
+        let measured = node.read_whole(|reader| reader.view().live_and_superseded_bytes()).await;
+        self.paused_until = Instant::now() + began.elapsed() * PAUSE_FACTOR;
+        measured
+            .inspect_err(|failure| warn!(%failure, "cannot measure the size of old revisions"))
+            .is_ok_and(|(live, superseded)| superseded > live.saturating_mul(self.percent) / 100)
     }
 }
 
@@ -125,7 +130,7 @@ impl Plan {
         match kept {
             AutoCompaction::Periodic(period) => Self::Periodic(Periodic::new(period, now)),
             AutoCompaction::Revision(keep) => Self::Revision { keep, last: 0 },
-            AutoCompaction::Growth(percent) => Self::Growth(Growth::new(percent)),
+            AutoCompaction::Growth(percent) => Self::Growth(Growth::new(percent, now)),
         }
     }
 
@@ -137,14 +142,14 @@ impl Plan {
         }
     }
 
-    fn poll(&mut self, now: Instant, polled: Polled) -> Option<i64> {
+    fn poll(&mut self, now: Instant, revision: i64) -> Option<i64> {
         match self {
-            Self::Periodic(periodic) => periodic.poll(now, polled.revision),
+            Self::Periodic(periodic) => periodic.poll(now, revision),
             Self::Revision { keep, last } => {
-                let target = polled.revision - *keep;
+                let target = revision - *keep;
                 (target > 0 && target != *last).then_some(target)
             }
-            Self::Growth(growth) => growth.poll(polled),
+            Self::Growth(growth) => growth.poll(revision),
         }
     }
 
@@ -152,7 +157,7 @@ impl Plan {
         match self {
             Self::Periodic(periodic) => periodic.done(now, revision),
             Self::Revision { last, .. } => *last = revision,
-            Self::Growth(growth) => growth.done(revision),
+            Self::Growth(growth) => growth.last = revision,
         }
     }
 }
@@ -169,9 +174,13 @@ pub async fn run(node: Node, kept: AutoCompaction, mut stop: watch::Receiver<boo
             () = stopped(&mut stop) => return,
         }
         // Followers take samples too, so that a new leader can continue in the middle of a period.
-        let polled = Polled { revision: node.revision(), in_use: node.reader().bytes_in_use() };
-        let Some(revision) = plan.poll(Instant::now(), polled) else { continue };
+        let Some(revision) = plan.poll(Instant::now(), node.revision()) else { continue };
         if !node.is_leader() {
+            continue;
+        }
+        if let Plan::Growth(growth) = &mut plan
+            && !growth.is_needed(&node).await
+        {
             continue;
         }
         let request = pb::CompactionRequest { revision, physical: false };
@@ -189,6 +198,7 @@ pub async fn run(node: Node, kept: AutoCompaction, mut stop: watch::Receiver<boo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::test_member::TestMember;
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -242,39 +252,47 @@ mod tests {
     #[test]
     fn the_mode_revision_keeps_a_number_of_revisions() {
         let now = Instant::now();
-        let at = |revision| Polled { revision, in_use: 0 };
         let mut plan = Plan::new(AutoCompaction::Revision(1000), now);
-        assert_eq!(plan.poll(now, at(900)), None);
-        assert_eq!(plan.poll(now, at(1500)), Some(500));
+        assert_eq!(plan.poll(now, 900), None);
+        assert_eq!(plan.poll(now, 1500), Some(500));
         plan.done(now, 500);
-        assert_eq!(plan.poll(now, at(1500)), None);
-        assert_eq!(plan.poll(now, at(1600)), Some(600));
+        assert_eq!(plan.poll(now, 1500), None);
+        assert_eq!(plan.poll(now, 1600), Some(600));
     }
 
-    #[test]
-    fn the_mode_growth_compacts_when_the_database_has_grown() {
-        let mut growth = Growth::new(50);
-        // 1,000 bytes are live, and each poll finds 40 more bytes of old revisions. A compaction deletes those up to
-        // its revision within one interval.
-        let (mut deleted_to, mut compactions) = (0, Vec::new());
-        for revision in 1..=60 {
-            let polled = Polled { revision, in_use: 1000 + 40 * (revision - deleted_to) };
-            if let Some(target) = growth.poll(polled) {
-                compactions.push((revision, target));
-                growth.done(target);
-                deleted_to = target;
-            }
+    /// Regression: the size after a start, or after a compaction that freed nothing, counted as the size of the live data.
+    /// So a database full of old revisions was never compacted.
+    #[tokio::test]
+    async fn the_mode_growth_compacts_when_old_revisions_exceed_their_share() {
+        let member = TestMember::leading(|settings| settings.quota_bytes = 1 << 20).await;
+        let node = &member.node;
+        let put = async |key: u8, len| {
+            let put =
+                pb::PutRequest { key: vec![key].into(), value: vec![0; len].into(), ..Default::default() };
+            node.propose(Encoded::new(Op::Put(put))).await.expect("applied");
+        };
+        // A new plan for each question, as after a start.
+        let is_needed = async |percent| Growth::new(percent, Instant::now()).is_needed(node).await;
+        for key in 1..=10 {
+            put(key, 1000).await;
         }
-        // The revisions of ten intervals stay. So 1,440 bytes remain, and may grow by 720. This takes 19 intervals.
-        assert_eq!(compactions, [(15, 5), (35, 25), (55, 45)]);
+        assert!(!is_needed(1).await, "new keys are no reason");
+        for key in 1..=6 {
+            assert_eq!(is_needed(45).await, key > 5);
+            put(key, 1000).await;
+        }
+        assert!(!is_needed(100).await);
+        put(11, 900_000).await;
+        assert!(is_needed(100).await, "the quota is nearly reached");
+        member.end().await;
     }
 
     #[test]
     fn the_mode_growth_keeps_young_revisions() {
-        let mut growth = Growth::new(1);
+        let mut growth = Growth::new(1, Instant::now());
         for revision in 1..=GROWTH_KEPT as i64 {
-            assert_eq!(growth.poll(Polled { revision, in_use: 1000 * revision }), None);
+            assert_eq!(growth.poll(revision), None);
         }
-        assert_eq!(growth.poll(Polled { revision: 100, in_use: 100_000 }), Some(1));
+        assert_eq!(growth.poll(100), Some(1));
     }
 }

@@ -10,6 +10,9 @@ use crate::shutdown::fatal;
 /// The cost of a lease in bytes. The state machine computes the cost of puts and transactions.
 pub const LEASE_COST: usize = 64;
 
+/// From this percentage on, the quota is nearly reached.
+pub const NEARLY_REACHED_PERCENT: i64 = 80;
+
 /// The limit and the size that is compared with it.
 pub struct Quota {
     /// The limit for this member. It counts if the cluster has none.
@@ -69,6 +72,11 @@ impl Quota {
     /// Whether this number of bytes reaches the quota.
     pub fn is_exceeded_by(&self, in_use: i64) -> bool {
         self.limit().is_exceeded(in_use)
+    }
+
+    /// Returns true if at least [`NEARLY_REACHED_PERCENT`] of the quota are in use.
+    pub fn is_nearly_reached(&self) -> bool {
+        self.used_percent(self.in_use()).is_some_and(|used| used >= NEARLY_REACHED_PERCENT)
     }
 
     /// The percentage of the quota that this number of bytes needs. `None`: there is no limit.

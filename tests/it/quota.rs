@@ -1,13 +1,15 @@
 //! The storage quota and its NOSPACE alarm.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, CompactionRequest, DeleteRangeRequest, StatusRequest};
+use proto::v3electionpb::CampaignRequest;
 use tests::{Client, Cluster, Member, Options, Program, Shape, eventually};
 use tonic::Code;
 
-use crate::program;
+use crate::{program, raw};
 
 const NOSPACE: i32 = 1;
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
@@ -63,6 +65,47 @@ async fn the_quota_can_be_raised_without_a_restart() -> Result<()> {
     member.start_again().await?;
     let status = member.connect().await?.maintenance.status(StatusRequest {}).await?.into_inner();
     ensure!(status.db_size_quota == 1 << 30, "{status:?}");
+    Ok(())
+}
+
+/// Regression test: the alarm stayed while the member that had raised it was down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_alarm_ends_without_the_member_that_raised_it() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start(Shape::new(program(), 3).arg("--quota-backend-bytes=1048576")).await?;
+    let client = cluster.client(0);
+    eventually("the quota is reached", || async {
+        let refused = client.put("k", vec![b'x'; 1_400_000]).await.expect_err("more than the quota");
+        ensure!(refused.message() == FULL && !alarms(&client).await?.is_empty(), "{refused}");
+        Ok(())
+    })
+    .await?;
+    cluster[0].kill().await?;
+    // The database is empty. The alarm ends after it has had space for a minute.
+    tokio::time::sleep(Duration::from_secs(55)).await;
+    let client = cluster.client(1);
+    eventually("writes succeed again", || async { Ok(client.put("k", "v").await?) }).await?;
+    Ok(())
+}
+
+/// Regression test: the names of elections were not limited.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_prefix_refuses_puts_and_campaigns() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let member = Member::start_with(Options::new(program()).arg("--prefix-quotas=/t/*/=1000")).await?;
+    let client = member.connect().await?;
+    client.put("/t/a/1", [b'x'; 900]).await?;
+    let refused = client.put("/t/a/2", [b'x'; 900]).await.expect_err("the prefix is full");
+    ensure!(refused.code() == Code::ResourceExhausted && refused.message().contains("/t/a/"), "{refused}");
+    client.put("/t/b/1", [b'x'; 900]).await?;
+    let campaign = CampaignRequest { name: "/t/a/e".into(), lease: 0, value: vec![b'x'; 900].into() };
+    let connection = raw::Connection::open(&member.client_url()).await?;
+    let status = connection.begin("/v3electionpb.Election/Campaign", &campaign, &[]).await?.finish().await?;
+    ensure!(status.message().contains("/t/a/"), "{status}");
     Ok(())
 }
 

@@ -65,7 +65,7 @@ impl Group {
                 };
                 let size = text(size);
                 let bytes = parse(&size).ok_or_else(|| {
-                    Failure::args(format!("{size:?} is no size of at least 1 MiB: try 8GiB, none or flag"))
+                    Failure::args(format!("{size:?} is not a whole number with a unit, or less than 1 MiB: try 1536MiB, 8GiB, none or flag"))
                 })?;
                 set(&globals.into_settings(&[])?, bytes).await
             }

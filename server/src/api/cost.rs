@@ -19,6 +19,9 @@ const SAMPLE: i64 = 128;
 const ROW_BYTES: usize = 128;
 /// A read remembers this many rows, unless it sorts them.
 const REMEMBERED_MAX: usize = 4096;
+/// A response with up to this many single keys needs no estimate. So the transactions of Kubernetes read the index only
+/// once.
+const SINGLE_KEYS_MAX: usize = 2;
 
 /// The memory for a range and its response, in bytes. The response is sent in pieces of at most `piece_max` bytes.
 ///
@@ -39,38 +42,46 @@ pub fn of_range(view: &View, query: &Query, piece_max: usize) -> Result<usize, F
 }
 
 /// The memory for the rows in the response to a transaction, in bytes. Such a response is never sent in pieces.
-/// Operations on a single key count nothing.
 ///
 /// # Errors
 /// When the index cannot be read.
 pub fn of_txn(node: &Node, txn: &pb::TxnRequest) -> Result<usize, Failure> {
-    let branch = |operations: &[pb::RequestOp]| -> Result<usize, Failure> {
+    of_branches(node, txn, &mut 0)
+}
+
+/// `single_keys` counts the operations so far that return a single key.
+fn of_branches(node: &Node, txn: &pb::TxnRequest, single_keys: &mut usize) -> Result<usize, Failure> {
+    let mut branch = |operations: &[pb::RequestOp]| -> Result<usize, Failure> {
         operations.iter().try_fold(0_usize, |sum, operation| {
-            let bytes = match &operation.request {
+            let (key, range_end, limit) = match &operation.request {
                 Some(Request::RequestRange(range)) if !range.count_only => {
-                    of_rows(node, &range.key, &range.range_end, range.limit)?
+                    (&range.key, &range.range_end, range.limit)
                 }
                 Some(Request::RequestDeleteRange(delete)) if delete.prev_kv => {
-                    of_rows(node, &delete.key, &delete.range_end, 0)?
+                    (&delete.key, &delete.range_end, 0)
                 }
-                Some(Request::RequestTxn(inner)) => of_txn(node, inner)?,
-                _ => 0,
+                Some(Request::RequestPut(put)) if put.prev_kv => (&put.key, &Bytes::new(), 0),
+                Some(Request::RequestTxn(inner)) => {
+                    return Ok(sum.saturating_add(of_branches(node, inner, single_keys)?));
+                }
+                _ => return Ok(sum),
             };
-            Ok(sum.saturating_add(bytes))
+            *single_keys += usize::from(range_end.is_empty());
+            if range_end.is_empty() && *single_keys <= SINGLE_KEYS_MAX {
+                return Ok(sum);
+            }
+            Ok(sum.saturating_add(of_rows(node, key, range_end, limit)?))
         })
     };
     // It is unknown which branch will run.
     Ok(branch(&txn.success)?.max(branch(&txn.failure)?))
 }
 
-/// The memory for a response with the rows of a range, in bytes. 0 for a single key.
+/// The memory for a response with the rows of a range, in bytes.
 ///
 /// # Errors
 /// When the index cannot be read.
 pub fn of_rows(node: &Node, key: &Bytes, range_end: &Bytes, limit: i64) -> Result<usize, Failure> {
-    if range_end.is_empty() {
-        return Ok(0);
-    }
     let (rows, row_len) = size(&node.serializable_view(), &KeyRange::parse(key.clone(), range_end.clone()))?;
     let rows = usize::try_from(limit).ok().filter(|limit| *limit > 0).map_or(rows, |max| max.min(rows));
     // The rows are decoded first, and then encoded into the response.
@@ -83,4 +94,32 @@ fn size(view: &View, range: &KeyRange) -> Result<(usize, usize), Failure> {
     let rows = view.range(&sample).map_err(read_failure)??;
     let average = rows.encoded_len().div_ceil(rows.len().max(1));
     Ok((usize::try_from(rows.count).unwrap_or(0), average))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::command::command::Op;
+
+    use super::*;
+    use crate::node::Encoded;
+    use crate::node::test_member::TestMember;
+
+    /// Regression: a transaction that read a large key 127 times took no memory.
+    #[tokio::test]
+    async fn many_single_keys_count() {
+        let member = TestMember::leading(|_settings| {}).await;
+        let put = pb::PutRequest { key: "k".into(), value: vec![0; 100_000].into(), ..Default::default() };
+        member.node.propose(Encoded::new(Op::Put(put))).await.expect("applied");
+        let get = Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() });
+        let txn = |request, times| pb::TxnRequest {
+            success: vec![pb::RequestOp { request: Some(request) }; times],
+            ..Default::default()
+        };
+        let nested = Request::RequestTxn(txn(get.clone(), 1));
+        assert_eq!(of_txn(&member.node, &txn(get.clone(), 1)), Ok(0));
+        for request in [get, nested] {
+            assert!(of_txn(&member.node, &txn(request, 50)).expect("no fault") >= 50 * 100_000);
+        }
+        member.end().await;
+    }
 }

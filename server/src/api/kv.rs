@@ -35,7 +35,7 @@ pub async fn put(call: &Call<'_>, message: Bytes) -> Answer {
     let node = call.admit()?.node;
     node.check_quota(txn::put_cost(&request)).await?;
     validate::put(&request).map_err(Invalid::Request)?;
-    node.admit_put(&request)?;
+    node.admit_put(&request).await?;
     let _part = spans::part("put").text("key", &request.key);
     drop(request);
     let timed = timing::PUT.start();
@@ -55,7 +55,7 @@ pub async fn delete_range(call: &Call<'_>, message: Bytes) -> Answer {
     let Op::DeleteRange(request) = op else { return Err(wrong_command()) };
     let node = call.admit()?.node;
     validate::delete_range(&request).map_err(Invalid::Request)?;
-    let memory = match request.prev_kv {
+    let memory = match request.prev_kv && !request.range_end.is_empty() {
         true => cost::of_rows(node, &request.key, &request.range_end, 0)?,
         false => 0,
     };
@@ -81,7 +81,7 @@ pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
     let node = call.admit()?.node;
     node.check_quota(txn::cost(&request)).await?;
     validate::txn(&request, node.settings().txn_ops_max).map_err(Invalid::Request)?;
-    node.admit_txn(&request)?;
+    node.admit_txn(&request).await?;
     let memory = node.take_memory(Class::Read, cost::of_txn(node, &request)?).await?;
     let is_read_only = txn::is_read_only(&request);
     let _part = trace::txn(&request, is_read_only);

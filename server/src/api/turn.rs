@@ -138,6 +138,7 @@ pub fn transaction(compare: pb::Compare, success: Vec<Request>, failure: Vec<Req
 pub async fn transact(node: &Node, request: pb::TxnRequest) -> Result<pb::TxnResponse, Failure> {
     node.check_quota(txn::cost(&request)).await?;
     validate::txn(&request, node.settings().txn_ops_max).map_err(Invalid::Request)?;
+    node.admit_txn(&request).await?;
     let timed = timing::TXN.start();
     let applied = timed.end(node.propose(Encoded::new(Op::Txn(request))).await)?;
     match applied.response {

@@ -213,7 +213,7 @@ flags! {
         /// History that automatic compaction keeps: a duration, a number of revisions or a percentage (0: off).
         auto_compaction_retention: String = "0",
         /// 'periodic' (the retention is a duration; a number without a unit means hours), 'revision', or 'growth' (compacts
-        /// when the database has grown by this percentage, and keeps five minutes).
+        /// when old revisions need this percentage of the size of the current keys, and keeps five minutes).
         auto_compaction_mode: String = "periodic",
         /// No effect: there is no v2 store.
         v2_deprecation: V2Deprecation = "write-only",

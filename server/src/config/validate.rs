@@ -21,7 +21,7 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// This number of revisions.
     Revision(i64),
-    /// All revisions until the database has grown by this percentage since the last compaction, then those of the last
+    /// All revisions until the old ones need this percentage of the size of the current keys, then those of the last
     /// five minutes.
     Growth(i64),
 }

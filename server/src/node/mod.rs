@@ -246,22 +246,6 @@ impl Node {
         &self.shared.settings.prefixes
     }
 
-    /// Refuses a put that would exceed the limit of its prefix.
-    ///
-    /// # Errors
-    /// [`Invalid::PrefixFull`]
-    pub fn admit_put(&self, put: &pb::PutRequest) -> Result<(), Failure> {
-        self.prefixes().admit_put(put)
-    }
-
-    /// Refuses a transaction with such a put.
-    ///
-    /// # Errors
-    /// [`Invalid::PrefixFull`]
-    pub fn admit_txn(&self, txn: &pb::TxnRequest) -> Result<(), Failure> {
-        self.prefixes().admit_txn(txn)
-    }
-
     /// The storage quota.
     pub fn quota(&self) -> &Quota {
         &self.shared.quota

@@ -4,6 +4,9 @@
 //! the pool, two get a third each, and a new one finds something free for its small requests. (Choudhury and Hahne 1998
 //! divide the buffers of a switch in this way.)
 //!
+//! Waiting requests get the last quarter of the pool only if their connection has little or nothing. Otherwise a few
+//! clients that stop reading their lists would keep the whole pool, because each one takes half of the rest.
+//!
 //! Requests that do not get their part wait. The connections take turns, whatever number of requests each one has. No
 //! part is larger than a quarter of the pool. So even the largest requests get theirs while others use the pool.
 
@@ -15,6 +18,9 @@ use std::task::{Context, Poll};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::oneshot;
+
+/// A connection with up to this part of the pool may use its last quarter.
+const MODEST_PART: usize = 512;
 
 /// A pool of bytes or threads.
 pub(super) struct Pool {
@@ -80,7 +86,7 @@ impl Pool {
         let State { free, connections, turns } = &mut *state;
         let share = connections.entry(connection).or_default();
         share.forget_ended();
-        if share.waiting.is_empty() && share.taken + amount <= *free {
+        if share.waiting.is_empty() && self.allows(share, amount, *free) {
             share.taken += amount;
             *free -= amount;
             self.show(*free);
@@ -114,6 +120,12 @@ impl Pool {
         Some(self.permit(connection, amount))
     }
 
+    /// Returns true if a connection may take another part now.
+    fn allows(&self, share: &Share, amount: usize, free: usize) -> bool {
+        let is_modest = share.taken == 0 || share.taken + amount <= self.size / MODEST_PART;
+        share.taken + amount <= free && (is_modest || free - amount >= self.size / 4)
+    }
+
     fn give_back(self: &Arc<Self>, connection: u64, amount: usize) {
         let mut state = self.state.lock();
         state.free += amount;
@@ -134,7 +146,7 @@ impl Pool {
             let Some(share) = state.connections.get_mut(&connection) else { continue };
             share.forget_ended();
             match share.waiting.pop_front() {
-                Some(waiter) if share.taken + waiter.amount > state.free => {
+                Some(waiter) if !self.allows(share, waiter.amount, state.free) => {
                     skipped += 1;
                     share.waiting.push_front(waiter);
                 }
@@ -252,9 +264,12 @@ mod tests {
         let second = take_all(&pool, 2);
         assert_eq!(second.len(), 300);
         let third = take_all(&pool, 3);
-        assert_eq!(third.len(), 150);
-        assert!(take(&pool, 4, 150).is_some(), "a new connection gets a part at once");
-        drop((first, second, third));
+        assert_eq!(third.len(), 2);
+        // Regression: each of them took half of the rest, and after a few connections nothing was left.
+        let others: Vec<_> = (4..100).map(|connection| take_all(&pool, connection)).collect();
+        assert!(others.iter().all(|parts| parts.len() == 2));
+        assert!(take(&pool, 200, 100).is_some(), "a new connection gets a part at once");
+        drop((first, second, third, others));
         let state = pool.state.lock();
         assert_eq!((state.free, state.connections.len(), state.turns.len()), (1200, 0, 0));
     }

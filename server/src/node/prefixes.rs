@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Each member measures the sizes at most every ten seconds, and less often if the database is large. In between, it
-//! adds the keys that are created. Requests that are not finished do not count, so together they can exceed a limit.
+//! adds the changes that it applies. Requests that are not finished do not count, so together they can exceed a limit.
 //! Only a member's own clients are refused: what is in the log is always applied.
 
 use std::collections::BTreeMap;
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::RwLock;
 use prometheus::{IntCounter, IntGauge};
 use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
@@ -26,7 +27,7 @@ use state::{Block, Fault, KeyRange, Reader};
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::{Failure, Invalid, Node};
+use super::{Failure, Invalid, Node, read_failure};
 use crate::insight::{end_of, keys_from};
 use crate::metrics::METRICS;
 use crate::shutdown::stopped;
@@ -61,7 +62,7 @@ struct Pattern {
 struct Prefix {
     /// The lowest limit of its patterns in bytes. 0: there is none.
     limit: i64,
-    /// The last measured size, and the keys that were created since.
+    /// The last measured size, and the changes since.
     used: AtomicI64,
     bytes: IntGauge,
     keys: IntGauge,
@@ -81,6 +82,63 @@ pub struct Usage {
     pub limit: u64,
     /// The number of changes since the process began, by clients of all members.
     pub writes: u64,
+}
+
+/// A prefix that has no space for a put.
+struct Full<'a> {
+    /// The key of the put.
+    key: &'a Bytes,
+    prefix: &'a [u8],
+    limit: i64,
+}
+
+impl Node {
+    /// Refuses a put that would exceed the limit of its prefix.
+    ///
+    /// # Errors
+    /// [`Invalid::PrefixFull`]. Instead, the usual error if the client may not write the key.
+    pub async fn admit_put(&self, put: &PutRequest) -> Result<(), Failure> {
+        match self.prefixes().0.patterns.is_empty() {
+            true => Ok(()),
+            false => Box::pin(self.admit_puts(&[put])).await,
+        }
+    }
+
+    /// Like [`Node::admit_put`], for both branches of a transaction. It is unknown which one will run.
+    ///
+    /// # Errors
+    /// Those of [`Node::admit_put`].
+    pub async fn admit_txn(&self, txn: &TxnRequest) -> Result<(), Failure> {
+        if !self.prefixes().0.patterns.is_empty() {
+            for branch in [&txn.success, &txn.failure] {
+                Box::pin(self.admit_puts(&puts_of(branch))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn admit_puts(&self, puts: &[&PutRequest]) -> Result<(), Failure> {
+        let full = self.prefixes().find_full(puts, || self.serializable_view()).map_err(read_failure)?;
+        let Some(Full { key, prefix, limit }) = full else { return Ok(()) };
+        // Other clients must learn nothing about the prefix.
+        self.check_write(key).await?;
+        Err(Invalid::PrefixFull { prefix: name_of(prefix), limit }.into())
+    }
+}
+
+/// The puts among the operations, with those in both branches of nested transactions.
+fn puts_of(operations: &[RequestOp]) -> Vec<&PutRequest> {
+    let puts = operations.iter().flat_map(|operation| match &operation.request {
+        Some(Request::RequestPut(put)) => vec![put],
+        Some(Request::RequestTxn(inner)) => [puts_of(&inner.success), puts_of(&inner.failure)].concat(),
+        _ => Vec::new(),
+    });
+    puts.collect()
+}
+
+/// A prefix as text. Bytes that are not UTF-8 are escaped, so that such prefixes get different metrics.
+fn name_of(prefix: &[u8]) -> String {
+    prefix.utf8_chunks().map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
 }
 
 impl Pattern {
@@ -129,7 +187,7 @@ impl Inner {
         if found.len() >= PREFIXES_MAX + self.patterns.len() {
             return None;
         }
-        let name = String::from_utf8_lossy(prefix);
+        let name = name_of(prefix);
         let limit = self.limit(prefix);
         METRICS.own.prefix_limit_bytes.with_label_values(&[&name]).set(limit);
         let new = Arc::new(Prefix {
@@ -150,7 +208,7 @@ impl Inner {
             return;
         }
         found.remove(prefix);
-        let name = String::from_utf8_lossy(prefix);
+        let name = name_of(prefix);
         let own = &METRICS.own;
         for gauges in [&own.prefix_limit_bytes, &own.prefix_bytes, &own.prefix_keys] {
             drop(gauges.remove_label_values(&[&name]));
@@ -192,49 +250,53 @@ impl Prefixes {
         Self(Arc::new(inner))
     }
 
-    /// Refuses a put that would exceed a limit.
-    ///
-    /// # Errors
-    /// [`Invalid::PrefixFull`]
-    pub(super) fn admit_put(&self, put: &PutRequest) -> Result<(), Failure> {
-        let bytes = i64::try_from(put.key.len() + put.value.len()).unwrap_or(i64::MAX);
-        for prefix in self.0.prefixes_of(&put.key) {
-            let known = self.0.found.read().get(prefix).cloned();
-            // A prefix without keys gets its place only when a key is created: this client may lack the permission.
-            let (limit, used) = known.map_or_else(
-                || (self.0.limit(prefix), 0),
-                |known| (known.limit, known.used.load(Ordering::Relaxed)),
-            );
-            if limit > 0 && used.saturating_add(bytes) > limit {
-                let prefix = String::from_utf8_lossy(prefix).into_owned();
-                return Err(Invalid::PrefixFull { prefix, limit }.into());
+    /// Finds a prefix whose limit these puts would exceed together. Puts that make no value longer are always allowed.
+    /// `view` is called only if a limit is near.
+    fn find_full<'a>(
+        &self,
+        puts: &[&'a PutRequest],
+        view: impl FnOnce() -> View,
+    ) -> Result<Option<Full<'a>>, Fault> {
+        if self.first_exceeded(puts.iter().map(|put| (*put, put.key.len() + put.value.len()))).is_none() {
+            return Ok(None);
+        }
+        let view = view();
+        let growth = |put: &&'a PutRequest| {
+            let new_key = put.key.len() + put.value.len();
+            Ok((*put, view.value_len(&put.key)?.map_or(new_key, |old| put.value.len().saturating_sub(old))))
+        };
+        let growths: Vec<_> = puts.iter().map(growth).collect::<Result<_, Fault>>()?;
+        Ok(self.first_exceeded(growths.into_iter().filter(|(_, bytes)| *bytes > 0)))
+    }
+
+    /// The first prefix that exceeds its limit, if each put adds the given bytes.
+    fn first_exceeded<'a>(&self, puts: impl Iterator<Item = (&'a PutRequest, usize)>) -> Option<Full<'a>> {
+        let mut added = BTreeMap::new();
+        for (put, bytes) in puts {
+            for prefix in self.0.prefixes_of(&put.key) {
+                let known = self.0.found.read().get(prefix).cloned();
+                // A prefix without keys gets its place only when a key is created: this client may lack the permission.
+                let (limit, used) = known.map_or_else(
+                    || (self.0.limit(prefix), 0),
+                    |known| (known.limit, known.used.load(Ordering::Relaxed)),
+                );
+                let added = added.entry(prefix).or_insert(0);
+                *added += bytes as i64;
+                if limit > 0 && used + *added > limit {
+                    return Some(Full { key: &put.key, prefix, limit });
+                }
             }
         }
-        Ok(())
+        None
     }
 
-    /// Like [`Prefixes::admit_put`], for each put of a transaction. It is unknown which of them will run.
-    pub(super) fn admit_txn(&self, txn: &TxnRequest) -> Result<(), Failure> {
-        if self.0.patterns.is_empty() {
-            return Ok(());
-        }
-        let admit = |operation: &RequestOp| match &operation.request {
-            Some(Request::RequestPut(put)) => self.admit_put(put),
-            Some(Request::RequestTxn(inner)) => self.admit_txn(inner),
-            _ => Ok(()),
-        };
-        txn.success.iter().chain(&txn.failure).try_for_each(admit)
-    }
-
-    /// Counts changes that were applied. A changed or deleted key keeps its size until the next measurement.
+    /// Counts changes that were applied.
     pub(super) fn count(&self, blocks: &[Block]) {
         for event in blocks.iter().flat_map(|block| &block.events) {
             for prefix in self.0.prefixes_of(&event.key).filter_map(|prefix| self.0.usage_of(prefix)) {
                 prefix.writes.inc();
-                if !event.delete && event.previous.is_none() {
-                    let bytes = i64::try_from(event.kv.len()).unwrap_or(i64::MAX);
-                    prefix.used.fetch_add(bytes, Ordering::Relaxed);
-                }
+                let len = if event.delete { 0 } else { event.kv.len() as i64 };
+                prefix.used.fetch_add(len - i64::from(event.previous_len), Ordering::Relaxed);
             }
         }
     }
@@ -257,7 +319,7 @@ impl Prefixes {
 
     fn measure(&self, reader: &Reader) -> Result<(), Fault> {
         let used = |prefix: &Prefix| prefix.used.load(Ordering::Relaxed);
-        // Keys that are created from now on may not be in the view. They still count after the measurement.
+        // Changes from now on may not be in the view. They still count after the measurement.
         let before: BTreeMap<_, _> =
             self.0.found.read().iter().map(|(text, prefix)| (text.clone(), used(prefix))).collect();
         let view = reader.view();
@@ -331,28 +393,54 @@ mod tests {
         let full =
             |result: Result<(), Failure>| matches!(result, Err(Failure::Invalid(Invalid::PrefixFull { .. })));
 
-        prefixes.admit_put(&put("events/1", 900)).expect("there is space");
+        node.admit_put(&put("events/1", 900)).await.expect("there is space");
         node.propose(Encoded::new(Op::Put(put("events/1", 900)))).await.expect("applied");
         // A measurement may have begun before the put.
         while prefixes.usage()[0].keys != 1 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert!(full(prefixes.admit_put(&put("events/2", 900))));
+        assert!(full(node.admit_put(&put("events/2", 900)).await));
         let txn = |put| TxnRequest {
             failure: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
             ..TxnRequest::default()
         };
-        assert!(full(prefixes.admit_txn(&txn(put("events/2", 900)))));
-        prefixes.admit_txn(&txn(put("pods/1", 9000))).expect("it is only measured");
-        prefixes.admit_put(&put("event", 9000)).expect("another prefix");
+        assert!(full(node.admit_txn(&txn(put("events/2", 900))).await));
+        node.admit_txn(&txn(put("pods/1", 9000))).await.expect("it is only measured");
+        node.admit_put(&put("event", 9000)).await.expect("another prefix");
 
         let delete = DeleteRangeRequest { key: "events/1".into(), ..DeleteRangeRequest::default() };
         node.propose(Encoded::new(Op::DeleteRange(delete))).await.expect("applied");
-        while full(prefixes.admit_put(&put("events/2", 900))) {
+        while full(node.admit_put(&put("events/2", 900)).await) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         stop.send_replace(true);
         running.await.expect("no panic");
+        member.end().await;
+    }
+
+    /// Regression: overwrites and transactions passed the limit, and a full prefix refused shorter values.
+    #[tokio::test]
+    async fn the_limit_counts_the_growth_of_all_puts() {
+        let limits = vec![("t/".to_owned(), 1000)];
+        let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
+        let node = &member.node;
+        let write =
+            async |key, len| node.propose(Encoded::new(Op::Put(put(key, len)))).await.expect("applied");
+        let operation = |key| RequestOp { request: Some(Request::RequestPut(put(key, 600))) };
+        let txn = |success, failure| TxnRequest { compare: Vec::new(), success, failure };
+        assert!(node.admit_txn(&txn(vec![operation("t/1"), operation("t/2")], Vec::new())).await.is_err());
+        node.admit_txn(&txn(vec![operation("t/1")], vec![operation("t/2")])).await.expect("one branch runs");
+
+        for (key, len) in [("t/1", 0), ("t/2", 0), ("t/1", 600)] {
+            write(key, len).await;
+        }
+        assert!(node.admit_put(&put("t/2", 600)).await.is_err());
+        node.admit_put(&put("t/1", 900)).await.expect("it adds only 300 bytes");
+        write("t/2", 600).await;
+        node.admit_put(&put("t/1", 600)).await.expect("the prefix is overfull, but does not grow");
+        assert!(node.admit_put(&put("t/1", 601)).await.is_err());
+        write("t/2", 0).await;
+        node.admit_put(&put("t/3", 300)).await.expect("the shorter value has freed space");
         member.end().await;
     }
 
@@ -374,11 +462,11 @@ mod tests {
         let expected = [("/tenants/a/".to_owned(), 2, 2), ("/tenants/b/".to_owned(), 1, 1)];
         assert_eq!(usage.iter().map(of).collect::<Vec<_>>(), expected);
         assert!((500..700).contains(&usage[0].bytes), "{usage:?}");
-        assert!(prefixes.admit_put(&put("/tenants/a/3", 900)).is_err());
-        prefixes.admit_put(&put("/tenants/b/3", 900)).expect("another tenant");
-        prefixes.admit_put(&put("/tenants/c/3", 900)).expect("a new tenant");
+        assert!(node.admit_put(&put("/tenants/a/3", 900)).await.is_err());
+        node.admit_put(&put("/tenants/b/3", 900)).await.expect("another tenant");
+        node.admit_put(&put("/tenants/c/3", 900)).await.expect("a new tenant");
         node.propose(Encoded::new(Op::Put(put("/tenants/c/3", 900)))).await.expect("applied");
-        assert!(prefixes.admit_put(&put("/tenants/c/4", 900)).is_err());
+        assert!(node.admit_put(&put("/tenants/c/4", 900)).await.is_err());
         member.end().await;
     }
 
@@ -386,12 +474,15 @@ mod tests {
     /// They also occupied the places for new prefixes.
     #[tokio::test]
     async fn only_applied_puts_count() {
-        let prefixes = Prefixes::new(&[("/denied/*/".to_owned(), 1000)]);
+        let limits = [("/denied/*/".to_owned(), 1000)];
+        let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
+        let (node, prefixes) = (&member.node, member.node.prefixes());
         for _ in 0..10 {
-            prefixes.admit_put(&put("/denied/a/1", 900)).expect("nothing was written");
+            node.admit_put(&put("/denied/a/1", 900)).await.expect("nothing was written");
         }
         assert_eq!(prefixes.usage(), []);
-        assert!(prefixes.admit_put(&put("/denied/a/1", 1000)).is_err());
+        assert!(node.admit_put(&put("/denied/a/1", 1000)).await.is_err());
+        member.end().await;
     }
 
     /// Regression: writes counted twice, and the limit in the metrics was 0.

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::{Applied, Encoded, Failure, Invalid, Node};
 use crate::metrics::METRICS;
-use crate::quota::Quota;
+use crate::quota::{NEARLY_REACHED_PERCENT, Quota};
 use crate::repeats::Repeats;
 use crate::shutdown::stopped;
 
@@ -29,7 +29,7 @@ const SPACE_PERCENT: i64 = 90;
 /// … for this time. An operator who frees space by hand should see the alarm and disarm it, as with etcd.
 const SPACE_TIME: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
 /// A warning is logged when the database reaches one of these percentages of the quota.
-const WARNING_PERCENTS: [i64; 2] = [80, 90];
+const WARNING_PERCENTS: [i64; 2] = [NEARLY_REACHED_PERCENT, 90];
 /// The smallest quota that can be set at runtime, in bytes. A smaller one probably lacks its unit.
 const QUOTA_MIN: i64 = 1 << 20;
 
@@ -82,12 +82,17 @@ impl Node {
         }
     }
 
-    /// The members whose alarm this member should disarm: its own, and on the leader those of former members.
+    /// The members whose alarm this member should disarm: its own, and on the leader those of former members and of members
+    /// that do not answer. Such a member raises its alarm again if it still lacks space.
     fn ended_by_this_member(&self, alarms: &[pb::AlarmMember]) -> Vec<u64> {
         let alarms = alarms.iter().filter(|alarm| alarm.alarm() == pb::AlarmType::Nospace);
         let (own, members) = (self.member_id(), self.reader().members());
-        let is_former = |id: u64| self.is_leader() && members.iter().all(|member| member.id != id);
-        alarms.map(|alarm| alarm.member_id).filter(|id| *id == own || is_former(*id)).collect()
+        let silent = self.raft().silent_peers();
+        let is_absent = |id: u64| {
+            members.iter().all(|member| member.id != id) || silent.iter().any(|(peer, _)| *peer == id)
+        };
+        let is_ours = |id: &u64| *id == own || self.is_leader() && is_absent(*id);
+        alarms.map(|alarm| alarm.member_id).filter(is_ours).collect()
     }
 
     async fn propose_no_space(&self, action: AlarmAction, member_id: u64) -> Result<Applied, Failure> {

@@ -39,7 +39,7 @@ pub(super) struct Hit {
 }
 
 impl Hit {
-    fn row_len(&self) -> usize {
+    pub(super) fn row_len(&self) -> usize {
         kv_len(self.key.len(), self.created, self.revision.main, self.version, self.value_len, self.lease)
     }
 

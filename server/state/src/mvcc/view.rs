@@ -15,9 +15,11 @@ use super::lookup::Lookup;
 use super::query::Query;
 use super::rows::{self, Rows};
 use super::table::Table;
-use super::writer::Core;
+use super::writer::{Core, key_cost};
+use crate::revision::KEY_LEN;
 use crate::storage::{Column, Read, Storage};
-use crate::{Fault, Fingerprint, LogId, Refusal, Revision};
+use crate::wanted::is_wanted;
+use crate::{Fault, Fingerprint, KeyRange, LogId, Refusal, Revision};
 
 /// The data that the writer, the readers and the compaction worker share.
 pub(super) struct Shared {
@@ -157,6 +159,29 @@ impl View {
     /// The number of live keys.
     pub fn keys(&self) -> u64 {
         self.snapshot.table.live()
+    }
+
+    /// The length of a key's value in bytes, from the index. `None`: the key does not exist.
+    ///
+    /// # Errors
+    /// If RocksDB cannot read.
+    pub fn value_len(&self, key: &[u8]) -> Result<Option<usize>, Fault> {
+        Ok(self.lookup().find(key, self.revision())?.map(|hit| hit.value_len))
+    }
+
+    /// Divides the bytes in use into those of the current records, and those that a compaction at this revision would
+    /// free. Reads the whole index. Ends early, with too few live bytes, if the result is no longer
+    /// [wanted](crate::wanted).
+    ///
+    /// # Errors
+    /// If RocksDB cannot read.
+    pub fn live_and_superseded_bytes(&self) -> Result<(i64, i64), Fault> {
+        let mut live = 0;
+        self.lookup().walk(&KeyRange::From(Bytes::new()), self.revision(), &mut |hit| {
+            live += (KEY_LEN + hit.row_len()) as i64 + key_cost(&hit.key);
+            Ok(is_wanted())
+        })?;
+        Ok((live, self.snapshot.in_use - live))
     }
 
     pub(super) fn lookup(&self) -> Lookup<'_> {
