@@ -133,11 +133,16 @@ impl Client {
 
     /// Every pair whose key starts with the prefix.
     pub async fn list(&self, prefix: &str) -> Result<RangeResponse, Status> {
+        self.range_of(prefix, false).await
+    }
+
+    async fn range_of(&self, prefix: &str, count_only: bool) -> Result<RangeResponse, Status> {
         let mut end = prefix.as_bytes().to_vec();
         *end.last_mut().expect("a prefix is not empty") += 1;
         let request = RangeRequest {
             key: prefix.as_bytes().to_vec().into(),
             range_end: end.into(),
+            count_only,
             ..RangeRequest::default()
         };
         Ok(self.kv.clone().range(request).await?.into_inner())
@@ -145,6 +150,6 @@ impl Client {
 
     /// How many keys start with the prefix.
     pub async fn count(&self, prefix: &str) -> Result<i64, Status> {
-        Ok(self.list(prefix).await?.count)
+        Ok(self.range_of(prefix, true).await?.count)
     }
 }

@@ -23,6 +23,8 @@ use crate::metrics::METRICS;
 use crate::threads;
 
 const PART: &str = "part";
+/// A file is synced after this many bytes. A single large sync at its end would delay other writes to the same disk.
+const SYNC_BYTES: u64 = 4 << 20;
 /// If no leader continues a transfer for this time, its files are removed: the member got the missing entries in
 /// another way.
 const ABANDONED: Duration = Duration::from_secs(600);
@@ -231,11 +233,14 @@ impl Receiving {
         };
         // A failed write may have written some of the bytes. So the next write has the same position.
         open.write_all_at(data, self.offset)?;
+        let before = self.offset;
         self.offset += data.len() as u64;
         if self.offset < file.size {
-            return Ok(());
+            let is_due = self.offset / SYNC_BYTES > before / SYNC_BYTES;
+            // After a failed sync, the content on disk is unknown. Then the file is received again.
+            return if is_due { open.sync_data().inspect_err(|_| self.offset = 0) } else { Ok(()) };
         }
-        // After a failed sync, the content on disk is unknown. Then the file is received again.
+        // Also if the last sync fails.
         self.offset = 0;
         let open = self.open.take();
         let syncing = METRICS.storage.snap_db_fsync_seconds.start_timer();
