@@ -107,7 +107,7 @@ impl Node {
     /// Like [`Node::admit_put`], for both branches of a transaction. It is unknown which one will run.
     ///
     /// # Errors
-    /// Those of [`Node::admit_put`].
+    /// The same errors as [`Node::admit_put`].
     pub async fn admit_txn(&self, txn: &TxnRequest) -> Result<(), Failure> {
         if !self.prefixes().0.patterns.is_empty() {
             for branch in [&txn.success, &txn.failure] {
