@@ -43,6 +43,10 @@ pub trait File: Send + Sync + 'static {
     /// Extends the file to this length and reserves the space. So a full disk causes an error here and not in a later
     /// write.
     fn allocate(&self, len: u64) -> io::Result<()>;
+    /// Removes the file's synced data from the page cache. The content stays the same.
+    fn drop_cache(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The disk of the operating system.
@@ -131,5 +135,9 @@ impl File for fs::File {
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => self.set_len(len),
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn drop_cache(&self) -> io::Result<()> {
+        Ok(rustix::fs::fadvise(self, 0, None, Advice::DontNeed)?)
     }
 }

@@ -2,10 +2,14 @@
 //!
 //! A write to a zeroed file allocates no blocks. So its sync does not have to wait for the file system's journal, which
 //! is most of the time of a small sync.
+//!
+//! Spare files that are not needed are removed one at a time. A file system with the option `discard` reports the blocks
+//! of a removed file to the disk, and the log's syncs wait for that.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -14,10 +18,13 @@ use crate::{Disk, Error, File, Options};
 
 const ZEROING: &str = "zeroing.tmp";
 const PREFIX: &str = "spare-";
-const SPARES_MAX: usize = 2;
+/// The number of spare files that are not removed.
+const SPARES_KEPT: usize = 2;
+/// One further spare file is removed each time that no task arrives for this long.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Files are zeroed in writes of this size. Linux caches the bytes of one large write as one large folio, and then
 /// counts the whole folio as written for each small write to it.
-const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 const SYNC_EVERY: u64 = 1 << 20;
 
 /// A file of zeros or old records that is ready for use.
@@ -51,7 +58,7 @@ struct Ready {
 }
 
 pub(crate) enum Task {
-    /// Make sure that a file of at least this length is ready.
+    /// Make sure that a file of at least this length is ready. Shorter files are not needed any more.
     Prepare(u64),
     /// Remove or recycle these segments, oldest first.
     Retire(Vec<Segment>),
@@ -98,33 +105,67 @@ impl Spares {
         Some(ready.spares.remove(at))
     }
 
-    /// Runs a task. A failure is only logged: the files that it leaves behind do no harm. On a full disk, the next new
-    /// segment reports the error.
-    pub fn run(&self, task: Task) {
-        let result = match task {
-            Task::Prepare(len) => self.prepare(len),
-            Task::Retire(segments) => self.retire(segments),
-        };
-        if let Err(error) = result {
-            tracing::warn!(%error, "cannot prepare or recycle the raft log's spare files");
+    /// Runs a task, and removes all spare files that are not needed. For a log without threads.
+    pub fn run_now(&self, task: Task) {
+        self.run(task);
+        self.remove_surplus();
+    }
+
+    /// Runs tasks until the sender is dropped. No client waits at the start and at the end, and the disk may be full. So
+    /// the surplus is removed at once there.
+    pub fn run_all(&self, tasks: &mpsc::Receiver<Task>) {
+        self.remove_surplus();
+        loop {
+            let patience = if self.has_surplus() { REMOVAL_INTERVAL } else { Duration::MAX };
+            match tasks.recv_timeout(patience) {
+                Ok(task) => self.run(task),
+                Err(RecvTimeoutError::Timeout) => warn_on_error(self.remove_last()),
+                Err(RecvTimeoutError::Disconnected) => return self.remove_surplus(),
+            }
         }
     }
 
-    /// Runs tasks until the sender is dropped.
-    pub fn run_all(&self, tasks: &mpsc::Receiver<Task>) {
-        while let Ok(task) = tasks.recv() {
-            self.run(task);
+    fn run(&self, task: Task) {
+        warn_on_error(match task {
+            Task::Prepare(len) => self.prepare(len),
+            Task::Retire(segments) => self.retire(segments),
+        });
+    }
+
+    fn has_surplus(&self) -> bool {
+        self.ready.lock().spares.len() > SPARES_KEPT
+    }
+
+    fn remove_surplus(&self) {
+        while self.has_surplus() {
+            warn_on_error(self.remove_last());
         }
+    }
+
+    /// Removes the newest spare file, unless the log has used the surplus meanwhile.
+    fn remove_last(&self) -> Result<(), Error> {
+        let last = {
+            let spares = &mut self.ready.lock().spares;
+            if spares.len() > SPARES_KEPT { spares.pop() } else { None }
+        };
+        last.map_or(Ok(()), |spare| self.remove(&spare.name))
+    }
+
+    fn remove(&self, name: &str) -> Result<(), Error> {
+        self.disk.remove(name).map_err(|error| Error::io("remove", &self.disk.path(name), error))
     }
 
     fn prepare(&self, len: u64) -> Result<(), Error> {
-        if self.ready.lock().spares.iter().any(|spare| spare.len >= len) {
+        // A short file stays unused if the log needed its segment before the file was ready.
+        let short: Vec<_> = self.ready.lock().spares.extract_if(.., |spare| spare.len < len).collect();
+        short.iter().try_for_each(|spare| self.remove(&spare.name))?;
+        if !self.ready.lock().spares.is_empty() {
             return Ok(());
         }
         let path = self.disk.path(ZEROING);
         let io = |action| move |error| Error::io(action, &self.disk.path(ZEROING), error);
         if self.disk.list().map_err(io("list the folder of"))?.iter().any(|name| name == ZEROING) {
-            self.disk.remove(ZEROING).map_err(io("remove"))?;
+            self.remove(ZEROING)?;
         }
         let file = self.disk.create(ZEROING).map_err(io("create"))?;
         if let Err(error) = zero(&*file, len, self.fsync) {
@@ -154,13 +195,15 @@ impl Spares {
                 return Ok(());
             };
             let path = self.disk.path(&segment.name);
-            if segment.len >= self.segment_bytes && self.ready.lock().spares.len() < SPARES_MAX {
+            if segment.len >= self.segment_bytes {
+                // Large writes may have left large folios: see `PAGE`. After an error, small writes only take longer.
+                segment.file.drop_cache().ok();
                 let name = self.next_name();
                 self.disk.rename(&segment.name, &name).map_err(|error| Error::io("rename", &path, error))?;
                 let (file, len) = (segment.file.clone(), segment.len);
                 self.ready.lock().spares.push(Spare { name, file, len });
             } else {
-                self.disk.remove(&segment.name).map_err(|error| Error::io("remove", &path, error))?;
+                self.remove(&segment.name)?;
             }
             retiring.segments.pop_front();
             retiring.sync_due = true;
@@ -171,6 +214,14 @@ impl Spares {
         let mut ready = self.ready.lock();
         ready.serial += 1;
         format!("{PREFIX}{:016x}", ready.serial)
+    }
+}
+
+/// A failure is only logged: the files that it leaves behind do no harm. On a full disk, the next new segment reports the
+/// error.
+fn warn_on_error(result: Result<(), Error>) {
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot prepare or recycle the raft log's spare files");
     }
 }
 
@@ -187,4 +238,57 @@ pub(crate) fn zero(file: &dyn File, len: u64, fsync: bool) -> std::io::Result<()
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::FakeDisk;
+
+    const FULL: u64 = 16 << 10;
+
+    fn spares(disk: &FakeDisk) -> Spares {
+        let options = Options { segment_bytes: FULL, ..Options::default() };
+        Spares::open(Arc::new(disk.clone()), &[], &options, true).expect("opens")
+    }
+
+    /// The task for this number of purged segments. Their bytes are ones.
+    fn retire(disk: &FakeDisk, count: u64) -> Task {
+        let segment = |seq| {
+            let name = crate::segment::name(seq, 0);
+            disk.put(&name, vec![1; FULL as usize]);
+            let file = disk.open(&name).expect("opens");
+            Segment { seq, name, file, len: FULL, first: 0, offsets: Vec::new(), end: 0 }
+        };
+        Task::Retire((1..=count).map(segment).collect())
+    }
+
+    /// Regression: two short files took the places of the spare files for ever. So the log zeroed each new segment, and
+    /// removed each purged one.
+    #[test]
+    fn unused_short_files_do_not_prevent_recycling() {
+        let disk = FakeDisk::new(0);
+        let spares = spares(&disk);
+        for len in [FULL / 4, FULL / 2, FULL] {
+            spares.run_now(Task::Prepare(len));
+        }
+        assert_eq!(disk.files().len(), 1, "{:?}", disk.files());
+        spares.take(FULL).expect("a zeroed file");
+        spares.run_now(retire(&disk, 1));
+        spares.run_now(Task::Prepare(FULL));
+        let next = spares.take(FULL).expect("a recycled file");
+        assert_eq!(disk.content(&next.name), vec![1; FULL as usize]);
+    }
+
+    #[test]
+    fn a_large_purge_is_removed_one_file_at_a_time() {
+        let disk = FakeDisk::new(0);
+        let spares = spares(&disk);
+        spares.run(retire(&disk, 4));
+        assert_eq!(disk.files().len(), 4);
+        for left in [3, SPARES_KEPT, SPARES_KEPT] {
+            spares.remove_last().expect("removed");
+            assert_eq!(disk.files().len(), left);
+        }
+    }
 }

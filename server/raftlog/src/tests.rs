@@ -111,6 +111,8 @@ fn purged_segments_leave_the_disk() {
     log.purge(LogId { term: 1, index: 1999 }).expect("accepted");
     log.close().expect("closes");
     assert_eq!(segments(), 1);
+    let files = std::fs::read_dir(dir.path()).expect("a folder").count();
+    assert!(files <= 3, "only two spare files stay, but there are {files} files");
 }
 
 /// Regression: only a spare file was left of a removed log. A new log used the file for a segment with the same number,

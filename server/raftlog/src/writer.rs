@@ -12,7 +12,7 @@ use crate::index::{Index, next_of};
 use crate::queue::Op;
 use crate::record::{self, Head, Kind};
 use crate::segment::{self, Header, Segment};
-use crate::spare::{Spares, Task};
+use crate::spare::{PAGE, Spares, Task};
 use crate::types::{Callback, Observer, Options};
 use crate::{Disk, Error, File, LogId};
 
@@ -187,13 +187,18 @@ impl Writer {
     fn write_buffer(&mut self) -> Result<(), Error> {
         let current = &mut self.current;
         if !self.buffer.is_empty() {
-            let begin = Instant::now();
+            let (begin, end) = (Instant::now(), current.written + self.buffer.len() as u64);
+            // Zeros fill the rest of a new page. Otherwise Linux first reads that page of a recycled file from the disk.
+            let page_end = end.next_multiple_of(PAGE as u64).min(current.len).max(end);
+            if page_end > current.written.next_multiple_of(PAGE as u64) {
+                self.buffer.resize((page_end - current.written) as usize, 0);
+            }
             current
                 .file
                 .write_at(&self.buffer, current.written)
                 .map_err(|error| Error::io("write", &self.disk.path(&current.name), error))?;
             self.write_time += begin.elapsed();
-            current.written += self.buffer.len() as u64;
+            current.written = end;
             self.buffer.clear();
             // A single huge group must not keep its memory forever.
             self.buffer.shrink_to(BUFFER_BYTES);
@@ -316,7 +321,7 @@ impl Writer {
 
     pub fn run_task(&self, task: Task) {
         match &self.task_runner {
-            TaskRunner::Inline => self.spares.run(task),
+            TaskRunner::Inline => self.spares.run_now(task),
             TaskRunner::Thread(tasks) => {
                 if tasks.send(task).is_err() {
                     tracing::warn!("the thread for the raft log's spare files has ended");

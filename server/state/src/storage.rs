@@ -122,7 +122,11 @@ impl Memory {
 impl Storage {
     /// Opens the database in a directory, or creates it.
     pub(crate) fn open(dir: &Path, create: bool, memory: &Memory) -> Result<Self, Fault> {
-        let mut options = rocksdb::Options::default();
+        // A flush waits for the disk after each MiB. So a sync of the Raft log never waits for a whole file. The binding
+        // has no method for this option.
+        let mut options = rocksdb::Options::default()
+            .get_options_from_string("bytes_per_sync=1M; strict_bytes_per_sync=true")
+            .map_err(|source| Fault::Storage { path: dir.to_owned(), source })?;
         options.create_if_missing(create);
         options.create_missing_column_families(true);
         options.set_atomic_flush(true);
@@ -130,7 +134,6 @@ impl Storage {
         options.set_allow_concurrent_memtable_write(false);
         options.set_write_buffer_manager(&memory.buffers);
         options.set_max_background_jobs(2);
-        options.set_bytes_per_sync(1 << 20);
         options.set_max_open_files(memory.open_files_max);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 << 20);
