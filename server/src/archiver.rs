@@ -3,6 +3,7 @@
 //! ```text
 //!   each second, each member     notes time, log index and revision
 //!   each interval, the leader    reads the entries from its log ─► object store ─► records its progress in the state
+//!   at SIGTERM, the leader       uploads the last entries
 //!   each base interval           state ─► object store; removes old objects
 //! ```
 //!
@@ -30,9 +31,9 @@ use prost::Message;
 use proto::command::{Archived, Command, command::Op};
 use state::log_version::WITH_ARCHIVE;
 use state::{Entry, EntryBody, Reader};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{MissedTickBehavior, timeout};
 use tracing::{info, warn};
 
 use crate::metrics::METRICS;
@@ -50,6 +51,8 @@ const MOMENTS_MAX: usize = 100_000;
 const PART_BYTES: usize = 16 << 20;
 /// A failure is logged again after this time.
 const REPEATED_AFTER: Duration = Duration::from_secs(60);
+/// How long a member that stops waits for its last upload.
+const LAST_UPLOAD_MAX: Duration = Duration::from_secs(2);
 
 /// The settings of the archive.
 #[derive(Debug, Clone)]
@@ -64,20 +67,43 @@ pub struct Settings {
     pub keep: Duration,
 }
 
-/// Archives the log until `stop` is true.
-pub async fn run(node: Node, settings: Settings, mut stop: watch::Receiver<bool>) {
-    let moments = Moments::default();
-    let archiver = Archiver {
-        node: node.clone(),
-        settings,
-        moments: moments.clone(),
-        place: None,
-        base: JoinSet::new(),
-    };
-    tokio::select! {
-        () = stopped(&mut stop) => {}
-        never = note_moments(&node, &moments) => match never {},
-        never = archiver.run() => match never {},
+/// The running archiver.
+#[derive(Debug)]
+pub struct Running {
+    finish: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl Running {
+    /// Archives the log until [`Running::finish`] is called, or until `stop` is true.
+    pub fn start(node: Node, settings: Settings, mut stop: watch::Receiver<bool>) -> Self {
+        let (finish, finishing) = oneshot::channel();
+        let moments = Moments::default();
+        let archiver = Archiver {
+            node: node.clone(),
+            settings,
+            moments: moments.clone(),
+            place: None,
+            base: JoinSet::new(),
+        };
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                () = stopped(&mut stop) => {}
+                never = note_moments(&node, &moments) => match never {},
+                () = archiver.run(finishing) => {}
+            }
+        });
+        Self { finish, task }
+    }
+
+    /// Uploads the last entries if this member leads, and ends the archiver. Waits at most two seconds for the store.
+    pub async fn finish(mut self) {
+        // An error means that the task has ended.
+        self.finish.send(()).ok();
+        if timeout(LAST_UPLOAD_MAX, &mut self.task).await.is_err() {
+            self.task.abort();
+            warn!("the last upload to the archive takes too long: the next leader uploads these entries");
+        }
     }
 }
 
@@ -165,13 +191,23 @@ struct Archiver {
 }
 
 impl Archiver {
-    async fn run(mut self) -> Infallible {
+    /// Uploads at each interval, and a last time when `finishing` gets its message.
+    async fn run(mut self, mut finishing: oneshot::Receiver<()>) {
         let repeats = Repeats::every(REPEATED_AFTER);
         let mut ticks = tokio::time::interval(self.settings.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut works = true;
         loop {
-            ticks.tick().await;
+            tokio::select! {
+                _ = ticks.tick() => {}
+                finish = &mut finishing => {
+                    if finish.is_ok() && self.node.is_leader() && let Err(error) = self.upload_last().await {
+                        let error = format!("{error:#}");
+                        warn!(error, "the last upload to the archive failed: the next leader uploads these entries");
+                    }
+                    return;
+                }
+            }
             if !self.node.is_leader() {
                 self.place = None;
                 self.base = JoinSet::new();
@@ -202,19 +238,30 @@ impl Archiver {
         }
     }
 
+    /// The position in the current term.
+    async fn current_place(&mut self) -> Result<Place> {
+        let term = self.node.status().term;
+        if let Some(place) = self.place.filter(|place| place.term == term) {
+            return Ok(place);
+        }
+        self.base = JoinSet::new();
+        let place = self.find_place(term).await?;
+        // If the store refuses the next upload, the next call must not begin another branch.
+        self.place = Some(place);
+        Ok(place)
+    }
+
+    /// Uploads all entries that are applied now. It does not record the progress, because the other members may have
+    /// stopped already. The next leader finds the entries in the store.
+    async fn upload_last(&mut self) -> Result<()> {
+        let place = self.current_place().await?;
+        let now = self.moments.note(self.node.reader());
+        self.upload_entries(place, now).await.map(drop)
+    }
+
     /// Uploads all entries that are applied now, and begins to upload a state if it is time for one.
     async fn upload(&mut self) -> Result<()> {
-        let term = self.node.status().term;
-        let place = match self.place {
-            Some(place) if place.term == term => place,
-            _ => {
-                self.base = JoinSet::new();
-                let place = self.find_place(term).await?;
-                // If the store refuses the next upload, the next call must not begin another branch.
-                self.place = Some(place);
-                place
-            }
-        };
+        let place = self.current_place().await?;
         self.check_base(&place).await?;
         let now = self.moments.note(self.node.reader());
         let mut place = self.upload_entries(place, now).await?;

@@ -414,9 +414,8 @@ impl Member {
         let host = Host { data_dir: config.data_dir.clone(), certificates };
         tokio::spawn(insight::host::run(host, node.raft().clone(), stopping.clone()));
         tokio::spawn(expiry::run(node.clone(), stopping.clone()));
-        if let Some(archive) = archive {
-            tokio::spawn(archiver::run(node.clone(), archive, stopping.clone()));
-        }
+        let archiver =
+            archive.map(|archive| archiver::Running::start(node.clone(), archive, stopping.clone()));
         full_disk::refuse_writes(reserves, &node, &stopping);
         if let Some(kept) = config.auto_compaction {
             tokio::spawn(compactor::run(node.clone(), kept, stopping.clone()));
@@ -444,7 +443,7 @@ impl Member {
         };
         tokio::spawn(corruption::run(node.clone(), checks, stopping.clone()));
 
-        let mut member = ending::Running { node: node.clone(), dir, stop, peers, serving: None };
+        let mut member = ending::Running { node: node.clone(), dir, stop, peers, archiver, serving: None };
         let removed = ending::removed(&node);
         tokio::pin!(removed);
         tokio::select! {

@@ -197,6 +197,46 @@ async fn the_archive_of_another_cluster_is_refused() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_uploads_its_last_entries_when_it_stops() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let mut member = Member::start_with(archiving(dir.path()).arg("--archive-base-interval=24h")).await?;
+    archived(dir.path(), 1, put(&member.connect().await?, 5).await?).await?;
+    member.terminate().await?;
+    member.options_mut().args.push("--archive-interval=24h".into());
+    member.start_again().await?;
+    let last = put(&member.connect().await?, 5).await?;
+    member.terminate().await?;
+    let periods = periods(dir.path())?;
+    ensure!(matches!(periods[..], [(_, _, end)] if end == last), "{periods:?}, and not up to {last}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_stops_although_its_bucket_never_answers() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let mut options = Options::new(program()).arg("--archive=s3://archive/a");
+    let variables = [
+        ("AWS_ENDPOINT_URL", format!("http://{}", silent.local_addr()?)),
+        ("AWS_ACCESS_KEY_ID", "id".into()),
+        ("AWS_SECRET_ACCESS_KEY", "secret".into()),
+    ];
+    options.env = variables.map(|(name, value)| (name.to_owned(), value)).to_vec();
+    let mut member = Member::start_with(options).await?;
+    put(&member.connect().await?, 1).await?;
+    member.terminate().await?;
+    let log = member.log();
+    ensure!(log.contains("the last upload to the archive takes too long"), "{log}");
+    ensure!(log.contains("log and state are flushed"), "{log}");
+    Ok(())
+}
+
 /// Nothing is missing after a bucket was overloaded, refused all requests, and lost connections during uploads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_has_no_gap_after_faults_of_a_bucket() -> Result<()> {

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{End, GRACE, PeerPort, systemd};
+use crate::archiver;
 use crate::node::Node;
 
 /// How often a member checks its state for its own removal.
@@ -23,18 +24,24 @@ pub(super) struct Running {
     pub(super) dir: DataDir,
     pub(super) stop: tokio::sync::watch::Sender<bool>,
     pub(super) peers: PeerPort,
+    /// `None`: there is no archive.
+    pub(super) archiver: Option<archiver::Running>,
     /// The task that serves the client ports, once they are open.
     pub(super) serving: Option<JoinHandle<std::io::Result<()>>>,
 }
 
 impl Running {
-    /// Stops the member: hands over leadership, finishes open requests, then flushes the log and the state.
+    /// Stops the member: uploads to the archive, hands over leadership, finishes open requests, then flushes the log and
+    /// the state.
     pub(super) async fn end(self, end: End) -> anyhow::Result<End> {
         let started = Instant::now();
         systemd::notify("STOPPING=1");
         match end {
             End::Signal(signal) => {
                 info!(signal, "received signal; shutting down");
+                if let Some(archiver) = self.archiver {
+                    archiver.finish().await;
+                }
                 hand_over(&self.node).await;
             }
             End::Removed => {
