@@ -25,6 +25,8 @@ use recorder::{Recorder, Recording};
 
 /// The length of a phase without load.
 const QUIET: Duration = Duration::from_secs(10);
+/// The length of the phase after a large load. Many virtual disks pause again and again for some time after it.
+const AFTER_LOAD: Duration = Duration::from_secs(40);
 
 /// An extreme load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

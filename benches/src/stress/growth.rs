@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use tests::Client;
 use tokio::time::timeout;
 
-use super::{Background, QUIET, Recorder};
+use super::{AFTER_LOAD, Background, Recorder};
 use crate::cases::{Data, PREFIX, load_part, loaded_key, value};
 use crate::load::connect;
 
@@ -14,6 +14,8 @@ use crate::load::connect;
 const LOAD_MAX: Duration = Duration::from_mins(40);
 /// After each step, a client overwrites this many random keys in a second.
 const PUTS_PER_SECOND: f64 = 1000.0;
+/// The length of the measured phase. It contains several flushes of the state, and several segments of the log.
+const MEASURED: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(recorder: &Recorder, url: &str, data: Data) -> Result<()> {
     let (channels, mut loaded) = (connect(url, 10).await?, 0);
@@ -27,13 +29,15 @@ pub(super) async fn run(recorder: &Recorder, url: &str, data: Data) -> Result<()
         load.ok().with_context(|| format!("the load takes more than {LOAD_MAX:?}"))??;
         loaded = keys;
 
-        recorder.phase(&format!("{keys} keys"));
+        recorder.phase("after the load");
         let (mut writers, client) = (Background::default(), client.clone());
         writers.at_rate(PUTS_PER_SECOND, move |_| {
             let (client, key) = (client.clone(), loaded_key(data.number(rand::random_range(0..keys))));
             async move { Ok(client.put(key, value(data.value)).await.map(drop)?) }
         });
-        writers.run_for(QUIET).await?;
+        writers.run_for(AFTER_LOAD).await?;
+        recorder.phase(&format!("{keys} keys"));
+        writers.run_for(MEASURED).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use h2::client::SendRequest;
 use prost::Message;
 use tokio::net::TcpStream;
 
-use super::{Background, Recorder, quiet};
+use super::{AFTER_LOAD, Background, Recorder, quiet};
 use crate::cases::{Data, all, load};
 use crate::load::connect;
 
@@ -19,6 +19,8 @@ const FLOOD: Duration = Duration::from_secs(20);
 pub(super) async fn run(recorder: &Recorder, url: &str, data: Data, lists: u64) -> Result<()> {
     recorder.phase("load");
     load(&connect(url, 10).await?, data).await?;
+    recorder.phase("after the load");
+    tokio::time::sleep(AFTER_LOAD).await;
     quiet(recorder, "quiet").await;
 
     recorder.phase("lists");

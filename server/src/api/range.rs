@@ -259,7 +259,7 @@ async fn next_piece(next: Next, readers: Readers, len: usize) -> Option<(Result<
                 let piece = piece(&mut rows).map_err(read_failure);
                 (piece, rows)
             };
-            let (piece, rows) = readers.blocking(read).await;
+            let (piece, rows) = readers.piece(read).await;
             match piece {
                 Ok(Some(piece)) => Some((Ok(piece), Next::Rows(frame, Expiring::new(rows, STALL_MAX)))),
                 Ok(None) if frame.tail.is_empty() => None,

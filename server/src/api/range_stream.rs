@@ -111,7 +111,7 @@ impl Chunks {
             let chunk = self.read(&mut bytes);
             (chunk, self, bytes)
         };
-        let (chunk, chunks, bytes) = readers.blocking(read).await;
+        let (chunk, chunks, bytes) = readers.piece(read).await;
         self = chunks;
         match chunk.map_err(read_failure)?? {
             Chunk::Last(message) => Ok((message, None)),

@@ -27,6 +27,9 @@ pub const SHORT_BYTES: usize = 16 << 10;
 const SHORT_REQUESTS: usize = 256;
 /// The memory that each further short request takes.
 const SHORT_REQUEST_BYTES: usize = 8 << 10;
+/// The number of pieces of long responses that one connection reads at the same time. On 2 cores, four are hardly faster,
+/// and short requests wait twice as long for a processor.
+const PIECES_MAX: usize = 2;
 /// The bytes of long messages that each connection may always have open: 42 puts of the largest default size.
 const MESSAGE_RESERVE: usize = 64 << 20;
 /// The bytes that the watches of each connection may always have: more than 20,000 watches.
@@ -136,6 +139,8 @@ pub(super) struct Connection {
     messages: Arc<Semaphore>,
     /// The free bytes of [`WATCH_RESERVE`].
     watches: Arc<Semaphore>,
+    /// The free turns of [`PIECES_MAX`].
+    pieces: Arc<Semaphore>,
     /// The threads for long reads of the thread that serves this connection.
     readers: Arc<Pool>,
 }
@@ -148,6 +153,7 @@ impl Connection {
             requests: AtomicUsize::new(0),
             messages: Arc::new(Semaphore::new(MESSAGE_RESERVE)),
             watches: Arc::new(Semaphore::new(WATCH_RESERVE)),
+            pieces: Arc::new(Semaphore::new(PIECES_MAX)),
             readers,
         })
     }
@@ -258,6 +264,17 @@ impl Readers {
         })
         .await
     }
+
+    /// Like [`Readers::blocking`], for one piece of a long response. The next piece follows at once, so such a response
+    /// keeps a processor busy. A connection reads only two pieces at the same time.
+    pub async fn piece<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
+        let turn = Arc::clone(&self.0.pieces).acquire_owned().await.expect("the semaphore is never closed");
+        self.blocking(move || {
+            let _turn = turn;
+            read()
+        })
+        .await
+    }
 }
 
 #[cfg(test)]
@@ -328,6 +345,14 @@ mod tests {
                 assert!(list.now_or_never().is_none());
             }
             assert_eq!(modest.blocking(|| 7).await, 7);
+            drop(lists);
+
+            let mut pieces: Vec<_> = (0..10).map(|_| Box::pin(greedy.piece(endless))).collect();
+            for piece in &mut pieces {
+                assert!(piece.now_or_never().is_none());
+            }
+            assert_eq!(greedy.blocking(|| 7).await, 7, "the pieces leave turns for its other reads");
+            assert_eq!(modest.piece(|| 7).await, 7);
         });
     }
 }
