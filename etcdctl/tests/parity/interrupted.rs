@@ -20,7 +20,8 @@ fn silent_after(text: &'static [u8], server: u16) -> u16 {
     let is_silent = Arc::new(AtomicBool::new(false));
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
-            let server = TcpStream::connect(("127.0.0.1", server)).expect("the server listens");
+            // The server may not listen yet. The tool then connects again.
+            let Ok(server) = TcpStream::connect(("127.0.0.1", server)) else { continue };
             let both = || (client.try_clone().expect("a socket"), server.try_clone().expect("a socket"));
             let (from, to) = both();
             let silent = Arc::clone(&is_silent);
