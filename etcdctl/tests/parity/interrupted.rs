@@ -7,10 +7,11 @@ use std::process::{Child, Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+
+use tests::free_port;
 
 use super::OURS;
-use super::server::{Server, free_port, program, skipped};
+use super::server::{Server, program, skipped, wait_until};
 
 /// Starts a proxy for a server. Once a request contains `text`, no further response reaches the client. Returns the
 /// port of the proxy.
@@ -20,8 +21,7 @@ fn silent_after(text: &'static [u8], server: u16) -> u16 {
     let is_silent = Arc::new(AtomicBool::new(false));
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
-            // The server may not listen yet. The tool then connects again.
-            let Ok(server) = TcpStream::connect(("127.0.0.1", server)) else { continue };
+            let server = TcpStream::connect(("127.0.0.1", server)).expect("the server listens");
             let both = || (client.try_clone().expect("a socket"), server.try_clone().expect("a socket"));
             let (from, to) = both();
             let silent = Arc::clone(&is_silent);
@@ -70,12 +70,13 @@ fn a_signal_before_the_response_leaves_no_key() {
             .args(args)
             .spawn()
             .expect("the tool");
-        while keys(port).stdout.is_empty() {
+        wait_until("the tool creates its key", || {
             assert!(child.try_wait().expect("our child").is_none(), "the tool ended early");
-            thread::sleep(Duration::from_millis(20));
-        }
+            !keys(port).stdout.is_empty()
+        });
         let id = rustix::process::Pid::from_child(&child);
         rustix::process::kill_process(id, rustix::process::Signal::TERM).expect("the tool runs");
+        wait_until("the tool ends", || child.try_wait().expect("our child").is_some());
         assert_eq!(child.wait().expect("the tool ends").code(), Some(1));
         assert_eq!(String::from_utf8_lossy(&keys(port).stdout), "", "{args:?}");
     }

@@ -20,8 +20,10 @@ mod tables;
 
 use std::path::{Path, PathBuf};
 
+use tests::free_port;
+
 use self::case::{Case, Outcome, Runner};
-use self::server::{Server, Three, free_port, program, skipped};
+use self::server::{Server, Three, program, skipped};
 
 const OURS: &str = env!("CARGO_BIN_EXE_etcdctl");
 

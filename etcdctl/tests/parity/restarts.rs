@@ -2,15 +2,13 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use tests::free_port;
 
 use super::OURS;
-use super::server::{Server, free_port, program, skipped};
-
-/// The timeout for an expected change.
-const LIMIT: Duration = Duration::from_secs(60);
+use super::server::{Server, program, skipped, wait_until};
 
 /// A running tool. It is killed when this value is dropped.
 struct Tool {
@@ -56,11 +54,8 @@ fn run(port: u16, args: &[&str]) -> String {
 }
 
 fn wait_for(port: u16, key: &str, value: &str) {
-    let start = Instant::now();
-    while run(port, &["get", key, "--print-value-only"]).trim() != value {
-        assert!(start.elapsed() < LIMIT, "{key} does not become {value}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let has_value = || run(port, &["get", key, "--print-value-only"]).trim() == value;
+    wait_until(&format!("{key} becomes {value}"), has_value);
 }
 
 /// Starts our server if `ETCD_BIN` is set, or else etcd's.
@@ -76,13 +71,12 @@ fn locks_survive_a_restart() {
     let mut holder = Tool::start(port, &["lock", "a", "--ttl", "10"]);
     let key = holder.line();
     let mut next = Tool::start(port, &["lock", "a", "--ttl", "10"]);
-    while run(port, &["get", "a/", "--prefix", "--keys-only"]).split_whitespace().count() < 2 {
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let keys = || run(port, &["get", "a/", "--prefix", "--keys-only"]).split_whitespace().count();
+    wait_until("both tools have a key", || keys() == 2);
     server.restart(port);
     // After this time both leases have expired if the tools did not renew them.
     std::thread::sleep(Duration::from_secs(12));
-    assert_eq!(run(port, &["get", "a/", "--prefix", "--keys-only"]).split_whitespace().count(), 2);
+    assert_eq!(keys(), 2);
     assert_eq!(holder.end(), Some(0));
     let other = next.line();
     assert!(other.starts_with("a/") && other != key, "{other}");

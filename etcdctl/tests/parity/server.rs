@@ -4,10 +4,15 @@
 //! outputs can be compared byte for byte.
 
 use std::io::Write as _;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use tests::free_port;
+
+/// The time limit for an expected change.
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// A member that is killed at the end of the test.
 pub struct Server {
@@ -58,11 +63,7 @@ pub struct Three([(u16, u16); 3]);
 impl Three {
     /// Chooses free ports.
     pub fn new() -> Self {
-        // Keeps all ports open until all are chosen, so that none is chosen twice.
-        let held: Vec<TcpListener> =
-            (0..6).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
-        let port = |at: usize| held[at].local_addr().expect("bound").port();
-        Self([0, 1, 2].map(|member| (port(member), port(member + 3))))
+        Self(std::array::from_fn(|_| (free_port(), free_port())))
     }
 
     /// The client URLs of the members, separated by commas.
@@ -97,9 +98,14 @@ impl Three {
 }
 
 fn wait_for(port: u16) {
+    wait_until("etcd listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+}
+
+/// Waits until the condition is true. Panics with `what` after a minute.
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(start.elapsed() < Duration::from_secs(60), "etcd does not listen");
+    while !condition() {
+        assert!(start.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -110,12 +116,6 @@ impl Drop for Server {
         self.child.kill().ok();
         self.child.wait().ok();
     }
-}
-
-/// A port that was free a moment ago.
-pub fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("a bound listener has an address").port()
 }
 
 /// The path of a program, from an environment variable.

@@ -7,9 +7,10 @@ use std::process::{Command, Output, Stdio};
 
 use prost::Message as _;
 use proto::etcdserverpb::{RangeResponse, ResponseHeader};
+use tests::free_port;
 
 use super::case::{Case, case, script};
-use super::server::{Server, free_port, skipped};
+use super::server::{Server, skipped};
 
 /// Successful saves and wrong arguments.
 pub fn saves() -> Vec<Case> {

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use tests::free_port;
+
 use super::case::{Case, case};
-use super::server::free_port;
 
 /// The same command in every output format, with and without `--hex`.
 pub fn formats(line: &str) -> Vec<Case> {
