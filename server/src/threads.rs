@@ -12,6 +12,7 @@
 use std::io;
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Builder, Runtime};
 
 #[cfg(not(feature = "simulation"))]
@@ -28,6 +29,11 @@ const IDLE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 const TIME_SLICE: Duration = Duration::from_micros(300);
 /// How much lower the priority of long work is. Such a thread gets a third of the processor time of other threads.
 const BACKGROUND_NICE: i32 = 5;
+/// The time slice of long work. It is longer than [`TIME_SLICE`], so the other threads interrupt long work when they wake
+/// up.
+const BACKGROUND_SLICE: Duration = Duration::from_micros(320);
+/// How often a long read asks Linux whether its time slice has ended.
+const SLICE_CHECK: Duration = Duration::from_micros(80);
 
 /// Gives this thread, and all threads that it starts later, a shorter time slice.
 ///
@@ -35,11 +41,15 @@ const BACKGROUND_NICE: i32 = 5;
 /// thread with a short slice sooner, because it also runs for less time. Its share of the processor stays the same. Linux
 /// before 6.12 ignores this, and so does a thread with a real-time policy (`decisions/0021-time-slices.md`).
 pub fn shorten_time_slices() {
-    let slice = u64::try_from(TIME_SLICE.as_nanos()).unwrap_or(u64::MAX);
+    let slice = nanoseconds(TIME_SLICE);
     // An error changes nothing: the threads then have the usual slice.
     scheduling()
         .and_then(|current| set_scheduling(&libc::sched_attr { sched_runtime: slice, ..current }))
         .ok();
+}
+
+fn nanoseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Returns the scheduling attributes of this thread. Fails if it has a real-time policy.
@@ -87,16 +97,26 @@ pub fn runtime_with_background_work(name: &str, blocking_max: usize) -> io::Resu
     build(Builder::new_current_thread().on_thread_start(lower_priority), name, blocking_max)
 }
 
-/// Lowers the priority of this thread, for long work that must not delay short requests. The thread also gets the usual
-/// time slice again. So a thread with a short slice interrupts it when it wakes up.
+/// Lowers the priority of this thread, for long work that must not delay short requests. The thread interrupts no other
+/// thread when it wakes up, and its time slices end on time (`decisions/0025-preemption-points.md`).
 pub fn lower_priority() {
     let lowered = |current: libc::sched_attr| libc::sched_attr {
+        sched_policy: libc::SCHED_BATCH.cast_unsigned(),
         sched_nice: (current.sched_nice + BACKGROUND_NICE).min(19),
-        sched_runtime: 0,
+        sched_runtime: nanoseconds(BACKGROUND_SLICE),
         ..current
     };
     // After an error, the thread keeps its priority.
     scheduling().and_then(|current| set_scheduling(&lowered(current))).ok();
+    state::preemption::check_every(SLICE_CHECK, check_time_slice);
+}
+
+/// Lets a waiting thread run if the time slice of this thread has ended.
+///
+/// Linux checks this at each tick of its clock, often only every 4 ms. It also checks when a thread asks for its CPU
+/// time. `sched_yield` would give up the rest of the slice, too. Then lists would be very slow on a busy host.
+fn check_time_slice() {
+    let _cpu_time = clock_gettime(ClockId::ThreadCPUTime);
 }
 
 fn build(builder: &mut Builder, name: &str, blocking_max: usize) -> io::Result<Runtime> {
@@ -261,6 +281,19 @@ mod tests {
         // Linux before 6.12 reports no slice.
         if before.sched_runtime != 0 {
             assert_eq!(u128::from(after.sched_runtime), TIME_SLICE.as_nanos());
+        }
+    }
+
+    #[test]
+    fn threads_for_background_work_have_a_lower_priority() {
+        let before = scheduling().expect("a usual policy");
+        let runtime = runtime_with_background_work("read", 1).expect("a runtime");
+        let after =
+            runtime.block_on(runtime.spawn_blocking(scheduling)).expect("ends").expect("a usual policy");
+        assert_eq!(after.sched_policy, libc::SCHED_BATCH.cast_unsigned());
+        assert_eq!(after.sched_nice, (before.sched_nice + BACKGROUND_NICE).min(19));
+        if before.sched_runtime != 0 {
+            assert_eq!(after.sched_runtime, nanoseconds(BACKGROUND_SLICE));
         }
     }
 }

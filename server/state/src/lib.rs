@@ -35,6 +35,7 @@ pub mod log_version;
 mod members;
 pub mod mvcc;
 mod options;
+pub mod preemption;
 mod quota;
 mod reader;
 pub mod reply;

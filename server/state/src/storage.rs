@@ -20,7 +20,7 @@ use rocksdb::{
     properties::{self, PropName},
 };
 
-use crate::{Activity, Fault, Options, directories};
+use crate::{Activity, Fault, Options, directories, preemption};
 
 /// Read-ahead in bytes, for scans over a whole column.
 const READ_AHEAD: usize = 2 << 20;
@@ -512,6 +512,7 @@ impl Iterator for Scan<'_> {
     type Item = Result<(Bytes, Bytes), Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        preemption::point();
         let row = self.rows.next()?;
         Some(row.map(|(key, value)| (key.into(), value.into())).map_err(|e| self.storage.fault(e)))
     }
@@ -541,6 +542,7 @@ impl Cursor<'_> {
 
     /// The row after the last one that was found.
     pub(crate) fn next(&mut self) -> Result<Option<Row<'_>>, Fault> {
+        preemption::point();
         self.rows.next();
         self.found()
     }

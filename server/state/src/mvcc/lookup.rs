@@ -15,7 +15,7 @@ use super::table::{PageRef, Table};
 use super::view::{Shared, decode_row};
 use crate::storage::{Column, Read};
 use crate::wanted::is_wanted;
-use crate::{Fault, KeyRange, Revision};
+use crate::{Fault, KeyRange, Revision, preemption};
 
 /// A scan for the rows of a long list may pass this many other rows for each row of the list. Beyond that, single
 /// lookups are faster.
@@ -23,6 +23,8 @@ const PASSED_MAX: usize = 4;
 /// The same limit for the bytes of the other rows. The scan copies them, and there may be large values between small
 /// ones.
 const PASSED_BYTES_MAX: usize = 8 << 10;
+/// The number of rows in one call of RocksDB. It divides longer lists into parts of this size anyway.
+const LOOKUPS_AT_ONCE: usize = 32;
 
 /// Gets the encoded rows of a read, each with its position in the request.
 type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
@@ -190,6 +192,7 @@ impl Lookup<'_> {
         }
         let mut place = Some(self.table.locate(range.start()));
         while let Some(at) = place {
+            preemption::point();
             let page = self.table.page(at);
             let slot = page.slot;
             if range.is_before(&slot.first) {
@@ -286,18 +289,22 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
 
 /// Reads each row with a separate lookup.
 fn read_by_lookups(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_>) -> Result<(), Fault> {
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let keys: Vec<_> = missing.iter().map(|(revision, _)| revision.to_key(false)).collect();
     let mut without_row = None;
-    from.visit_sorted(Column::Rev, &keys.iter().map(AsRef::as_ref).collect::<Vec<_>>(), &mut |key, row| {
-        let (revision, at) = missing[key];
-        match row {
-            Some(row) => visit(at, row),
-            None => without_row = Some(revision),
-        }
-    })?;
+    for part in missing.chunks(LOOKUPS_AT_ONCE) {
+        preemption::point();
+        let keys: Vec<_> = part.iter().map(|(revision, _)| revision.to_key(false)).collect();
+        from.visit_sorted(
+            Column::Rev,
+            &keys.iter().map(AsRef::as_ref).collect::<Vec<_>>(),
+            &mut |key, row| {
+                let (revision, at) = part[key];
+                match row {
+                    Some(row) => visit(at, row),
+                    None => without_row = Some(revision),
+                }
+            },
+        )?;
+    }
     match without_row {
         None => Ok(()),
         Some(Revision { main, sub }) => Err(Fault::Corrupt {
