@@ -20,16 +20,21 @@ use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 use server::error::Unavailable;
-use server::node::{Applied, Encoded, Failure, Node};
+use server::node::{Applied, Encoded, Failure, Node, calls};
+use server::raft::Change;
 use state::{KeyRange, Query, Response, mvcc::View};
 
 use crate::mutant::Mutant;
 use crate::net::Id;
 use crate::oracle::Oracle;
+use crate::progress::Call;
 use crate::time::Nanos;
 
 /// The number of different keys.
 const KEYS: u64 = 12;
+
+/// The sender of the simulation's own requests.
+pub const NO_CLIENT: usize = usize::MAX;
 
 /// A request.
 #[derive(Debug, Clone)]
@@ -42,6 +47,25 @@ pub enum Ask {
     ReadSerializable,
     /// A keep-alive of a lease.
     KeepAlive(i64),
+    /// A request for the time to live of a lease.
+    TimeToLive(i64),
+    /// The leader of this term shall hand over to another member.
+    Transfer { term: u64, to: Id },
+    /// A change of the membership.
+    Change(Change),
+}
+
+impl Ask {
+    /// The kind of call, for the check of progress.
+    pub fn call(&self) -> Option<Call> {
+        match self {
+            Self::Write(..) => Some(Call::Write),
+            Self::Read => Some(Call::Read),
+            Self::KeepAlive(_) => Some(Call::KeepAlive),
+            Self::TimeToLive(_) => Some(Call::TimeToLive),
+            Self::ReadSerializable | Self::Transfer { .. } | Self::Change(_) => None,
+        }
+    }
 }
 
 /// The result of a request.
@@ -53,6 +77,8 @@ pub enum Answer {
     Rows { revision: i64, rows: Vec<KeyValue> },
     /// A keep-alive: the granted seconds, or 0 if the lease does not exist.
     Alive(i64),
+    /// Another request has succeeded.
+    Done,
     /// The state machine refused the command, so it changed nothing.
     Refused,
     /// The request was certainly not executed.
@@ -61,10 +87,17 @@ pub enum Answer {
     Unknown,
 }
 
+impl Answer {
+    /// Whether the cluster could not serve the request.
+    pub fn is_failure(&self) -> bool {
+        matches!(self, Self::NotExecuted | Self::Unknown)
+    }
+}
+
 /// A request under way.
 #[derive(Debug)]
 pub struct Asked {
-    /// The number of the client.
+    /// The number of the client, or [`NO_CLIENT`].
     pub client: usize,
     /// The number of the request, for this client.
     pub number: u64,
@@ -123,6 +156,21 @@ pub fn choose_request(random: &mut StdRng, oracle: &Oracle, unique: &mut u64, le
         }
         _ if !leases.is_empty() => Ask::KeepAlive(leases[random.random_range(0..leases.len())]),
         _ => Ask::Read,
+    }
+}
+
+/// A request of this kind.
+pub fn request(call: Call, unique: &mut u64, lease: i64) -> Ask {
+    match call {
+        Call::Write => {
+            *unique += 1;
+            let value = Bytes::from(format!("v{unique}"));
+            let put = pb::PutRequest { key: "k0".into(), value: value.clone(), ..Default::default() };
+            Ask::Write(Op::Put(put), Some(value))
+        }
+        Call::Read => Ask::Read,
+        Call::KeepAlive => Ask::KeepAlive(lease),
+        Call::TimeToLive => Ask::TimeToLive(lease),
     }
 }
 
@@ -186,12 +234,23 @@ pub async fn ask(node: Node, asked: Asked, answers: Answers, mutant: Option<Muta
             Err(_) => Answer::NotExecuted,
         },
         Ask::ReadSerializable => rows(&node.serializable_view()),
-        Ask::KeepAlive(id) => match server::node::keep_alive::renew(&node, *id).await {
-            Ok(ttl) => Answer::Alive(ttl),
-            Err(_) => Answer::NotExecuted,
-        },
+        Ask::KeepAlive(id) => {
+            match calls::lease_keep_alive(&node, pb::LeaseKeepAliveRequest { id: *id }).await {
+                Ok(alive) => Answer::Alive(alive.ttl),
+                Err(_) => Answer::NotExecuted,
+            }
+        }
+        Ask::TimeToLive(id) => {
+            done(calls::lease_time_to_live(&node, &pb::LeaseTimeToLiveRequest { id: *id, keys: false }).await)
+        }
+        Ask::Transfer { to, .. } => done(node.raft().transfer_leader(*to).await),
+        Ask::Change(change) => done(node.raft().change(change.clone()).await),
     };
     answers.lock().push((asked, answer));
+}
+
+fn done<T, E>(result: Result<T, E>) -> Answer {
+    if result.is_ok() { Answer::Done } else { Answer::Unknown }
 }
 
 async fn propose(node: &Node, op: &Op, mutant: Option<Mutant>) -> Result<Applied, Failure> {
@@ -252,6 +311,14 @@ pub fn check(oracle: &mut Oracle, asked: &Asked, answer: &Answer) {
                 && *ttl > 0
             {
                 oracle.lease_kept_alive(id, asked.at, *ttl);
+            }
+        }
+        Answer::Done => {
+            if let Ask::Transfer { term, to } = asked.ask
+                && !oracle.has_led_after(to, term)
+            {
+                oracle
+                    .violated(format!("m{host} reports that it has handed over to m{to}, which has not led"));
             }
         }
         Answer::Refused | Answer::NotExecuted | Answer::Unknown => {}

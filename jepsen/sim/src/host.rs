@@ -30,13 +30,11 @@ use crate::interpose;
 use crate::mutant::Mutant;
 use crate::net::{Id, Net};
 use crate::oracle::Oracle;
-use crate::time::Nanos;
+use crate::plan::Plan;
+use crate::time::{MS, Nanos};
 
 /// The cluster ID.
 const CLUSTER: u64 = 0xc1;
-/// The heartbeat interval and the election timeout in milliseconds: etcd's defaults.
-const HEARTBEAT_MS: u64 = 100;
-pub const ELECTION_MS: u64 = 1_000;
 
 /// The delays of a host's work, in nanoseconds.
 #[derive(Debug, Clone, Copy, Default)]
@@ -75,14 +73,8 @@ pub struct Common {
     pub net: Net,
     /// The oracle, which sees everything that members do.
     pub oracle: Arc<Mutex<Oracle>>,
-    /// The deliberate bug of the members, if any.
-    pub mutant: Option<Mutant>,
-    /// The number of entries between two attempts to shorten the log.
-    pub snapshot_count: u64,
-    /// Whether leaders write the remaining times of leases to the log.
-    pub lease_checkpoint: bool,
-    /// Whether members ask for votes with a pre-vote first.
-    pub pre_vote: bool,
+    /// The settings of the run.
+    pub plan: Plan,
 }
 
 /// How the process of a host ends.
@@ -150,6 +142,13 @@ impl Host {
     /// Whether the process runs, possibly paused.
     pub fn is_up(&self) -> bool {
         self.process.is_some()
+    }
+
+    /// Whether the member runs without a fault, and no sync takes longer than `sync_max`.
+    pub fn is_sound(&self, now: Nanos, sync_max: Nanos) -> bool {
+        let runs = |process: &Process| process.stopped.is_none() && process.member.lock().is_some();
+        let steady = self.paused_until <= now && !self.armed && self.rate == 1.0;
+        self.process.as_ref().is_some_and(runs) && steady && self.slowness.disk_max <= sync_max
     }
 
     /// The member, if it has started and is not paused.
@@ -225,17 +224,17 @@ impl Host {
             cluster_id: CLUSTER,
             initial_members: founders.iter().map(node).collect(),
             force_new_cluster: false,
-            pre_vote: common.pre_vote,
+            pre_vote: common.plan.pre_vote,
             dialer: Dialer::over(common.net.of(self.id)),
             known_peers: others.iter().map(|id| (*id, vec![url(*id)])).collect(),
             receive_dir: dir.join("receive"),
-            heartbeat_ms: HEARTBEAT_MS,
-            election_ms: ELECTION_MS,
+            heartbeat_ms: common.plan.heartbeat / MS,
+            election_ms: common.plan.election / MS,
             wal_dir: dir.join("wal"),
             fsync: true,
             advance_first_election: true,
             slow_apply: Duration::ZERO,
-            snapshot_count: common.snapshot_count,
+            snapshot_count: common.plan.snapshot_count,
             catchup_entries: 0,
             archived: None,
         };
@@ -244,11 +243,11 @@ impl Host {
             member_id: self.id,
             request_bytes_max: 1 << 20,
             txn_ops_max: 128,
-            election_timeout: Duration::from_millis(ELECTION_MS),
+            election_timeout: Duration::from_nanos(common.plan.election),
             quota_bytes: -1,
             prefixes: Prefixes::default(),
             request_memory: usize::MAX,
-            lease_checkpoint: common.lease_checkpoint,
+            lease_checkpoint: common.plan.lease_checkpoint,
             slow_request: Duration::ZERO,
             strict_reconfig: false,
             learners_max: 1,
@@ -261,14 +260,14 @@ impl Host {
             ring_bytes: 16 << 10,
             ..raftlog::Options::default()
         };
-        let disk: Arc<dyn raftlog::Disk> = match common.mutant {
+        let disk: Arc<dyn raftlog::Disk> = match common.plan.wanted.mutant {
             Some(Mutant::FsyncSkipped) => Arc::new(Unsynced(self.disk.clone())),
             _ => Arc::new(self.disk.clone()),
         };
         let observer = OracleWitness {
             id: self.id,
             oracle: common.oracle.clone(),
-            mutant: common.mutant,
+            mutant: common.plan.wanted.mutant,
             sent: 0,
             restarted: false,
         };

@@ -19,6 +19,7 @@ mod mutant;
 mod net;
 mod oracle;
 mod plan;
+mod progress;
 mod time;
 mod watcher;
 mod world;

@@ -5,7 +5,7 @@
 //! process ends, its connections are closed. If a machine loses power, its
 //! peers are not informed; when it is back, it resets old connections.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -40,6 +40,17 @@ pub struct Link {
     pub loss: f64,
 }
 
+/// The faults of one link, in one direction.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Route {
+    /// True: nothing arrives.
+    pub cut: bool,
+    /// An additional delay. A change also counts for the data under way.
+    pub delay: Nanos,
+    /// The time for each byte of a connection.
+    pub byte_time: Nanos,
+}
+
 /// The network. Clones share the same network.
 #[derive(Clone)]
 pub struct Net(Arc<Mutex<Inner>>);
@@ -48,7 +59,7 @@ struct Inner {
     now: Nanos,
     random: StdRng,
     link: Link,
-    cut: BTreeSet<(Id, Id)>,
+    routes: BTreeMap<(Id, Id), Route>,
     next: u64,
     connections: BTreeMap<u64, Connection>,
     connecting: Vec<Attempt>,
@@ -123,7 +134,7 @@ impl Net {
             now: 0,
             random: StdRng::seed_from_u64(seed),
             link,
-            cut: BTreeSet::new(),
+            routes: BTreeMap::new(),
             next: 0,
             connections: BTreeMap::new(),
             connecting: Vec::new(),
@@ -141,14 +152,30 @@ impl Net {
         self.0.lock().link = link;
     }
 
-    /// Cuts the link in this direction.
-    pub fn cut(&self, from: Id, to: Id) {
-        self.0.lock().cut.insert((from, to));
+    /// Changes the faults of the link in this direction.
+    pub fn change(&self, from: Id, to: Id, change: impl FnOnce(&mut Route)) {
+        change(self.0.lock().routes.entry((from, to)).or_default());
     }
 
-    /// Restores all cut links.
+    /// Cuts the link in this direction.
+    pub fn cut(&self, from: Id, to: Id) {
+        self.change(from, to, |route| route.cut = true);
+    }
+
+    /// Ends the faults of all single links.
     pub fn heal(&self) {
-        self.0.lock().cut.clear();
+        self.0.lock().routes.clear();
+    }
+
+    /// The longest round trip between two members. `None`: there is no limit.
+    pub fn round_trip_max(&self, a: Id, b: Id) -> Option<Nanos> {
+        let inner = self.0.lock();
+        let one_way = |from, to| {
+            let Route { cut, delay, byte_time } = inner.route(from, to);
+            let Link { latency, jitter, loss } = inner.link;
+            (!cut && byte_time == 0 && loss == 0.0).then_some(latency + jitter + delay)
+        };
+        Some(one_way(a, b)? + one_way(b, a)?)
     }
 
     /// Opens the port of a member.
@@ -256,6 +283,10 @@ struct Connected {
 }
 
 impl Inner {
+    fn route(&self, from: Id, to: Id) -> Route {
+        self.routes.get(&(from, to)).copied().unwrap_or_default()
+    }
+
     fn delay(&mut self) -> Nanos {
         let Link { latency, jitter, loss } = self.link;
         let mut delay = latency + if jitter > 0 { self.random.random_range(0..=jitter) } else { 0 };
@@ -266,16 +297,17 @@ impl Inner {
     }
 
     fn deliver(&mut self) -> Vec<Waker> {
-        let Self { now, cut, connections, .. } = self;
+        let Self { now, routes, connections, .. } = self;
         let mut wakers = Vec::new();
         connections.retain(|_, connection| {
             for side in 0..2 {
                 let (from, to) = (connection.ends[side], connection.ends[1 - side]);
-                if cut.contains(&(from, to)) {
+                let route = routes.get(&(from, to)).copied().unwrap_or_default();
+                if route.cut {
                     continue;
                 }
                 let pipe = &mut connection.pipes[side];
-                while pipe.flight.front().is_some_and(|(at, _)| at <= now) {
+                while pipe.flight.front().is_some_and(|(at, _)| at + route.delay <= *now) {
                     match pipe.flight.pop_front().expect("it is there").1 {
                         Piece::Bytes(bytes) => pipe.ready.push_back(bytes),
                         Piece::End(end) => pipe.end = Some(pipe.end.unwrap_or(end)),
@@ -296,8 +328,8 @@ impl Inner {
                 continue;
             }
             let Attempt { from, to, at, .. } = attempt;
-            let way = if attempt.answer.is_none() { (from, to) } else { (to, from) };
-            if at > self.now || self.cut.contains(&way) {
+            let route = if attempt.answer.is_none() { self.route(from, to) } else { self.route(to, from) };
+            if at + route.delay > self.now || route.cut {
                 self.connecting.push(attempt);
                 continue;
             }
@@ -333,11 +365,13 @@ impl Inner {
     fn send(&mut self, connection: u64, side: usize, piece: Piece) {
         let at = self.now + self.delay();
         if let Some(connection) = self.connections.get_mut(&connection) {
+            let route = self.routes.get(&(connection.ends[side], connection.ends[1 - side]));
             let pipe = &mut connection.pipes[side];
+            let mut at = pipe.flight.back().map_or(at, |(last, _)| at.max(*last));
             if let Piece::Bytes(bytes) = &piece {
                 pipe.bytes += bytes.len();
+                at += bytes.len() as Nanos * route.map_or(0, |route| route.byte_time);
             }
-            let at = pipe.flight.back().map_or(at, |(last, _)| at.max(*last));
             pipe.flight.push_back((at, piece));
         }
     }

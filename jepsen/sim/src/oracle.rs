@@ -62,6 +62,8 @@ pub struct Oracle {
     alive: BTreeMap<i64, (Nanos, Nanos)>,
     /// Leases that a client has revoked.
     revoked: BTreeSet<i64>,
+    /// Leases that a leader has let expire, and when.
+    expired: BTreeMap<i64, Nanos>,
     /// The number of elections.
     pub elections: u64,
     /// The number of installed snapshots.
@@ -198,6 +200,9 @@ impl Oracle {
         if !self.model.ends_lease(id, lease_granted_at) {
             return;
         }
+        if !self.revoked.contains(&id) {
+            self.expired.insert(id, self.now);
+        }
         let Some((since, ttl)) = self.alive.remove(&id) else { return };
         let earliest = since + (ttl as f64 / FASTEST) as Nanos;
         if self.now + LEASE_SLACK < earliest && !self.revoked.contains(&id) {
@@ -214,6 +219,10 @@ impl Oracle {
     pub fn lease_kept_alive(&mut self, id: i64, asked: Nanos, ttl: i64) {
         if self.model.has_lease(id) {
             self.alive.insert(id, (asked, ttl.unsigned_abs() * SECOND));
+        } else if self.expired.get(&id).is_some_and(|at| *at < asked) {
+            self.violated(format!(
+                "lease {id} was kept alive by a request that was sent after it had expired"
+            ));
         }
     }
 
@@ -261,6 +270,16 @@ impl Oracle {
                 "the commit index of m{id} goes back from {committed_before} to {committed}"
             ));
         }
+    }
+
+    /// The highest term that had a leader, and that leader.
+    pub fn last_leader(&self) -> Option<(u64, Id)> {
+        self.leaders.last_key_value().map(|(term, id)| (*term, *id))
+    }
+
+    /// Whether this member has led in a term after `term`.
+    pub fn has_led_after(&self, id: Id, term: u64) -> bool {
+        self.leaders.range(term + 1..).any(|(_, leader)| *leader == id)
     }
 
     /// A member reports that it leads in this term.

@@ -28,6 +28,10 @@ pub struct Plan {
     pub wanted: Wanted,
     /// The length of a step of the simulation. An effect of one host on another takes at least one step.
     pub tick: Nanos,
+    /// `--heartbeat-interval`.
+    pub heartbeat: Nanos,
+    /// `--election-timeout`.
+    pub election: Nanos,
     /// The delays of links without faults.
     pub link: Link,
     /// The delays of hosts without faults.
@@ -40,6 +44,8 @@ pub struct Plan {
     pub watchers: usize,
     /// The longest pause between faults.
     pub calm_max: Nanos,
+    /// True: a few faults come in quick succession, and then last for longer than [`Plan::progress_max`].
+    pub lasting: bool,
     /// The kinds of faults, with their relative frequency.
     pub faults: Vec<(Fault, u32)>,
     /// The number of entries between two attempts to shorten the log.
@@ -85,9 +91,23 @@ pub enum Fault {
     Flush,
     /// A member is disconnected until it needs a snapshot.
     FallBehind,
+    /// Some links are cut, each in both directions. The others work.
+    PartialPartition,
+    /// All links get a delay: the same one, or one for each link and direction.
+    Distance,
+    /// The delays of the links of one member change several times, also for the messages that are under way.
+    Lag,
+    /// The links from one member carry few bytes per second.
+    Narrow,
+    /// The syncs of some or all members become slow.
+    SlowSyncs,
+    /// The leader is killed, and sometimes the next one too, soon after its election.
+    KillLeader,
+    /// Clients write rarely, or not at all.
+    Idle,
 }
 
-const ALL: [Fault; 16] = [
+const SUDDEN: [Fault; 16] = [
     Fault::Partition,
     Fault::OneWay,
     Fault::Ring,
@@ -106,6 +126,17 @@ const ALL: [Fault; 16] = [
     Fault::FallBehind,
 ];
 
+/// These faults are most frequent in runs with lasting faults.
+const SLOW: [Fault; 7] = [
+    Fault::PartialPartition,
+    Fault::Distance,
+    Fault::Lag,
+    Fault::Narrow,
+    Fault::SlowSyncs,
+    Fault::KillLeader,
+    Fault::Idle,
+];
+
 impl Plan {
     /// The settings for a seed.
     pub fn new(wanted: Wanted) -> Self {
@@ -114,19 +145,27 @@ impl Plan {
         let latency = tick + random.random_range(0..5) * MS;
         let link = Link { latency, jitter: random.random_range(0..6) * MS, loss: 0.0 };
         // In some runs there are few kinds of faults, and more faults of each kind.
-        let kinds = random.random_range(0.2..1.0);
+        let kinds = random.random_range(0.1..0.9);
         let mut faults: Vec<(Fault, u32)> = Vec::new();
-        for fault in ALL {
-            if random.random_bool(kinds) {
-                faults.push((fault, random.random_range(1..5)));
+        let lasting = random.random_bool(0.6);
+        for fault in SUDDEN.into_iter().chain(SLOW) {
+            let (chance, weight) = if lasting && SLOW.contains(&fault) { (0.6, 6) } else { (kinds, 1) };
+            if random.random_bool(chance) {
+                faults.push((fault, weight * random.random_range(1..5)));
             }
         }
         if faults.is_empty() {
             faults.push((Fault::Kill, 1));
         }
+        // Half of the runs have etcd's defaults.
+        let flags = [(100, 1_000), (100, 1_000), (100, 1_000), (30, 300), (100, 500), (150, 2_500)];
+        let (heartbeat, election) = flags[random.random_range(0..flags.len())];
         Self {
             wanted,
             tick,
+            heartbeat: heartbeat * MS,
+            election: election * MS,
+            lasting,
             link,
             slowness: Slowness {
                 disk_min: 0,
@@ -142,6 +181,17 @@ impl Plan {
             lease_checkpoint: random.random_bool(0.3),
             pre_vote: random.random_bool(0.8),
         }
+    }
+
+    /// The longest round trip, and the longest sync, with which a cluster must make progress.
+    pub fn delay_max(&self) -> Nanos {
+        self.election / 2
+    }
+
+    /// The longest time in which a sound majority may answer no call of some kind: 15 election timeouts, and the time
+    /// in which a member notices a dead connection.
+    pub fn progress_max(&self) -> Nanos {
+        15 * self.election + 5 * SECOND
     }
 
     /// The longest time a cluster may take to recover after the faults.

@@ -1,4 +1,7 @@
-//! A run has two phases: with faults, no rule may be violated; after them, the cluster must recover.
+//! A run has two phases: with faults, no rule may be violated, and a sound majority must make progress; after them, the cluster must recover.
+
+mod faults;
+mod probes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,21 +11,20 @@ use std::time::Duration;
 use anyhow::bail;
 use parking_lot::Mutex;
 use proto::command::command::Op;
-use proto::etcdserverpb as pb;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use server::process::simulated::Member;
-use server::raft::Change;
 use state::KeyRange;
 
-use crate::client::{self, Answer, Answers, Ask, Asked};
+use crate::client::{self, Answer, Answers, Ask, Asked, NO_CLIENT};
 use crate::host::{self, Common, Death, Host};
 use crate::interpose;
 use crate::mutant::Mutant;
 use crate::net::{Id, Net};
-use crate::oracle::{FASTEST, Oracle};
+use crate::oracle::Oracle;
 use crate::plan::{Fault, Plan};
+use crate::progress::{Call, Progress};
 use crate::time::{MS, Nanos, SECOND, seconds};
 use crate::watcher::Watcher;
 
@@ -91,27 +93,16 @@ pub struct World<'a> {
     leases: Vec<i64>,
     /// Values of writes that were certainly not executed.
     refused: BTreeSet<Vec<u8>>,
-    /// The time of the next fault, and of the end of network faults.
-    fault_at: Nanos,
-    heal_at: Nanos,
-    ends: Vec<(Nanos, Id, Recovery)>,
+    schedule: faults::Schedule,
+    progress: Progress,
+    /// The last leader that the check of progress has seen, with its term.
+    last_leader: Option<(u64, Id)>,
     /// Added members that have got a machine, and the highest number of a member so far.
     known: BTreeSet<Id>,
     newest: Id,
     /// Removed members, and when their removal was noticed.
     leaving: BTreeMap<Id, Nanos>,
     report: Report,
-}
-
-/// The end of a fault of one host.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Recovery {
-    /// The disk is as fast as before.
-    Disk,
-    /// The clock has the correct speed again.
-    Clock,
-    /// The machine loses power now, unless its disk has already failed.
-    Power,
 }
 
 impl<'a> World<'a> {
@@ -123,10 +114,7 @@ impl<'a> World<'a> {
         let common = Common {
             net: Net::new(seed ^ 2, plan.link),
             oracle: Arc::new(Mutex::new(Oracle::default())),
-            mutant: plan.wanted.mutant,
-            snapshot_count: plan.snapshot_count,
-            lease_checkpoint: plan.lease_checkpoint,
-            pre_vote: plan.pre_vote,
+            plan: plan.clone(),
         };
         let mut random = StdRng::seed_from_u64(seed ^ 3);
         let founders: Vec<Id> = (1..=plan.wanted.members).collect();
@@ -164,9 +152,9 @@ impl<'a> World<'a> {
             unique: 0,
             leases: Vec::new(),
             refused: BTreeSet::new(),
-            fault_at: 2 * SECOND,
-            heal_at: 0,
-            ends: Vec::new(),
+            schedule: faults::Schedule::default(),
+            progress: Progress::new(&plan),
+            last_leader: None,
             known: BTreeSet::new(),
             newest: plan.wanted.members,
             leaving: BTreeMap::new(),
@@ -182,13 +170,7 @@ impl<'a> World<'a> {
     pub fn run(mut self) -> anyhow::Result<Report> {
         let end = self.plan.wanted.faulty;
         while self.now < end {
-            if self.now >= self.fault_at {
-                self.fault()?;
-                self.fault_at = self.now + self.random.random_range(MS..=self.plan.calm_max);
-            }
-            if self.heal_at != 0 && self.now >= self.heal_at {
-                self.heal_network();
-            }
+            self.inject_due_faults()?;
             self.step(true)?;
         }
         self.heal();
@@ -220,6 +202,7 @@ impl<'a> World<'a> {
         self.boot()?;
         if asking {
             self.ask();
+            self.probe();
         }
         self.attach();
         for id in self.hosts.keys().copied().collect::<Vec<_>>() {
@@ -239,8 +222,11 @@ impl<'a> World<'a> {
         }
         interpose::set_now(self.now);
         self.check()?;
+        if asking {
+            self.check_progress()?;
+        }
         self.follow_membership()?;
-        self.end_due_faults()?;
+        self.continue_faults()?;
         Ok(())
     }
 
@@ -265,10 +251,7 @@ impl<'a> World<'a> {
 
     fn crash(&mut self, id: Id, death: Death) -> anyhow::Result<()> {
         let down = self.random.random_range(10..6_000) * MS;
-        let host = self.hosts.get_mut(&id).expect("it is there");
-        if !host.is_up() {
-            return Ok(());
-        }
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| host.is_up()) else { return Ok(()) };
         tracing::info!(?death, "m{id} dies, for {} s", seconds(down));
         host.crash(&self.common, death)?;
         host.boots_at = Some(self.now + down);
@@ -307,7 +290,13 @@ impl<'a> World<'a> {
             let (ask, since) = {
                 let mut oracle = self.common.oracle.lock();
                 self.leases.retain(|id| oracle.model.has_lease(*id));
-                let ask = client::choose_request(&mut self.random, &oracle, &mut self.unique, &self.leases);
+                let ask =
+                    match client::choose_request(&mut self.random, &oracle, &mut self.unique, &self.leases) {
+                        Ask::Write(..) if !self.random.random_bool(self.schedule.write_share(now)) => {
+                            Ask::Read
+                        }
+                        ask => ask,
+                    };
                 if let Ask::Write(Op::LeaseRevoke(revoke), _) = &ask {
                     oracle.lease_revoked(revoke.id);
                 }
@@ -320,9 +309,22 @@ impl<'a> World<'a> {
     fn send(&mut self, member: Member, asked: Asked) {
         tracing::debug!("client {} asks m{}: {:?}", asked.client, asked.host, asked.ask);
         let answers = self.answers.clone();
-        let mutant = self.common.mutant;
+        let mutant = self.plan.wanted.mutant;
         let host = &self.hosts[&asked.host];
         host.spawn(client::ask(member.node, asked, answers, mutant));
+    }
+
+    /// Sends a request of the simulation itself. Returns false if the member does not run.
+    fn send_own(&mut self, host: Id, ask: Ask) -> bool {
+        let Some(member) = self.hosts[&host].member(self.now) else { return false };
+        let since = self.common.oracle.lock().highest_seen();
+        self.send(member, Asked { client: NO_CLIENT, number: 0, ask, host, since, at: self.now });
+        true
+    }
+
+    /// True in one step of each such interval.
+    fn is_time_for(&self, interval: Nanos) -> bool {
+        self.now / interval != (self.now - self.plan.tick) / interval
     }
 
     fn attach(&mut self) {
@@ -346,28 +348,7 @@ impl<'a> World<'a> {
     fn check(&mut self) -> anyhow::Result<()> {
         let oracle = Arc::clone(&self.common.oracle);
         let mut oracle = oracle.lock();
-        let answers = std::mem::take(&mut *self.answers.lock());
-        for (asked, answer) in answers {
-            tracing::debug!("client {} gets: {answer:?}", asked.client);
-            self.report.answers += 1;
-            client::check(&mut oracle, &asked, &answer);
-            self.note(&asked, &answer);
-            if let Some(client) = self.clients.get_mut(asked.client)
-                && client.number == asked.number
-            {
-                client.asked = None;
-                client.at = self.now + self.random.random_range(0..=self.plan.think_max);
-                if matches!(answer, Answer::NotExecuted | Answer::Unknown) {
-                    client.at += 20 * MS;
-                    client.host =
-                        *self.hosts.keys().collect::<Vec<_>>().choose(&mut self.random).map_or(&1, |id| id);
-                }
-            }
-        }
-        for watcher in &mut self.watchers {
-            watcher.check(&mut oracle);
-        }
-        let compare = self.now / COMPARE_EVERY != (self.now - self.plan.tick) / COMPARE_EVERY;
+        let compare = self.is_time_for(COMPARE_EVERY);
         for host in self.hosts.values() {
             let Some(member) = host.member_even_if_paused() else { continue };
             let (term, leads) = member.node.raft().role();
@@ -382,6 +363,30 @@ impl<'a> World<'a> {
                     oracle.violated(format!("m{} reports that its data differs from the others", host.id));
                 }
             }
+        }
+        let answers = std::mem::take(&mut *self.answers.lock());
+        for (asked, answer) in answers {
+            tracing::debug!("client {} gets: {answer:?}", asked.client);
+            self.report.answers += 1;
+            client::check(&mut oracle, &asked, &answer);
+            self.note(&asked, &answer);
+            if let Err(violation) = self.check_served(&asked, &answer, &oracle.membership) {
+                oracle.violated(violation);
+            }
+            if let Some(client) = self.clients.get_mut(asked.client)
+                && client.number == asked.number
+            {
+                client.asked = None;
+                client.at = self.now + self.random.random_range(0..=self.plan.think_max);
+                if answer.is_failure() {
+                    client.at += 20 * MS;
+                    client.host =
+                        *self.hosts.keys().collect::<Vec<_>>().choose(&mut self.random).map_or(&1, |id| id);
+                }
+            }
+        }
+        for watcher in &mut self.watchers {
+            watcher.check(&mut oracle);
         }
         if let Some(violation) = oracle.violation() {
             bail!("{violation}");
@@ -399,151 +404,6 @@ impl<'a> World<'a> {
             }
             _ => {}
         }
-    }
-
-    /// Injects a random fault.
-    fn fault(&mut self) -> anyhow::Result<()> {
-        let Ok((fault, _)) = self.plan.faults.choose_weighted(&mut self.random, |(_, weight)| *weight) else {
-            return Ok(());
-        };
-        let fault = *fault;
-        let ids: Vec<Id> = self.hosts.keys().copied().collect();
-        let id = *ids.choose(&mut self.random).expect("hosts");
-        let lasting = self.now + self.random.random_range(100..8_000) * MS;
-        if !self.inject(fault, &ids, id, lasting)? {
-            return Ok(());
-        }
-        tracing::info!(?fault, "m{id} or all, until {} s", seconds(lasting));
-        self.common.oracle.lock().trace((fault, id));
-        *self.report.faults.entry(fault).or_default() += 1;
-        Ok(())
-    }
-
-    /// Injects this fault; gives false if that is not possible now.
-    fn inject(&mut self, fault: Fault, ids: &[Id], id: Id, lasting: Nanos) -> anyhow::Result<bool> {
-        let alone = ids.len() == 1;
-        let net = self.common.net.clone();
-        let is_up = self.hosts[&id].is_up();
-        match fault {
-            Fault::Kill | Fault::PowerCut | Fault::Stop | Fault::Pause | Fault::SlowDisk if !is_up => {
-                return Ok(false);
-            }
-            Fault::Partition | Fault::OneWay | Fault::Ring | Fault::Reset | Fault::Transfer if alone => {
-                return Ok(false);
-            }
-            Fault::Partition => {
-                let side: BTreeSet<Id> = match self.random.random_bool(0.5) {
-                    true => [id].into(),
-                    false => ids.iter().copied().filter(|_| self.random.random_bool(0.5)).collect(),
-                };
-                for (a, b) in pairs(ids).filter(|(a, b)| side.contains(a) != side.contains(b)) {
-                    net.cut(a, b);
-                }
-                self.heal_at = lasting;
-            }
-            Fault::OneWay => {
-                for other in ids.iter().filter(|other| **other != id && self.random.random_bool(0.7)) {
-                    net.cut(id, *other);
-                }
-                self.heal_at = lasting;
-            }
-            Fault::Ring => {
-                for (a, b) in pairs(ids) {
-                    let (at, to) = (ids.iter().position(|i| *i == a), ids.iter().position(|i| *i == b));
-                    let apart = at.unwrap_or(0).abs_diff(to.unwrap_or(0));
-                    if apart > 1 && apart < ids.len() - 1 || ids.len() == 3 && apart == 2 {
-                        net.cut(a, b);
-                    }
-                }
-                self.heal_at = lasting;
-            }
-            Fault::Kill => self.crash(id, Death::Kill)?,
-            Fault::PowerCut => match self.random.random_bool(0.5) {
-                true => self.crash(id, Death::PowerCut)?,
-                false => {
-                    let after = self.random.random_range(0..30);
-                    self.hosts.get_mut(&id).expect("it is there").arm(after);
-                    self.ends.push((self.now + SECOND, id, Recovery::Power));
-                }
-            },
-            Fault::Blackout => {
-                for id in ids {
-                    self.crash(*id, Death::PowerCut)?;
-                }
-            }
-            Fault::Stop => self.hosts.get_mut(&id).expect("it is there").stop(),
-            Fault::Pause => self.hosts.get_mut(&id).expect("it is there").paused_until = lasting,
-            Fault::SlowDisk => {
-                let longest = [50, 500, 3_000][self.random.random_range(0..3)] * MS;
-                let slowness = &mut self.hosts.get_mut(&id).expect("it is there").slowness;
-                (slowness.disk_min, slowness.disk_max) = (longest / 5, longest);
-                self.ends.push((lasting, id, Recovery::Disk));
-            }
-            Fault::Drift => {
-                self.hosts.get_mut(&id).expect("it is there").rate = self.random.random_range(0.8..FASTEST);
-                self.ends.push((lasting + 10 * SECOND, id, Recovery::Clock));
-            }
-            Fault::SlowLinks => {
-                let mut link = self.plan.link;
-                link.jitter = self.random.random_range(10..300) * MS;
-                link.loss = self.random.random_range(0.0..0.2);
-                net.set_link(link);
-                self.heal_at = lasting;
-            }
-            Fault::Reset => {
-                net.reset_some(0.5);
-            }
-            Fault::Transfer => {
-                let Some(leader) = self.leader() else { return Ok(false) };
-                let Some(member) = self.hosts[&leader].member(self.now) else { return Ok(false) };
-                if leader == id {
-                    return Ok(false);
-                }
-                self.hosts[&leader].spawn(async move {
-                    // The transfer may fail.
-                    member.node.raft().transfer_leader(id).await.ok();
-                });
-            }
-            Fault::Membership => return self.change_membership(id),
-            Fault::Flush => {
-                let Some(member) = self.hosts[&id].member(self.now) else { return Ok(false) };
-                member.node.reader().flush()?;
-            }
-            Fault::FallBehind => {
-                if alone {
-                    return Ok(false);
-                }
-                for (a, b) in pairs(ids).filter(|(a, b)| *a == id || *b == id) {
-                    net.cut(a, b);
-                }
-                self.heal_at = lasting + 8 * SECOND;
-            }
-        }
-        Ok(true)
-    }
-
-    fn leader(&self) -> Option<Id> {
-        let leads = |host: &&Host| host.member(self.now).is_some_and(|member| member.node.is_leader());
-        self.hosts.values().find(leads).map(|host| host.id)
-    }
-
-    /// Adds a member if the cluster has its original size; removes one if it is larger.
-    fn change_membership(&mut self, id: Id) -> anyhow::Result<bool> {
-        let Some(leader) = self.leader() else { return Ok(false) };
-        let Some(member) = self.hosts[&leader].member(self.now) else { return Ok(false) };
-        let members = self.common.oracle.lock().membership.clone();
-        let change = if members.len() <= self.founders.len() {
-            self.newest += 1;
-            let (id, name) = (self.newest, format!("m{}", self.newest));
-            Change::Add(state::Node { id, name, peer_urls: vec![host::url(id)], learner: false })
-        } else {
-            Change::Remove(id)
-        };
-        self.hosts[&leader].spawn(async move {
-            // The log shows whether the change succeeded.
-            member.node.raft().change(change).await.ok();
-        });
-        Ok(true)
     }
 
     /// Creates machines for new members, and removes those of removed members after a while.
@@ -568,44 +428,6 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    fn heal_network(&mut self) {
-        self.heal_at = 0;
-        self.common.net.heal();
-        self.common.net.set_link(self.plan.link);
-    }
-
-    fn end_due_faults(&mut self) -> anyhow::Result<()> {
-        let now = self.now;
-        let due: Vec<(Nanos, Id, Recovery)> = self.ends.extract_if(.., |(at, _, _)| *at <= now).collect();
-        for (_, id, recovery) in due {
-            let Some(host) = self.hosts.get_mut(&id) else { continue };
-            match recovery {
-                Recovery::Disk => host.slowness = self.plan.slowness,
-                Recovery::Clock => host.rate = 1.0,
-                Recovery::Power if host.armed => self.crash(id, Death::PowerCut)?,
-                Recovery::Power => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Ends all faults.
-    fn heal(&mut self) {
-        tracing::info!("the faults are over");
-        self.heal_network();
-        for (_, id, recovery) in std::mem::take(&mut self.ends) {
-            if recovery == Recovery::Power {
-                self.ends.push((self.now, id, recovery));
-            }
-        }
-        for host in self.hosts.values_mut() {
-            host.slowness = self.plan.slowness;
-            host.rate = 1.0;
-            host.paused_until = host.paused_until.min(self.now);
-            host.boots_at = host.boots_at.map(|at| at.min(self.now));
-        }
-    }
-
     /// Whether all members have the same leader and all entries, and a new write succeeds.
     fn has_recovered(&mut self, probe: &mut Option<(u64, Nanos)>) -> bool {
         let members: Vec<Option<Member>> = self.hosts.values().map(|host| host.member(self.now)).collect();
@@ -616,22 +438,13 @@ impl<'a> World<'a> {
             else {
                 return false;
             };
-            self.unique += 1;
-            let value = bytes::Bytes::from(format!("last{}", self.unique));
-            let put = pb::PutRequest { key: "k0".into(), value: value.clone(), ..Default::default() };
-            let ask = Ask::Write(Op::Put(put), Some(value));
-            let since = self.common.oracle.lock().highest_seen();
-            let host = member.node.member_id();
-            let at = self.now;
-            *probe = Some((self.unique, at));
-            self.send(
-                member.clone(),
-                Asked { client: usize::MAX, number: self.unique, ask, host, since, at },
-            );
+            let ask = client::request(Call::Write, &mut self.unique, 0);
+            *probe = Some((self.unique, self.now));
+            self.send_own(member.node.member_id(), ask);
             return false;
         };
         let oracle = self.common.oracle.lock();
-        let written = oracle.has_value(format!("last{number}").as_bytes());
+        let written = oracle.has_value(format!("v{number}").as_bytes());
         let leader = members[0].node.status().leader;
         let decided = oracle.decided();
         let same = |member: &Member| {
@@ -663,6 +476,7 @@ impl<'a> World<'a> {
         }
         let behind = self.watchers.iter().filter(|watcher| !watcher.has(&oracle)).count();
         all.push(format!("{behind} watchers are behind"));
+        all.push(format!("the last faults were {:?}", self.schedule.recent));
         all.join("; ")
     }
 
@@ -704,8 +518,4 @@ impl<'a> World<'a> {
         drop(oracle);
         Ok(std::mem::take(&mut self.report))
     }
-}
-
-fn pairs(ids: &[Id]) -> impl Iterator<Item = (Id, Id)> {
-    ids.iter().flat_map(move |a| ids.iter().map(move |b| (*a, *b))).filter(|(a, b)| a != b)
 }

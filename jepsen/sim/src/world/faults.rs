@@ -1,0 +1,386 @@
+//! Injects faults and ends them.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use server::raft::Change;
+
+use super::World;
+use crate::client::Ask;
+use crate::host::{self, Death, Host};
+use crate::net::Id;
+use crate::oracle::FASTEST;
+use crate::plan::Fault;
+use crate::time::{MS, Nanos, SECOND, seconds};
+
+/// The time of the first fault.
+const FIRST_FAULT: Nanos = 2 * SECOND;
+/// The most faults in quick succession, in a run with lasting faults.
+const BURST_MAX: u32 = 6;
+
+/// The next faults, and the ends of the current ones.
+#[derive(Default)]
+pub(super) struct Schedule {
+    fault_at: Nanos,
+    /// In a run with lasting faults: the number of faults that come before the next long pause …
+    burst: u32,
+    /// … and the time at which they all end.
+    burst_ends: Nanos,
+    /// The end of the network's faults. 0: it has none.
+    heal_at: Nanos,
+    events: Vec<(Nanos, Id, Event)>,
+    /// Until this time, clients send only this share of their writes.
+    idle: (Nanos, f64),
+    /// The last faults, for messages.
+    pub recent: VecDeque<Fault>,
+    /// The leader of a term after this one is killed, and stays down until this time.
+    doomed_after: Option<(u64, Nanos)>,
+    /// The time of the last fault, if it was a request to a cluster without faults.
+    pub must_succeed: Option<Nanos>,
+}
+
+impl Schedule {
+    /// The share of their writes that clients send.
+    pub fn write_share(&self, now: Nanos) -> f64 {
+        let (until, share) = self.idle;
+        if now < until { share } else { 1.0 }
+    }
+}
+
+/// A later step of a fault of one host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Event {
+    /// The disk is as fast as before.
+    DiskRecovers,
+    /// The clock has the correct speed again.
+    ClockRecovers,
+    /// The machine loses power now, unless its disk has already failed.
+    PowerFails,
+    /// The process is killed, and stays down until this time.
+    Killed(Nanos),
+    /// The links to the host, or those from it, get new delays.
+    Lags { inwards: bool },
+}
+
+impl World<'_> {
+    /// Injects the next fault if it is due.
+    pub(super) fn inject_due_faults(&mut self) -> anyhow::Result<()> {
+        let (now, election) = (self.now, self.plan.election);
+        if self.schedule.heal_at != 0 && now >= self.schedule.heal_at {
+            self.heal_network();
+        }
+        if let Some((term, until)) = self.schedule.doomed_after
+            && let Some((_, leader)) = self.last_leader.filter(|(last, _)| *last > term)
+        {
+            self.schedule.doomed_after = None;
+            let at = now + self.random.random_range(0..2 * election);
+            self.schedule.events.push((at, leader, Event::Killed(until)));
+        }
+        if now < self.schedule.fault_at.max(FIRST_FAULT) {
+            return Ok(());
+        }
+        if !self.plan.lasting {
+            self.schedule.fault_at = now + self.random.random_range(MS..=self.plan.calm_max);
+            let until = now + self.random.random_range(100..8_000) * MS;
+            return self.inject_random(until);
+        }
+        let schedule = &mut self.schedule;
+        if schedule.burst == 0 {
+            schedule.burst = self.random.random_range(1..=BURST_MAX);
+            schedule.burst_ends =
+                now + (2 * Nanos::from(schedule.burst) + 3) * election + self.plan.progress_max();
+        }
+        schedule.burst -= 1;
+        let until = schedule.burst_ends;
+        // Sometimes the next burst begins while these faults still last.
+        schedule.fault_at = match schedule.burst {
+            0 => until - election + self.random.random_range(0..4 * election),
+            _ => now + self.random.random_range(0..2 * election),
+        };
+        self.inject_random(until)
+    }
+
+    fn inject_random(&mut self, until: Nanos) -> anyhow::Result<()> {
+        let Ok((fault, _)) = self.plan.faults.choose_weighted(&mut self.random, |(_, weight)| *weight) else {
+            return Ok(());
+        };
+        let fault = *fault;
+        let ids: Vec<Id> = self.hosts.keys().copied().collect();
+        // The leader has the most to lose.
+        let leader = self.leaders().next().filter(|_| fault != Fault::Transfer);
+        let leader = leader.filter(|_| self.random.random_bool(0.3));
+        let id = leader.unwrap_or_else(|| *ids.choose(&mut self.random).expect("hosts"));
+        let is_settled = self.progress.is_settled(&ids, self.now);
+        if !self.inject(fault, &ids, id, until)? {
+            return Ok(());
+        }
+        if self.schedule.recent.len() == BURST_MAX as usize {
+            self.schedule.recent.pop_front();
+        }
+        self.schedule.recent.push_back(fault);
+        self.schedule.must_succeed = is_settled.then_some(self.now);
+        if matches!(fault, Fault::Reset | Fault::Transfer | Fault::Membership) {
+            self.progress.disturb(self.now);
+        }
+        tracing::info!(?fault, "m{id} or all, until {} s", seconds(until));
+        self.common.oracle.lock().trace((fault, id));
+        *self.report.faults.entry(fault).or_default() += 1;
+        Ok(())
+    }
+
+    /// Injects this fault; gives false if that is not possible now.
+    fn inject(&mut self, fault: Fault, ids: &[Id], id: Id, until: Nanos) -> anyhow::Result<bool> {
+        let is_up = self.hosts[&id].is_up();
+        match fault {
+            Fault::Kill | Fault::PowerCut | Fault::Stop | Fault::Pause | Fault::SlowDisk if !is_up => {
+                return Ok(false);
+            }
+            Fault::Kill => self.kill(id, until)?,
+            Fault::KillLeader => {
+                let Some((term, leader)) = self.last_leader else { return Ok(false) };
+                if self.random.random_bool(0.5) {
+                    self.schedule.doomed_after = Some((term, until));
+                    self.crash(leader, Death::Kill)?;
+                } else {
+                    self.kill(leader, until)?;
+                }
+            }
+            Fault::PowerCut => match self.random.random_bool(0.5) {
+                true => self.crash(id, Death::PowerCut)?,
+                false => {
+                    let after = self.random.random_range(0..30);
+                    self.host(id).arm(after);
+                    self.schedule.events.push((self.now + SECOND, id, Event::PowerFails));
+                }
+            },
+            Fault::Blackout => {
+                for id in ids {
+                    self.crash(*id, Death::PowerCut)?;
+                }
+            }
+            Fault::Stop => self.host(id).stop(),
+            Fault::Pause => self.host(id).paused_until = until,
+            Fault::SlowDisk => {
+                let longest = [50, 500, 3_000, 30_000][self.random.random_range(0..4)] * MS;
+                let longest = longest.min(until - self.now);
+                self.slow_disk(id, longest / 5, longest, until);
+            }
+            Fault::SlowSyncs => {
+                let (all, time) = (self.random.random_bool(0.6), self.random_delay());
+                for id in ids {
+                    if all || self.random.random_bool(0.5) {
+                        self.slow_disk(*id, time * 9 / 10, time, until);
+                    }
+                }
+            }
+            Fault::Drift => {
+                self.host(id).rate = self.random.random_range(0.8..FASTEST);
+                self.schedule.events.push((until + 10 * SECOND, id, Event::ClockRecovers));
+            }
+            Fault::Transfer => {
+                let Some(leader) = self.leaders().find(|leader| *leader != id) else { return Ok(false) };
+                let Some(member) = self.hosts[&leader].member(self.now) else { return Ok(false) };
+                let (term, _) = member.node.raft().role();
+                let votes = member.node.raft().voters().contains(&id);
+                return Ok(votes && self.send_own(leader, Ask::Transfer { term, to: id }));
+            }
+            Fault::Membership => return Ok(self.change_membership(id)),
+            Fault::Flush => {
+                let Some(member) = self.hosts[&id].member(self.now) else { return Ok(false) };
+                member.node.reader().flush()?;
+            }
+            Fault::Idle => self.schedule.idle = (until, self.random.random_range(-0.2..0.2_f64).max(0.0)),
+            _ if ids.len() == 1 => return Ok(false),
+            Fault::Reset => {
+                self.common.net.reset_some(0.5);
+            }
+            Fault::Partition
+            | Fault::OneWay
+            | Fault::Ring
+            | Fault::PartialPartition
+            | Fault::FallBehind
+            | Fault::SlowLinks
+            | Fault::Distance
+            | Fault::Lag
+            | Fault::Narrow => self.inject_into_links(fault, ids, id, until),
+        }
+        Ok(true)
+    }
+
+    fn inject_into_links(&mut self, fault: Fault, ids: &[Id], id: Id, until: Nanos) {
+        let net = self.common.net.clone();
+        self.schedule.heal_at = until;
+        match fault {
+            Fault::Partition => {
+                let side: BTreeSet<Id> = match self.random.random_bool(0.5) {
+                    true => [id].into(),
+                    false => ids.iter().copied().filter(|_| self.random.random_bool(0.5)).collect(),
+                };
+                for (a, b) in pairs(ids).filter(|(a, b)| side.contains(a) != side.contains(b)) {
+                    net.cut(a, b);
+                }
+            }
+            Fault::OneWay => {
+                for other in ids.iter().filter(|other| **other != id && self.random.random_bool(0.7)) {
+                    net.cut(id, *other);
+                }
+            }
+            Fault::Ring => {
+                for (a, b) in pairs(ids) {
+                    let (at, to) = (ids.iter().position(|i| *i == a), ids.iter().position(|i| *i == b));
+                    let apart = at.unwrap_or(0).abs_diff(to.unwrap_or(0));
+                    if apart > 1 && apart < ids.len() - 1 || ids.len() == 3 && apart == 2 {
+                        net.cut(a, b);
+                    }
+                }
+            }
+            Fault::PartialPartition => {
+                for (a, b) in pairs(ids).filter(|(a, b)| a < b) {
+                    if self.random.random_bool(if a == id || b == id { 0.6 } else { 0.2 }) {
+                        net.cut(a, b);
+                        net.cut(b, a);
+                    }
+                }
+            }
+            Fault::FallBehind => {
+                for (a, b) in pairs(ids).filter(|(a, b)| *a == id || *b == id) {
+                    net.cut(a, b);
+                }
+                self.schedule.heal_at += 8 * SECOND;
+            }
+            Fault::SlowLinks => {
+                let mut link = self.plan.link;
+                link.jitter = self.random.random_range(10..300) * MS;
+                link.loss = self.random.random_range(0.0..0.2);
+                net.set_link(link);
+            }
+            Fault::Distance => {
+                let (alike, common) = (self.random.random_bool(0.6), self.random_delay());
+                let usual = self.plan.link.latency + self.plan.link.jitter;
+                for (a, b) in pairs(ids) {
+                    let round_trip = if alike { common } else { self.random_delay() };
+                    net.change(a, b, |route| route.delay = (round_trip / 2).saturating_sub(usual));
+                }
+            }
+            Fault::Lag => {
+                let mut at = self.now;
+                for step in 0..self.random.random_range(2..6) {
+                    self.schedule.events.push((at, id, Event::Lags { inwards: step % 2 == 0 }));
+                    at += self.random.random_range(0..self.plan.election);
+                }
+            }
+            Fault::Narrow => {
+                let byte_time = SECOND / self.random.random_range(500..20_000);
+                for other in ids {
+                    net.change(id, *other, |route| route.byte_time = byte_time);
+                }
+            }
+            _ => unreachable!("{fault:?} is no fault of links"),
+        }
+    }
+
+    /// A round trip or the time of a sync: mostly one that a cluster must bear, otherwise up to four election timeouts.
+    fn random_delay(&mut self) -> Nanos {
+        let delay_max = self.plan.delay_max();
+        match self.random.random_range(0..10) {
+            0..2 => delay_max,
+            2..8 => self.random.random_range(0..=delay_max),
+            _ => self.random.random_range(0..=4 * self.plan.election),
+        }
+    }
+
+    fn slow_disk(&mut self, id: Id, shortest: Nanos, longest: Nanos, until: Nanos) {
+        let slowness = &mut self.host(id).slowness;
+        (slowness.disk_min, slowness.disk_max) = (shortest, longest);
+        self.schedule.events.push((until, id, Event::DiskRecovers));
+    }
+
+    /// Kills a process. In a run with lasting faults, it mostly stays down until they end.
+    fn kill(&mut self, id: Id, until: Nanos) -> anyhow::Result<()> {
+        self.crash(id, Death::Kill)?;
+        if self.plan.lasting
+            && self.random.random_bool(0.7)
+            && let Some(host) = self.hosts.get_mut(&id)
+        {
+            host.boots_at = Some(until);
+        }
+        Ok(())
+    }
+
+    fn host(&mut self, id: Id) -> &mut Host {
+        self.hosts.get_mut(&id).expect("it is there")
+    }
+
+    /// The members that call themselves the leader.
+    pub(super) fn leaders(&self) -> impl Iterator<Item = Id> {
+        let leads = |host: &&Host| host.member(self.now).is_some_and(|member| member.node.is_leader());
+        self.hosts.values().filter(leads).map(|host| host.id)
+    }
+
+    /// Adds a member if the cluster has its original size; removes one if it is larger.
+    fn change_membership(&mut self, id: Id) -> bool {
+        let Some(leader) = self.leaders().next() else { return false };
+        let members = self.common.oracle.lock().membership.clone();
+        let change = if members.len() <= self.founders.len() {
+            self.newest += 1;
+            let (id, name) = (self.newest, format!("m{}", self.newest));
+            Change::Add(state::Node { id, name, peer_urls: vec![host::url(id)], learner: false })
+        } else {
+            Change::Remove(id)
+        };
+        self.send_own(leader, Ask::Change(change))
+    }
+
+    fn heal_network(&mut self) {
+        self.schedule.heal_at = 0;
+        self.schedule.events.retain(|(_, _, event)| !matches!(event, Event::Lags { .. }));
+        self.common.net.heal();
+        self.common.net.set_link(self.plan.link);
+    }
+
+    /// Takes the later steps of faults that are due.
+    pub(super) fn continue_faults(&mut self) -> anyhow::Result<()> {
+        let now = self.now;
+        let due: Vec<_> = self.schedule.events.extract_if(.., |(at, _, _)| *at <= now).collect();
+        for (_, id, event) in due {
+            let Some(host) = self.hosts.get_mut(&id) else { continue };
+            match event {
+                Event::DiskRecovers => host.slowness = self.plan.slowness,
+                Event::ClockRecovers => host.rate = 1.0,
+                Event::PowerFails if host.armed => self.crash(id, Death::PowerCut)?,
+                Event::PowerFails => {}
+                Event::Killed(until) => self.kill(id, until)?,
+                Event::Lags { inwards } => {
+                    let common = self.random.random_range(0..3 * self.plan.election);
+                    for other in self.hosts.keys() {
+                        let (from, to) = if inwards { (*other, id) } else { (id, *other) };
+                        let delay = common + self.random.random_range(0..self.plan.election / 2);
+                        self.common.net.change(from, to, |route| route.delay = delay);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends all faults.
+    pub(super) fn heal(&mut self) {
+        tracing::info!("the faults are over");
+        self.heal_network();
+        self.schedule.events.retain_mut(|(at, _, event)| {
+            *at = self.now;
+            *event == Event::PowerFails
+        });
+        for host in self.hosts.values_mut() {
+            host.slowness = self.plan.slowness;
+            host.rate = 1.0;
+            host.paused_until = host.paused_until.min(self.now);
+            host.boots_at = host.boots_at.map(|at| at.min(self.now));
+        }
+    }
+}
+
+fn pairs(ids: &[Id]) -> impl Iterator<Item = (Id, Id)> {
+    ids.iter().flat_map(move |a| ids.iter().map(move |b| (*a, *b))).filter(|(a, b)| a != b)
+}

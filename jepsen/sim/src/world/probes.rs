@@ -1,0 +1,90 @@
+//! Sends every kind of call to every member, and gives the results to the check of [`crate::progress`].
+
+use anyhow::bail;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::{COMPARE_EVERY, World};
+use crate::client::{self, Answer, Ask, Asked};
+use crate::net::Id;
+use crate::progress::{CALLS, Call};
+
+impl World<'_> {
+    /// Sends each kind of call to each member, a few times in an election timeout. A call that hangs delays no other
+    /// one.
+    pub(super) fn probe(&mut self) {
+        if !self.is_time_for(self.plan.election / 4) {
+            return;
+        }
+        for host in self.hosts.keys().copied().collect::<Vec<_>>() {
+            for call in CALLS {
+                if call == Call::Write && self.schedule.write_share(self.now) < 1.0 {
+                    self.progress.served(host, call, self.now);
+                } else if self.random.random_bool(if call == Call::Read { 1.0 } else { 0.5 }) {
+                    let lease = self.leases.choose(&mut self.random).copied().unwrap_or(0);
+                    let ask = client::request(call, &mut self.unique, lease);
+                    self.send_own(host, ask);
+                }
+            }
+        }
+    }
+
+    /// Records a successful call. A transfer or a change of the membership must succeed in a cluster without faults.
+    pub(super) fn check_served(
+        &mut self,
+        asked: &Asked,
+        answer: &Answer,
+        members: &[Id],
+    ) -> Result<(), String> {
+        if !answer.is_failure() {
+            if let Some(call) = asked.ask.call() {
+                self.progress.served(asked.host, call, self.now);
+            }
+        } else if matches!(asked.ask, Ask::Transfer { .. } | Ask::Change(_))
+            && self.schedule.must_succeed == Some(asked.at)
+            && self.progress.sound_since(members).is_some_and(|since| since <= asked.at)
+        {
+            return Err(format!(
+                "no progress: {:?} has failed at m{}, in a sound cluster",
+                asked.ask, asked.host
+            ));
+        }
+        Ok(())
+    }
+
+    /// Finds the sound hosts and links, and checks the rules of progress.
+    pub(super) fn check_progress(&mut self) -> anyhow::Result<()> {
+        let (now, delay_max) = (self.now, self.plan.delay_max());
+        for (a, host) in &self.hosts {
+            self.progress.set_sound(*a, *a, host.is_sound(now, delay_max), now);
+            for b in self.hosts.keys().filter(|b| *b > a) {
+                let sound = self.common.net.round_trip_max(*a, *b).is_some_and(|time| time <= delay_max);
+                self.progress.set_sound(*a, *b, sound, now);
+            }
+        }
+        if !self.is_time_for(COMPARE_EVERY) {
+            return Ok(());
+        }
+        let (mut members, leader) = {
+            let oracle = self.common.oracle.lock();
+            (oracle.membership.clone(), oracle.last_leader())
+        };
+        if members.is_empty() {
+            members.clone_from(&self.founders);
+        }
+        let before = std::mem::replace(&mut self.last_leader, leader);
+        if let Some((term, old)) = before.filter(|_| before != leader)
+            && self.progress.must_stay(old, &members, self.plan.pre_vote, now)
+        {
+            bail!(
+                "an election without a cause: m{old} led a sound majority in term {term}; {}",
+                self.state_summary()
+            );
+        }
+        let leaders: Vec<Id> = self.leaders().collect();
+        match self.progress.check_calls(&members, &leaders, now) {
+            Ok(()) => Ok(()),
+            Err(violation) => bail!("{violation}; {}", self.state_summary()),
+        }
+    }
+}
