@@ -167,6 +167,11 @@ impl Net {
         self.0.lock().routes.clear();
     }
 
+    /// Whether a link from this member carries few bytes per second.
+    pub fn is_narrow(&self, from: Id) -> bool {
+        self.0.lock().routes.iter().any(|((its_from, _), route)| *its_from == from && route.byte_time > 0)
+    }
+
     /// The longest round trip between two members. `None`: there is no limit.
     pub fn round_trip_max(&self, a: Id, b: Id) -> Option<Nanos> {
         let inner = self.0.lock();

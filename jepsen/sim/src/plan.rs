@@ -1,6 +1,7 @@
 //! The settings of a run, which follow from the seed and the command line.
 
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::host::Slowness;
@@ -40,6 +41,8 @@ pub struct Plan {
     pub clients: usize,
     /// The longest pause of a client between a response and its next request.
     pub think_max: Nanos,
+    /// The share of their writes that clients send.
+    pub write_share: f64,
     /// The number of watchers.
     pub watchers: usize,
     /// The longest pause between faults.
@@ -97,11 +100,11 @@ pub enum Fault {
     Distance,
     /// The delays of the links of one member change several times, also for the messages that are under way.
     Lag,
-    /// The links from one member carry few bytes per second.
+    /// The links from one member carry few bytes per second, for a few election timeouts.
     Narrow,
     /// The syncs of some or all members become slow.
     SlowSyncs,
-    /// The leader is killed, and sometimes the next one too, soon after its election.
+    /// The leader is killed. It may have got ahead of the others, and the next leader may follow it soon.
     KillLeader,
     /// Clients write rarely, or not at all.
     Idle,
@@ -154,6 +157,11 @@ impl Plan {
                 faults.push((fault, weight * random.random_range(1..5)));
             }
         }
+        // A rare coincidence of two faults is likelier in a run that has no others.
+        if random.random_bool(0.35) {
+            let kinds = random.random_range(1..=2);
+            faults = SLOW.sample(&mut random, kinds).map(|fault| (*fault, 1)).collect();
+        }
         if faults.is_empty() {
             faults.push((Fault::Kill, 1));
         }
@@ -174,6 +182,7 @@ impl Plan {
             },
             clients: random.random_range(2..8),
             think_max: random.random_range(5..150) * MS,
+            write_share: if random.random_bool(0.3) { random.random_range(0.02..0.2) } else { 1.0 },
             watchers: random.random_range(1..5),
             calm_max: random.random_range(500..6_000) * MS,
             faults,

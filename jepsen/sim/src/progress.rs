@@ -3,8 +3,8 @@
 //! A host is sound if it runs, and its syncs take at most half an election timeout. A link is sound if its round trip
 //! takes at most that long. If a majority of sound hosts has sound links among them:
 //!
-//!  1. Every kind of call succeeds at each of these hosts within [`Plan::progress_max`]. There is one exception, as in
-//!     etcd: a host without a sound link to a leader that still serves.
+//!  1. Every kind of call succeeds at each of these hosts within [`Plan::progress_max`]. There are two exceptions, as in
+//!     etcd: a host without a sound link to a leader that still serves, and a leader whose links are too narrow.
 //!  2. A leader among them stays the leader.
 
 use std::collections::BTreeMap;

@@ -209,7 +209,7 @@ impl<'a> World<'a> {
             let host = self.hosts.get_mut(&id).expect("it is there");
             let ended = host.step(self.now);
             if let Some(panic) = PANIC.lock().take() {
-                bail!("m{id}: a task panicked: {panic}");
+                bail!("m{id}: a task panicked: {}", panic.replace('\n', " "));
             }
             if let Some(why) = ended {
                 if !host.armed {
@@ -265,6 +265,7 @@ impl<'a> World<'a> {
     /// Lets clients send their next requests.
     fn ask(&mut self) {
         let ids: Vec<Id> = self.hosts.keys().copied().collect();
+        let write_share = self.write_share();
         for at in 0..self.clients.len() {
             let client = &mut self.clients[at];
             if client.asked.is_some_and(|asked| self.now - asked > ANSWER_MAX) {
@@ -292,9 +293,7 @@ impl<'a> World<'a> {
                 self.leases.retain(|id| oracle.model.has_lease(*id));
                 let ask =
                     match client::choose_request(&mut self.random, &oracle, &mut self.unique, &self.leases) {
-                        Ask::Write(..) if !self.random.random_bool(self.schedule.write_share(now)) => {
-                            Ask::Read
-                        }
+                        Ask::Write(..) if !self.random.random_bool(write_share) => Ask::Read,
                         ask => ask,
                     };
                 if let Ask::Write(Op::LeaseRevoke(revoke), _) = &ask {

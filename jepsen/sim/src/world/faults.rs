@@ -40,14 +40,6 @@ pub(super) struct Schedule {
     pub must_succeed: Option<Nanos>,
 }
 
-impl Schedule {
-    /// The share of their writes that clients send.
-    pub fn write_share(&self, now: Nanos) -> f64 {
-        let (until, share) = self.idle;
-        if now < until { share } else { 1.0 }
-    }
-}
-
 /// A later step of a fault of one host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -59,11 +51,21 @@ enum Event {
     PowerFails,
     /// The process is killed, and stays down until this time.
     Killed(Nanos),
+    /// Like [`Event::Killed`], or the process restarts and the next leader is killed. Writes may stop too.
+    LeaderKilled(Nanos),
+    /// The links from the host are as wide as before.
+    Widens,
     /// The links to the host, or those from it, get new delays.
     Lags { inwards: bool },
 }
 
 impl World<'_> {
+    /// The share of their writes that clients send now.
+    pub(super) fn write_share(&self) -> f64 {
+        let (until, share) = self.schedule.idle;
+        if self.now < until { share } else { self.plan.write_share }
+    }
+
     /// Injects the next fault if it is due.
     pub(super) fn inject_due_faults(&mut self) -> anyhow::Result<()> {
         let (now, election) = (self.now, self.plan.election);
@@ -109,7 +111,7 @@ impl World<'_> {
         let ids: Vec<Id> = self.hosts.keys().copied().collect();
         // The leader has the most to lose.
         let leader = self.leaders().next().filter(|_| fault != Fault::Transfer);
-        let leader = leader.filter(|_| self.random.random_bool(0.3));
+        let leader = leader.filter(|_| self.random.random_bool(0.5));
         let id = leader.unwrap_or_else(|| *ids.choose(&mut self.random).expect("hosts"));
         let is_settled = self.progress.is_settled(&ids, self.now);
         if !self.inject(fault, &ids, id, until)? {
@@ -138,13 +140,13 @@ impl World<'_> {
             }
             Fault::Kill => self.kill(id, until)?,
             Fault::KillLeader => {
-                let Some((term, leader)) = self.last_leader else { return Ok(false) };
+                let Some((_, leader)) = self.last_leader else { return Ok(false) };
+                let mut at = self.now;
                 if self.random.random_bool(0.5) {
-                    self.schedule.doomed_after = Some((term, until));
-                    self.crash(leader, Death::Kill)?;
-                } else {
-                    self.kill(leader, until)?;
+                    self.narrow(leader, ids);
+                    at += self.random.random_range(0..2 * self.plan.election);
                 }
+                self.schedule.events.push((at, leader, Event::LeaderKilled(until)));
             }
             Fault::PowerCut => match self.random.random_bool(0.5) {
                 true => self.crash(id, Death::PowerCut)?,
@@ -192,6 +194,7 @@ impl World<'_> {
             }
             Fault::Idle => self.schedule.idle = (until, self.random.random_range(-0.2..0.2_f64).max(0.0)),
             _ if ids.len() == 1 => return Ok(false),
+            Fault::Narrow => self.narrow(id, ids),
             Fault::Reset => {
                 self.common.net.reset_some(0.5);
             }
@@ -202,8 +205,7 @@ impl World<'_> {
             | Fault::FallBehind
             | Fault::SlowLinks
             | Fault::Distance
-            | Fault::Lag
-            | Fault::Narrow => self.inject_into_links(fault, ids, id, until),
+            | Fault::Lag => self.inject_into_links(fault, ids, id, until),
         }
         Ok(true)
     }
@@ -236,8 +238,14 @@ impl World<'_> {
                 }
             }
             Fault::PartialPartition => {
-                for (a, b) in pairs(ids).filter(|(a, b)| a < b) {
-                    if self.random.random_bool(if a == id || b == id { 0.6 } else { 0.2 }) {
+                // Sometimes a majority without this member keeps all its links, and most others are cut.
+                let others: Vec<Id> = ids.iter().copied().filter(|other| *other != id).collect();
+                let (spared, chance) =
+                    if self.random.random_bool(0.6) { (ids.len() / 2 + 1, 0.65) } else { (0, 0.35) };
+                let spared: Vec<Id> = others.sample(&mut self.random, spared).copied().collect();
+                for (a, b) in pairs(ids).filter(|(a, b)| a < b && !(spared.contains(a) && spared.contains(b)))
+                {
+                    if self.random.random_bool(chance) {
                         net.cut(a, b);
                         net.cut(b, a);
                     }
@@ -265,19 +273,36 @@ impl World<'_> {
             }
             Fault::Lag => {
                 let mut at = self.now;
-                for step in 0..self.random.random_range(2..6) {
+                for step in 0..self.random.random_range(2..5) {
                     self.schedule.events.push((at, id, Event::Lags { inwards: step % 2 == 0 }));
                     at += self.random.random_range(0..self.plan.election);
                 }
             }
-            Fault::Narrow => {
-                let byte_time = SECOND / self.random.random_range(500..20_000);
-                for other in ids {
-                    net.change(id, *other, |route| route.byte_time = byte_time);
-                }
-            }
             _ => unreachable!("{fault:?} is no fault of links"),
         }
+    }
+
+    fn narrow(&mut self, id: Id, ids: &[Id]) {
+        let byte_time = SECOND / self.random.random_range(300..6_000);
+        for other in ids {
+            self.common.net.change(id, *other, |route| route.byte_time = byte_time);
+        }
+        let until = self.now + self.random.random_range(2..10) * self.plan.election;
+        self.schedule.events.push((until, id, Event::Widens));
+    }
+
+    fn kill_leader(&mut self, id: Id, until: Nanos) -> anyhow::Result<()> {
+        if self.random.random_bool(0.5) {
+            self.schedule.idle = (until, 0.0);
+        }
+        if self.random.random_bool(0.4) {
+            return self.kill(id, until);
+        }
+        self.schedule.doomed_after = self.last_leader.map(|(term, _)| (term, until));
+        self.crash(id, Death::Kill)?;
+        let down = self.random.random_range(0..self.plan.election);
+        self.host(id).boots_at = Some(self.now + down);
+        Ok(())
     }
 
     /// A round trip or the time of a sync: mostly one that a cluster must bear, otherwise up to four election timeouts.
@@ -351,11 +376,17 @@ impl World<'_> {
                 Event::PowerFails if host.armed => self.crash(id, Death::PowerCut)?,
                 Event::PowerFails => {}
                 Event::Killed(until) => self.kill(id, until)?,
+                Event::LeaderKilled(until) => self.kill_leader(id, until)?,
+                Event::Widens => {
+                    for other in self.hosts.keys() {
+                        self.common.net.change(id, *other, |route| route.byte_time = 0);
+                    }
+                }
                 Event::Lags { inwards } => {
                     let common = self.random.random_range(0..3 * self.plan.election);
                     for other in self.hosts.keys() {
                         let (from, to) = if inwards { (*other, id) } else { (id, *other) };
-                        let delay = common + self.random.random_range(0..self.plan.election / 2);
+                        let delay = common + self.random.random_range(0..self.plan.election);
                         self.common.net.change(from, to, |route| route.delay = delay);
                     }
                 }

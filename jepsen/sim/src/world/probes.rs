@@ -18,7 +18,7 @@ impl World<'_> {
         }
         for host in self.hosts.keys().copied().collect::<Vec<_>>() {
             for call in CALLS {
-                if call == Call::Write && self.schedule.write_share(self.now) < 1.0 {
+                if call == Call::Write && self.write_share() < 1.0 {
                     self.progress.served(host, call, self.now);
                 } else if self.random.random_bool(if call == Call::Read { 1.0 } else { 0.5 }) {
                     let lease = self.leases.choose(&mut self.random).copied().unwrap_or(0);
@@ -82,6 +82,12 @@ impl World<'_> {
             );
         }
         let leaders: Vec<Id> = self.leaders().collect();
+        // As in etcd, a leader stays if its heartbeats arrive in time, also if its links are too narrow for the writes.
+        if leaders.iter().any(|leader| self.common.net.is_narrow(*leader)) {
+            for (host, call) in members.iter().flat_map(|host| CALLS.map(|call| (*host, call))) {
+                self.progress.served(host, call, now);
+            }
+        }
         match self.progress.check_calls(&members, &leaders, now) {
             Ok(()) => Ok(()),
             Err(violation) => bail!("{violation}; {}", self.state_summary()),
