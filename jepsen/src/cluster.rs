@@ -524,7 +524,11 @@ impl Cluster {
             None if from == CLIENTS || to == CLIENTS => bail!("no proxy is between clients and members"),
             None => {
                 ensure!(link.works_on_streams(), "a proxy does not do {link:?}");
-                self.inner.network().set(from, to, LinkFaults { cut: link.cut, delay: link.delay });
+                self.inner.network().set(
+                    from,
+                    to,
+                    LinkFaults { cut: link.cut, delay: link.delay, ..LinkFaults::default() },
+                );
             }
         }
         Ok(())

@@ -53,7 +53,7 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
                 // Deadlines start only after all committed entries are applied. After a restart, the log may contain
                 // checkpoints that are not applied yet.
                 Some(_) if node.linearizable_view().await.is_ok() => {
-                    node.lessor().promote(node.settings().election_timeout);
+                    node.lessor().promote(now.term, node.settings().timeouts.election);
                 }
                 // This member may no longer be the leader. `demote` wakes the waiting keep-alives, so that they check
                 // the leader again. The next round repeats this.
@@ -151,7 +151,7 @@ mod tests {
     async fn an_expired_lease_is_revoked_and_its_successor_is_not() {
         let member = TestMember::leading(|_| {}).await;
         let (node, lessor) = (&member.node, member.node.lessor());
-        lessor.promote(Duration::ZERO);
+        lessor.promote(node.status().term, Duration::ZERO);
         node.propose(grant(5)).await.expect("granted");
         let lease = node.reader().leases()[0];
         for (granted_at, left) in [(lease.granted_at - 1, 1), (lease.granted_at, 0)] {
@@ -166,7 +166,7 @@ mod tests {
     #[tokio::test]
     async fn a_new_leader_extends_each_lease_by_an_election_timeout() {
         let member =
-            TestMember::leading(|settings| settings.election_timeout = Duration::from_secs(1000)).await;
+            TestMember::leading(|settings| settings.timeouts.election = Duration::from_secs(1000)).await;
         let node = &member.node;
         for id in [1, 2] {
             node.propose(grant(id)).await.expect("granted");
@@ -175,7 +175,7 @@ mod tests {
         let running = tokio::spawn(run(node.clone(), stopping));
         loop {
             let changed = node.lessor().changed();
-            if node.lessor().renew_now(2).is_some() {
+            if node.lessor().renew_now(2, node.status().term).is_some() {
                 break;
             }
             changed.await;

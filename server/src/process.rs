@@ -65,7 +65,7 @@ use crate::peer::http::{Cluster, PeerHttp};
 use crate::peer::listen::{DeferredService, RaftRuntime};
 use crate::peer::timed::Limits;
 use crate::profile;
-use crate::raft::{Raft, RaftConfig};
+use crate::raft::{Raft, RaftConfig, Timeouts};
 use crate::serve::{self, Transport};
 use crate::spans;
 use crate::threads;
@@ -560,6 +560,10 @@ fn start_node(config: &Config, dir: &DataDir, founding: &Founding, dialer: &Dial
     let views = reader.clone();
     let hub = Hub::start(Arc::new(move || views.view()), watches).context("watch threads")?;
     let prefixes = Prefixes::new(&config.prefix_quotas);
+    let timeouts = Timeouts {
+        heartbeat: Duration::from_millis(flags.heartbeat_interval),
+        election: Duration::from_millis(flags.election_timeout),
+    };
     let raft = Raft::start(
         RaftConfig {
             member_id: founding.identity.member_id,
@@ -573,8 +577,7 @@ fn start_node(config: &Config, dir: &DataDir, founding: &Founding, dialer: &Dial
             known_peers: founding.peers.iter().map(|peer| (peer.id, peer.peer_urls.clone())).collect(),
             receive_dir: dir.state().with_file_name("receive"),
             initial_members: founders,
-            heartbeat_ms: flags.heartbeat_interval,
-            election_ms: flags.election_timeout,
+            timeouts,
             wal_dir: dir.wal().to_owned(),
             fsync: !flags.unsafe_no_fsync,
             slow_apply: flags.warning_apply_duration.get(),
@@ -592,7 +595,7 @@ fn start_node(config: &Config, dir: &DataDir, founding: &Founding, dialer: &Dial
         member_id: founding.identity.member_id,
         request_bytes_max: usize::try_from(flags.max_request_bytes).unwrap_or(usize::MAX),
         txn_ops_max: usize::try_from(flags.max_txn_ops).unwrap_or(usize::MAX),
-        election_timeout: Duration::from_millis(flags.election_timeout),
+        timeouts,
         quota_bytes: config.quota_bytes,
         prefixes,
         request_memory: config.request_memory,

@@ -25,29 +25,41 @@ mod codec;
 mod debug;
 mod delays;
 mod divergence;
+mod elections;
 mod first_election;
+mod fitness;
 mod forward;
 #[cfg(test)]
 mod fuzz;
 mod heartbeat_timing;
+mod heartbeats;
 mod incoming;
+mod leading;
 mod log_store;
 mod machine;
 mod membership;
 mod network;
 mod peers;
+mod probes;
+mod pulses;
+mod reads;
 mod receive_state;
 mod requests;
 pub mod restored;
 mod retention;
+mod search;
 mod send_state;
 mod start;
 mod state_machine;
 mod status;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod to_leader;
+mod transfer;
 mod types;
+mod voting;
+mod window;
 mod wire;
 
 use std::future::Future;
@@ -66,6 +78,7 @@ use tokio::sync::{oneshot, watch};
 use crate::error::Unavailable;
 use crate::peer::dial::Dialer;
 use crate::threads;
+use heartbeats::Heartbeats;
 #[cfg(feature = "simulation")]
 pub(crate) use machine::Checkpointer;
 pub(crate) use machine::{Machine, Persistent};
@@ -75,11 +88,10 @@ use requests::Requests;
 use status::Shared;
 
 pub use divergence::Divergence;
-pub use peers::{CLUSTER_HEADER, FROM_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
+pub use peers::{CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
+pub use pulses::pulses;
 pub use status::Status;
-
-/// The timeout of a call to another member.
-const CALL_TIME_MAX: Duration = Duration::from_secs(7);
+pub use timeouts::Timeouts;
 
 type Inner = openraft::Raft<types::TypeConfig, state_machine::StateMachine>;
 
@@ -109,10 +121,8 @@ pub struct RaftConfig {
     pub known_peers: Vec<(u64, Vec<String>)>,
     /// The directory for the files of a state that a leader sends.
     pub receive_dir: PathBuf,
-    /// Milliseconds between heartbeats.
-    pub heartbeat_ms: u64,
-    /// Milliseconds without a leader after which a member starts an election.
-    pub election_ms: u64,
+    /// The heartbeat interval and the election timeout.
+    pub timeouts: Timeouts,
     /// The directory of the log.
     pub wal_dir: PathBuf,
     /// False: the log is never synced. It then survives a killed process, but not a power failure.
@@ -177,15 +187,20 @@ pub struct Raft {
     shared: Arc<Handle>,
 }
 
-struct Handle {
+/// The parts that the tasks of consensus share.
+#[derive(Clone)]
+struct Context {
     core: Inner,
     peers: Peers,
-    receive: Arc<ReceiveState>,
     status: Arc<Shared>,
+    heartbeats: Arc<Heartbeats>,
+}
+
+struct Handle {
+    context: Context,
+    receive: Arc<ReceiveState>,
     requests: Arc<Requests>,
     log: raftlog::Log,
-    /// The election timeout. A successful election ends within this time.
-    election_time: Duration,
     /// Asks the raft thread to stop. The thread reports on the inner channel when it has stopped.
     stop: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
 }
@@ -210,16 +225,15 @@ impl Raft {
         machine: impl Machine,
         sink: impl ApplySink,
     ) -> anyhow::Result<Self> {
-        let status = Arc::new(Shared::new(config.member_id));
+        let status = Arc::new(Shared::new(config.member_id, config.timeouts));
         if let Some(archived) = config.archived {
             status.set_archived(archived);
         }
         let requests = Arc::new(Requests::default());
-        let election_time = Duration::from_millis(config.election_ms);
-        let start::Started { core, peers, receive, log, stop } =
-            start::start(config, machine, sink, status.clone(), requests.clone())?;
+        let start::Started { context, receive, log, stop } =
+            start::start(config, machine, sink, status, requests.clone())?;
         let stop = Mutex::new(Some(stop));
-        let shared = Handle { core, peers, receive, status, requests, log, election_time, stop };
+        let shared = Handle { context, receive, requests, log, stop };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -231,18 +245,16 @@ impl Raft {
         machine: impl Machine,
         sink: impl ApplySink,
     ) -> anyhow::Result<(Self, raftlog::Log)> {
-        let status = Arc::new(Shared::new(config.member_id));
+        let status = Arc::new(Shared::new(config.member_id, config.timeouts));
         if let Some(archived) = config.archived {
             status.set_archived(archived);
         }
         let requests = Arc::new(Requests::default());
-        let election_time = Duration::from_millis(config.election_ms);
-        let started =
-            start::start_simulated(config, disk, machine, sink, status.clone(), requests.clone()).await?;
-        let (start::Started { core, peers, receive, log, stop }, _) = started;
+        let started = start::start_simulated(config, disk, machine, sink, status, requests.clone()).await?;
+        let (start::Started { context, receive, log, stop }, _) = started;
         let stop = Mutex::new(Some(stop));
         let its_log = log.clone();
-        let shared = Handle { core, peers, receive, status, requests, log, election_time, stop };
+        let shared = Handle { context, receive, requests, log, stop };
         Ok((Self { shared: Arc::new(shared) }, its_log))
     }
 
@@ -250,7 +262,7 @@ impl Raft {
     #[cfg(feature = "simulation")]
     pub fn role(&self) -> (u64, bool) {
         use openraft::async_runtime::WatchReceiver;
-        let metrics = self.shared.core.metrics();
+        let metrics = self.shared.context.core.metrics();
         let metrics = metrics.borrow_watched();
         (metrics.current_term, metrics.state == openraft::ServerState::Leader)
     }
@@ -280,27 +292,27 @@ impl Raft {
 
     /// A read index without a call of consensus. `None`: there are other members, or this one does not lead.
     pub fn read_index_alone(&self) -> Option<u64> {
-        self.shared.status.read_index_alone()
+        self.shared.context.status.read_index_alone()
     }
 
     /// Becomes true once a peer reports that this member was removed from the cluster.
     pub fn removed(&self) -> watch::Receiver<bool> {
-        self.shared.peers.removed()
+        self.shared.context.peers.removed()
     }
 
     /// `Some` once this member's data is found to differ from its leader's.
     pub fn divergence(&self) -> watch::Receiver<Option<Divergence>> {
-        self.shared.status.fingerprints.divergence()
+        self.shared.context.status.fingerprints.divergence()
     }
 
-    /// Whether the log's disk hangs: one write has taken more than two seconds so far.
+    /// Whether the log's disk hangs: one write has taken more than two seconds, and two election timeouts, so far.
     pub fn disk_hangs(&self) -> bool {
-        self.shared.status.disk_hangs()
+        self.shared.context.status.disk_hangs()
     }
 
     /// The longest write of the log and the longest apply that ended after `since`. Zero: none was long.
     pub fn delays_since(&self, since: std::time::Instant) -> (Duration, Duration) {
-        let status = &self.shared.status;
+        let status = &self.shared.context.status;
         (status.log_writes.longest_since(since), status.applies.longest_since(since))
     }
 
@@ -311,33 +323,32 @@ impl Raft {
 
     /// The ids of the members that have a vote, as far as this member knows.
     pub fn voters(&self) -> Vec<u64> {
-        self.shared.core.voter_ids().collect()
+        self.shared.context.core.voter_ids().collect()
+    }
+
+    /// The time limits that follow from the flags.
+    pub fn timeouts(&self) -> Timeouts {
+        self.shared.context.peers.timeouts()
     }
 
     /// The runtime of the raft thread. Tasks on it must never block.
     pub fn runtime(&self) -> tokio::runtime::Handle {
-        self.shared.peers.runtime()
+        self.shared.context.peers.runtime()
     }
 
     /// The current status. It is cheap, because it only reads memory.
     pub fn status(&self) -> Status {
-        self.shared.status.status()
-    }
-
-    /// Whether leader and term in [`Raft::status`] are up to date. When the process continues after a suspension, they
-    /// are not for a moment: another member may lead by then.
-    pub fn role_is_current(&self) -> bool {
-        self.shared.status.role_is_current()
+        self.shared.context.status.status()
     }
 
     /// Notifies of each change of leader, term and role. The indexes in it may be out of date.
     pub fn status_watch(&self) -> watch::Receiver<Status> {
-        self.shared.status.watch()
+        self.shared.context.status.watch()
     }
 
     /// Resolves once readers see the entry at the index.
     pub fn wait_applied(&self, index: u64) -> impl Future<Output = Result<(), Unavailable>> + Send + use<> {
-        let status = self.shared.status.clone();
+        let status = self.shared.context.status.clone();
         async move { status.wait_applied(index).await }
     }
 
@@ -356,18 +367,32 @@ impl Raft {
 
     /// Records that the archive has all entries up to this index. The log may purge them now.
     pub fn set_archived(&self, index: u64) {
-        self.shared.status.set_archived(index);
+        self.shared.context.status.set_archived(index);
     }
 
     /// The members that do not answer this one, and for how long.
     pub fn silent_peers(&self) -> Vec<(u64, Duration)> {
-        self.shared.peers.silent()
+        let silent = self
+            .shared
+            .context
+            .peers
+            .probed()
+            .into_iter()
+            .filter(|(_, probed)| probed.active_since.is_none());
+        silent.map(|(id, probed)| (id, probed.answered.elapsed())).collect()
+    }
+
+    /// The longest usual round trip to a member that answers. Zero: none was measured yet.
+    pub fn longest_round_trip(&self) -> Duration {
+        let active =
+            self.shared.context.peers.probed().into_values().filter(|probed| probed.active_since.is_some());
+        active.map(|probed| probed.usual_round_trip()).max().unwrap_or_default()
     }
 
     /// The newest version of the log that another member knows. Asks the member only if it has not yet reported version
     /// `needed`. `None`: the member has not answered since this one started.
     pub async fn log_version(&self, member: u64, needed: u32) -> Option<u32> {
-        self.shared.peers.log_version(member, needed).await
+        self.shared.context.peers.log_version(member, needed).await
     }
 
     /// Calls a method on another member. `body` is the encoded request, the result is the encoded response.
@@ -375,7 +400,7 @@ impl Raft {
     /// # Errors
     /// When the other member refuses the request or cannot be reached.
     pub async fn call(&self, member: u64, method: Method, body: Bytes) -> Result<Bytes, tonic::Status> {
-        self.shared.peers.call(member, method, body, CALL_TIME_MAX).await
+        self.shared.context.peers.call(member, method, body, self.timeouts().request()).await
     }
 
     /// Refuses new requests, waits until all queued entries are applied, and writes state and log to disk.

@@ -2,7 +2,7 @@
 //!
 //! All members of a simulated cluster run on one thread. `process::simulated` starts them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -21,17 +21,6 @@ pub type Delays = Box<dyn FnMut(Work) -> Duration>;
 thread_local! {
     static DELAYS: RefCell<Option<Delays>> = const { RefCell::new(None) };
     static ENDED: RefCell<Option<String>> = const { RefCell::new(None) };
-    static VOTES_LOST: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Sets whether members on this thread lose their votes in a crash. This breaks a rule on purpose.
-pub fn set_votes_lost(lost: bool) {
-    VOTES_LOST.set(lost);
-}
-
-/// Whether votes are not saved.
-pub fn votes_are_lost() -> bool {
-    VOTES_LOST.get()
 }
 
 /// Sets how long members on this thread wait before each piece of work.

@@ -33,6 +33,8 @@ pub struct LinkFaults {
     pub cut: bool,
     /// How much later all bytes arrive.
     pub delay: Duration,
+    /// The time for each byte of a connection.
+    pub byte_time: Duration,
 }
 
 type Ways = HashMap<(usize, usize), LinkFaults>;
@@ -170,7 +172,11 @@ async fn forward(
     let reader = async move {
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(length @ 1..) = read.read(&mut buffer).await {
-            let due = Instant::now() + way(&settings.borrow(), from, to).delay;
+            let LinkFaults { delay, byte_time, .. } = way(&settings.borrow(), from, to);
+            if !byte_time.is_zero() {
+                tokio::time::sleep(byte_time * length as u32).await;
+            }
+            let due = Instant::now() + delay;
             if sender.send((due, buffer[..length].to_vec())).await.is_err() {
                 return;
             }

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use server::node::{Prefixes, Settings};
 use server::peer::dial::Dialer;
 use server::process::simulated::{self, ApplyObserver, Member, Parts};
-use server::raft::RaftConfig;
+use server::raft::{RaftConfig, Timeouts};
 use server::simulation::{self, Work};
 use server::watch;
 use state::{Block, Entry, EntryBody, Fingerprint, LogId, Reply};
@@ -31,7 +31,7 @@ use crate::mutant::Mutant;
 use crate::net::{Id, Net};
 use crate::oracle::Oracle;
 use crate::plan::Plan;
-use crate::time::{MS, Nanos};
+use crate::time::Nanos;
 
 /// The cluster ID.
 const CLUSTER: u64 = 0xc1;
@@ -217,6 +217,10 @@ impl Host {
         state.memory_budget = 1 << 30;
         state.rocksdb_compaction = false;
         state.compaction_sleep = Duration::ZERO;
+        let timeouts = Timeouts {
+            heartbeat: Duration::from_nanos(common.plan.heartbeat),
+            election: Duration::from_nanos(common.plan.election),
+        };
         let raft = RaftConfig {
             member_id: self.id,
             name: format!("m{}", self.id),
@@ -228,8 +232,7 @@ impl Host {
             dialer: Dialer::over(common.net.of(self.id)),
             known_peers: others.iter().map(|id| (*id, vec![url(*id)])).collect(),
             receive_dir: dir.join("receive"),
-            heartbeat_ms: common.plan.heartbeat / MS,
-            election_ms: common.plan.election / MS,
+            timeouts,
             wal_dir: dir.join("wal"),
             fsync: true,
             advance_first_election: true,
@@ -243,7 +246,7 @@ impl Host {
             member_id: self.id,
             request_bytes_max: 1 << 20,
             txn_ops_max: 128,
-            election_timeout: Duration::from_nanos(common.plan.election),
+            timeouts,
             quota_bytes: -1,
             prefixes: Prefixes::default(),
             request_memory: usize::MAX,

@@ -1,5 +1,7 @@
 //! Deliberate bugs, one in each run. The checks must notice them, because otherwise a clean run would prove nothing.
 
+use mutants::Simulated;
+
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mutant {
@@ -15,4 +17,29 @@ pub enum Mutant {
     ReadWithoutIndex,
     /// A write is proposed again after an error, even if its outcome is unknown.
     RetriedBlindly,
+    /// The answer to an old heartbeat counts for the newest one.
+    LateAnswerConfirms,
+    /// The stream of heartbeats is closed if an answer is late.
+    LateAnswerDropped,
+    /// A candidate gives up before a slow disk has stored the votes.
+    ImpatientCandidate,
+    /// A read waits without a limit for an entry that may be lost, and all later reads wait for that read.
+    UncommittedReadIndex,
+    /// A leader without a quorum goes on sending heartbeats.
+    LeadsWithoutQuorum,
+}
+
+impl Mutant {
+    /// The bug, if it is in the server's code. The others are in the simulated parts around it.
+    pub fn in_server(self) -> Option<Simulated> {
+        match self {
+            Self::VoteNotSaved => Some(Simulated::VoteNotSaved),
+            Self::LateAnswerConfirms => Some(Simulated::LateAnswerConfirms),
+            Self::LateAnswerDropped => Some(Simulated::LateAnswerDropped),
+            Self::ImpatientCandidate => Some(Simulated::ImpatientCandidate),
+            Self::UncommittedReadIndex => Some(Simulated::UncommittedReadIndex),
+            Self::LeadsWithoutQuorum => Some(Simulated::LeadsWithoutQuorum),
+            _ => None,
+        }
+    }
 }

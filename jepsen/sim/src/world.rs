@@ -110,7 +110,7 @@ impl<'a> World<'a> {
     pub fn new(plan: Plan, dir: &'a Path) -> anyhow::Result<Self> {
         let seed = plan.wanted.seed;
         host::install_delays(seed ^ 1);
-        server::simulation::set_votes_lost(plan.wanted.mutant == Some(Mutant::VoteNotSaved));
+        mutants::set_simulated(plan.wanted.mutant.and_then(Mutant::in_server));
         let common = Common {
             net: Net::new(seed ^ 2, plan.link),
             oracle: Arc::new(Mutex::new(Oracle::default())),

@@ -6,6 +6,12 @@
 //! compiler removes the question. With the feature, the environment variable
 //! [`VARIABLE`] names the mutant of the process.
 
+mod simulation;
+
+#[cfg(feature = "simulation")]
+pub use simulation::set_simulated;
+pub use simulation::{Simulated, simulated};
+
 /// The environment variable that names the mutant.
 pub const VARIABLE: &str = "QUORATE_MUTANT";
 

@@ -1,6 +1,8 @@
 //! Leases. Granting and revoking a lease needs a log entry, keeping it alive does not.
 
-use futures::Stream;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt};
 use mutants::Mutant;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
@@ -18,6 +20,9 @@ use crate::metrics::METRICS;
 use crate::node::{Encoded, Failure, Needs, Node, calls};
 use crate::quota::LEASE_COST;
 use crate::spans;
+
+/// The keep-alives of one stream that may wait at the same time.
+const RENEWALS_MAX: usize = 128;
 
 /// Creates a lease.
 pub async fn grant(
@@ -86,32 +91,33 @@ pub fn keep_alive(call: &Call<'_>, messages: Messages<RequestBody>) -> Answer {
     Ok(stream(admitted.over(Pieces::new(answers))))
 }
 
+/// The responses, in the order of the requests. Each keep-alive waits for a round trip to a quorum, so several wait at the
+/// same time. The first error ends the stream.
 fn answers(
     node: Node,
     messages: Messages<RequestBody>,
     method: Method,
 ) -> impl Stream<Item = Result<Bytes, Status>> {
-    futures::stream::unfold(Some((node, messages)), move |state| async move {
+    let requests = futures::stream::unfold(Some((Arc::new(node), messages)), move |state| async move {
         let (node, mut messages) = state?;
-        let (message, _memory) = match messages.next_admitted(&node).await? {
-            Ok(message) => message,
+        let request = match messages.next_admitted(&node).await? {
+            Ok((message, _memory)) => {
+                if let Some(series) = method.series() {
+                    series.received.inc();
+                }
+                decode(message)
+            }
             Err(invalid) => {
                 failed_to_receive("lease-keepalive", &invalid);
-                return Some((Err(invalid.into()), None));
+                Err(invalid)
             }
         };
-        if let Some(series) = method.series() {
-            series.received.inc();
-        }
-        let answer = decode(message).map_err(Failure::from);
-        let answer = match answer {
-            Ok(request) => renew(&node, request).await,
-            Err(failure) => Err(failure),
-        };
-        match answer {
-            Ok(answer) => Some((Ok(framed(&answer)), Some((node, messages)))),
-            Err(failure) => Some((Err(failure.into()), None)),
-        }
+        let rest = request.is_ok().then(|| (Arc::clone(&node), messages));
+        Some((async move { Ok(framed(&renew(&node, request?).await?)) }, rest))
+    });
+    requests.buffered(RENEWALS_MAX).scan(false, |failed, answer: Result<Bytes, Failure>| {
+        let ends = std::mem::replace(failed, answer.is_err());
+        futures::future::ready((!ends).then(|| answer.map_err(Status::from)))
     })
 }
 
@@ -128,11 +134,12 @@ async fn renew(
         let ttl = node.lessor().time_to_live(request.id).map_or(0, |lease| lease.granted);
         return Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl });
     }
-    let ttl = match node.is_leader().then(|| node.lessor().renew_now(request.id)).flatten() {
-        // Checks again that this member leads, because its status may have been out of date during the renewal.
-        // `role_is_current` must come first: only then `is_leader` is up to date.
-        Some(ttl) if node.raft().role_is_current() && node.is_leader() => ttl,
-        _ => calls::lease_keep_alive(node, request).await?.ttl,
+    let status = node.status();
+    let leads = status.leader == node.member_id();
+    let ttl = match leads.then(|| node.lessor().renew_now(request.id, status.term)).flatten() {
+        Some(ttl) if node.confirm_leadership(status.term).await.is_ok() => ttl,
+        // Boxed, so that the usual keep-alive needs little memory while it waits.
+        _ => Box::pin(calls::lease_keep_alive(node, request)).await?.ttl,
     };
     if ttl > 0 {
         METRICS.storage.leases_renewed.inc();
@@ -157,7 +164,7 @@ mod tests {
         let lessor = member.node.lessor();
         lessor.apply(&[LeaseChange::Granted { id: 5, ttl: 60, granted_at: 1 }]);
         // The lessor learns of a lost leadership a moment later than the member.
-        lessor.promote(Duration::ZERO);
+        lessor.promote(member.node.status().term, Duration::ZERO);
         let request = pb::LeaseKeepAliveRequest { id: 5 };
         assert_eq!(renew(&member.node, request).now_or_never(), None);
         member.end().await;

@@ -3,7 +3,6 @@
 use proto::command::command::Op;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use state::Response;
-use tokio::time::timeout;
 use tracing::info;
 
 use super::timing;
@@ -81,10 +80,9 @@ pub async fn move_leader(
             "transferee-member-id" = format!("{:x}", request.target_id),
             "leadership transfer starting"
         );
-        let transferred = node.raft().transfer_leader(request.target_id);
-        match timeout(node.settings().request_timeout(), transferred).await {
-            Ok(Err(Unavailable::TimedOut)) | Err(_) => return Err(Reconfiguration::TransferTimedOut.into()),
-            Ok(transferred) => transferred?,
+        match node.raft().transfer_leader(request.target_id).await {
+            Err(Unavailable::TimedOut) => return Err(Reconfiguration::TransferTimedOut.into()),
+            transferred => transferred?,
         }
         info!("leadership transfer finished");
     }

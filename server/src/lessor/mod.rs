@@ -14,6 +14,7 @@
 mod table;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -42,6 +43,8 @@ pub struct Lessor(Arc<Shared>);
 
 struct Shared {
     table: Mutex<Table>,
+    /// The term in which the deadlines were started. In a later term, the table may contain leases that have ended.
+    term: AtomicU64,
     /// Notified when leases were revoked or replaced, or when this member became leader or ceased to be leader.
     changed: Notify,
 }
@@ -50,7 +53,7 @@ impl Lessor {
     /// Starts with the leases in the state.
     pub fn new(leases: impl IntoIterator<Item = Lease>) -> Self {
         let table = Table::new(leases);
-        Self(Arc::new(Shared { table: Mutex::new(table), changed: Notify::new() }))
+        Self(Arc::new(Shared { table: Mutex::new(table), term: AtomicU64::new(0), changed: Notify::new() }))
     }
 
     /// Applies changes from the log.
@@ -88,12 +91,14 @@ impl Lessor {
         self.0.changed.notify_waiters();
     }
 
-    /// Starts the deadlines, because this member became leader. Each lease gets its remaining time plus `extension`.
-    pub fn promote(&self, extension: Duration) {
+    /// Starts the deadlines, because this member became the leader of `term`. Each lease gets its remaining time plus
+    /// `extension`.
+    pub fn promote(&self, term: u64, extension: Duration) {
         let left = self.0.table.lock().left();
         // Sorts without the lock, because the apply thread needs it too.
         let delays = table::delays(left);
         self.0.table.lock().promote(Instant::now(), extension, &delays);
+        self.0.term.store(term, Ordering::Release);
         self.0.changed.notify_waiters();
     }
 
@@ -110,9 +115,9 @@ impl Lessor {
 
     /// Keeps a lease alive and returns the granted seconds. This works for most keep-alives. `None` means that the
     /// caller must use [`keep_alive::renew`](crate::node::keep_alive::renew), which may wait.
-    pub fn renew_now(&self, id: i64) -> Option<i64> {
+    pub fn renew_now(&self, id: i64, term: u64) -> Option<i64> {
         let mut table = self.0.table.lock();
-        if table.is_checkpointed(id) {
+        if self.0.term.load(Ordering::Acquire) != term || table.is_checkpointed(id) {
             return None;
         }
         match table.renew(id, Instant::now()) {
@@ -122,7 +127,10 @@ impl Lessor {
     }
 
     /// Sets a new deadline for a lease, unless the old one has passed.
-    pub(crate) fn renew(&self, id: i64) -> Renewed {
+    pub(crate) fn renew(&self, id: i64, term: u64) -> Renewed {
+        if self.0.term.load(Ordering::Acquire) != term {
+            return Renewed::NotPrimary;
+        }
         self.0.table.lock().renew(id, Instant::now())
     }
 
@@ -170,8 +178,8 @@ mod tests {
         let lease = |id, ttl| Lease { id, ttl, remaining: 0, granted_at: 0 };
         let lessor = Lessor::new([lease(1, 30), lease(2, 10), lease(3, 20)]);
         assert_eq!(lessor.ids(), [2, 3, 1]);
-        lessor.promote(Duration::ZERO);
-        lessor.renew_now(2);
+        lessor.promote(2, Duration::ZERO);
+        assert_eq!((lessor.renew_now(2, 2), lessor.renew_now(2, 3)), (Some(10), None));
         assert_eq!(lessor.ids(), [2, 3, 1]);
     }
 }

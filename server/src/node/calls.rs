@@ -9,7 +9,6 @@
 //! The sender then looks for the leader again, until the request times out.
 
 use std::future::Future;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -23,8 +22,6 @@ use super::{Failure, Invalid, Node, cluster, keep_alive, read_failure};
 use crate::error::Unavailable;
 use crate::metrics::METRICS;
 
-/// The pause before the leader is asked again.
-const PAUSE: Duration = Duration::from_millis(50);
 /// The answer of a member that does not lead.
 const NOT_LEADER: &str = "etcdserver: not leader";
 
@@ -100,8 +97,8 @@ async fn time_to_live_here(
     request: &pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Failure> {
     let id = request.id;
-    keep_alive::wait_until_leader(node).await?;
-    node.catch_up().await?;
+    let term = node.status().term;
+    keep_alive::catch_up_as_leader(node, term).await?;
     let Some(time) = node.lessor().time_to_live(id) else {
         return Ok(pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() });
     };
@@ -158,11 +155,15 @@ where
             };
             let answer = match leader == node.member_id() {
                 true => here().await,
-                false => ask(node, leader, method, encoded(request)).await,
+                false => tokio::select! {
+                    answer = ask(node, leader, method, encoded(request)) => answer,
+                    // The old leader may never answer.
+                    Ok(_) = status.wait_for(|now| now.leader != leader && now.leader != 0), if repeats => continue,
+                },
             };
             match answer {
                 Err(failure) if is_not_leader(&failure) || repeats && failure == Failure::ConnectionLost => {
-                    sleep(PAUSE).await;
+                    sleep(node.raft().timeouts().retry_pause() / 2).await;
                 }
                 answer => return answer,
             }

@@ -1,11 +1,12 @@
 //! Keep-alives of leases, on the leader.
+//!
+//! The leader first moves the deadline, and then asks a quorum whether it still leads. If it does, each later leader is
+//! elected after the request began, and counts the lease's time from its election.
 
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
-use tokio::time::timeout;
 
 use super::{Encoded, Failure, Invalid, Node};
-use crate::error::Unavailable;
 use crate::lessor::Renewed;
 
 /// Keeps a lease alive. Returns the granted seconds, or 0 if the lease does not exist.
@@ -14,27 +15,29 @@ use crate::lessor::Renewed;
 /// If this member is not the leader, or cannot find out whether it is.
 pub async fn renew(node: &Node, id: i64) -> Result<i64, Failure> {
     let lessor = node.lessor();
-    wait_until_leader(node).await?;
-    if !lessor.has(id) {
-        // The grant may be committed, but not applied yet.
-        node.catch_up().await?;
-    }
+    let mut caught_up = false;
     loop {
         let changed = lessor.changed();
         tokio::pin!(changed);
         // Enabled before the check, so that it misses no change.
         changed.as_mut().enable();
         let term = node.status().term;
-        let renewed = lessor.renew(id);
-        match renewed {
+        match lessor.renew(id, term) {
             Renewed::Done { ttl, checkpointed } => {
                 if checkpointed {
                     let cleared = pb::LeaseCheckpoint { id, remaining_ttl: 0 };
                     propose_checkpoints(node, term, vec![cleared]).await?;
+                } else {
+                    node.confirm_leadership(term).await?;
                 }
                 return Ok(ttl);
             }
-            Renewed::Unknown => return Ok(0),
+            Renewed::Unknown if caught_up => return Ok(0),
+            // The grant may not be applied yet, or a later leader may have committed it.
+            Renewed::Unknown => {
+                catch_up_as_leader(node, term).await?;
+                caught_up = true;
+            }
             // This member was just elected, and the lessor will soon start the deadlines.
             Renewed::NotPrimary if node.is_leader() => changed.await,
             Renewed::NotPrimary => return Err(Invalid::NotPrimary.into()),
@@ -43,29 +46,13 @@ pub async fn renew(node: &Node, id: i64) -> Result<i64, Failure> {
     }
 }
 
-/// Waits until this member is the leader.
+/// Returns when this member is confirmed as the leader of `term`, and has applied all acknowledged writes.
 ///
 /// # Errors
-/// If another member is the leader, or if there is no leader for too long.
-pub async fn wait_until_leader(node: &Node) -> Result<(), Failure> {
-    if !node.raft().role_is_current()
-        && let Err(failure) = node.linearizable_view().await
-    {
-        // A leader without a quorum finds that out during the read.
-        let lost = failure == Unavailable::TimedOut.into() && node.status().leader == 0;
-        return Err(if lost { Unavailable::NoLeader.into() } else { failure });
-    }
-    if node.is_leader() {
-        return Ok(());
-    }
-    let mut status = node.raft().status_watch();
-    let elected = status.wait_for(|status| status.leader != 0);
-    match timeout(node.settings().request_timeout(), elected).await {
-        Ok(Ok(status)) if status.leader == node.member_id() => Ok(()),
-        Ok(Ok(_)) => Err(Invalid::NotPrimary.into()),
-        Ok(Err(_)) => Err(Unavailable::Stopped.into()),
-        Err(_elapsed) => Err(Unavailable::NoLeader.into()),
-    }
+/// If this member does not lead in that term, or applies too slowly.
+pub(super) async fn catch_up_as_leader(node: &Node, term: u64) -> Result<(), Failure> {
+    node.confirm_leadership(term).await?;
+    node.catch_up().await
 }
 
 /// Records the remaining time of leases in the log, if this member still leads in this term.
@@ -102,7 +89,7 @@ mod tests {
     async fn a_lease_that_is_being_granted_is_known() {
         let member = TestMember::leading(|_| {}).await;
         let node = &member.node;
-        node.lessor().promote(Duration::ZERO);
+        node.lessor().promote(node.status().term, Duration::ZERO);
         let hold = member.hold_apply();
         let granted = node.raft().propose(grant(5).into_bytes());
         hold.reached();
@@ -122,12 +109,12 @@ mod tests {
     async fn a_keep_alive_resets_the_checkpoint() {
         let member = TestMember::leading(|_| {}).await;
         let node = &member.node;
-        node.lessor().promote(Duration::ZERO);
+        node.lessor().promote(node.status().term, Duration::ZERO);
         node.propose(grant(5)).await.expect("granted");
         let checkpoints = vec![pb::LeaseCheckpoint { id: 5, remaining_ttl: 10 }];
         let checkpoint = Op::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
         node.propose(Encoded::new(checkpoint)).await.expect("recorded");
-        assert_eq!(node.lessor().renew_now(5), None, "the log still has the checkpoint");
+        assert_eq!(node.lessor().renew_now(5, node.status().term), None, "the log still has the checkpoint");
         assert_eq!(renew(node, 5).await, Ok(60));
         assert_eq!(node.reader().leases()[0].remaining, 0);
         member.end().await;
@@ -138,7 +125,7 @@ mod tests {
     async fn a_keep_alive_of_an_expired_lease_waits_for_its_end() {
         let member = TestMember::leading(|_| {}).await;
         let lessor = member.node.lessor();
-        lessor.promote(Duration::ZERO);
+        lessor.promote(member.node.status().term, Duration::ZERO);
         lessor.replace([Lease { id: 5, ttl: 0, remaining: 0, granted_at: 1 }]);
         let mut renewed = Box::pin(renew(&member.node, 5));
         assert!(poll!(&mut renewed).is_pending());

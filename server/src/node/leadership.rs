@@ -61,7 +61,7 @@ impl EndSignal {
 pub(super) async fn run(node: Node, mut stop: watch::Receiver<bool>) {
     let state = &node.shared.leadership.state;
     let mut polls = 0;
-    let mut ticks = tokio::time::interval(node.settings().election_timeout);
+    let mut ticks = tokio::time::interval(node.settings().timeouts.election);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}

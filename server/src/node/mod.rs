@@ -55,22 +55,18 @@ use crate::error::Unavailable;
 use crate::lessor::Lessor;
 use crate::metrics::METRICS;
 use crate::quota::Quota;
-use crate::raft::{Raft, Status};
+use crate::raft::{Raft, Status, Timeouts};
 use crate::shutdown::fatal;
 use crate::spans;
 use crate::stages::{self, Stage};
 use crate::watch::Hub;
+use reads::Until;
 
 /// If more committed entries than this are not applied yet, proposals are refused.
 const APPLY_BACKLOG_MAX: u64 = 5_000;
 
-/// The timeout of a request. Two election timeouts are added.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The pause before a leader that could not answer is asked again.
-const LEADER_PAUSE: Duration = Duration::from_millis(50);
-
-/// The longest time that a request for a lease waits until the committed entries are applied.
+/// The longest time that a request for a lease waits until the committed entries are applied, as in etcd. Applying
+/// waits for no link and no sync.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last version of etcd that writes no version into its database.
@@ -87,8 +83,8 @@ pub struct Settings {
     pub request_bytes_max: usize,
     /// The most compares, or operations in one branch, of a transaction.
     pub txn_ops_max: usize,
-    /// The time without a leader after which other members start an election.
-    pub election_timeout: Duration,
+    /// The heartbeat interval and the election timeout.
+    pub timeouts: Timeouts,
     /// The storage quota in bytes; negative: no limit.
     pub quota_bytes: i64,
     /// The prefixes of keys whose usage is measured and limited. The member's [`Sink`] needs the same ones.
@@ -113,12 +109,12 @@ impl Settings {
 
     /// The timeout of a proposal or a read index.
     pub fn request_timeout(&self) -> Duration {
-        REQUEST_TIMEOUT + 2 * self.election_timeout
+        self.timeouts.request()
     }
 
     /// The shortest time to live of a lease in seconds: one and a half election timeouts, rounded up.
     pub fn lease_ttl_min(&self) -> i64 {
-        let milliseconds = self.election_timeout.as_millis() * 3 / 2;
+        let milliseconds = self.timeouts.election.as_millis() * 3 / 2;
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 }
@@ -367,12 +363,30 @@ impl Node {
     pub async fn linearizable_view(&self) -> Result<state::mvcc::View, Failure> {
         let _part = spans::part("read_index");
         stages::enter(Stage::ReadIndex);
-        let read = timeout(self.shared.settings.request_timeout(), self.reads.wait(&self.shared.raft));
+        let read = timeout(
+            self.shared.settings.request_timeout(),
+            self.reads.wait(&self.shared.raft, Until::Applied),
+        );
         let read = read.await.inspect_err(|_elapsed| METRICS.server.slow_read_indexes.inc());
         stages::enter(Stage::Handling);
         read.unwrap_or(Err(Unavailable::TimedOut))
             .inspect_err(|_| METRICS.server.read_indexes_failed.inc())?;
         Ok(self.shared.reader.view())
+    }
+
+    /// Returns when a quorum has confirmed, after this call began, that this member leads in `term`.
+    ///
+    /// # Errors
+    /// When this member does not lead in that term, or no quorum answers.
+    pub async fn confirm_leadership(&self, term: u64) -> Result<(), Unavailable> {
+        self.reads.wait(&self.shared.raft, Until::Confirmed).await?;
+        // Otherwise the read index came from a later leader.
+        let status = self.status();
+        if (status.leader, status.term) == (self.member_id(), term) {
+            Ok(())
+        } else {
+            Err(Unavailable::NoLeader)
+        }
     }
 
     /// A view of the entries that this member has applied. It may be old.
@@ -451,7 +465,7 @@ where
         match ask().await {
             // The leader is known, but cannot lead yet. So this waits before the next try.
             Err(Unavailable::NoLeader | Unavailable::NotLeader { .. }) => {
-                tokio::time::sleep(LEADER_PAUSE).await
+                tokio::time::sleep(raft.timeouts().retry_pause() / 2).await
             }
             answer => return answer,
         }

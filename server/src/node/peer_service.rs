@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::{Node, calls};
 use crate::metrics::METRICS;
-use crate::raft::{CLUSTER_HEADER, FROM_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
+use crate::raft::{CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
 use crate::repeats::Repeats;
 
 /// The maximum number of unknown callers with their own metrics. Any caller can invent ids.
@@ -137,12 +137,17 @@ type Answer<T> = Result<Response<T>, Status>;
 impl Peer for PeerService {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<pb::AppendResponse, Status>> + Send>>;
     type LeadStream = Pin<Box<dyn Stream<Item = Result<pb::LeadResponse, Status>> + Send>>;
+    type PulsesStream = Pin<Box<dyn Stream<Item = Result<pb::Pulse, Status>> + Send>>;
 
     async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> Answer<Self::AppendStream> {
+        let only_heartbeats = request.metadata().contains_key(HEARTBEATS_HEADER);
         let (from, requests) = self.admit(request)?;
         let from = self.label(from);
         let failures = METRICS.network.peer_received_failures.with_label_values(&[&from]);
         let requests = requests.inspect(move |request| failures.inc_by(u64::from(request.is_err())));
+        if only_heartbeats {
+            return Ok(Response::new(Box::pin(self.node.raft().on_heartbeats(&from, requests))));
+        }
         let mut response: Response<Self::AppendStream> =
             Response::new(Box::pin(self.node.raft().on_append(&from, requests)));
         response.metadata_mut().insert(OMITS_RESPONSES_HEADER, MetadataValue::from_static("true"));
@@ -156,7 +161,7 @@ impl Peer for PeerService {
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
         let (_, request) = self.admit(request)?;
-        self.node.raft().on_pre_vote(request).await.map(Response::new)
+        self.node.raft().on_pre_vote(request).map(Response::new)
     }
 
     async fn transfer_leader(&self, request: Request<pb::TransferRequest>) -> Answer<pb::TransferResponse> {
@@ -184,7 +189,12 @@ impl Peer for PeerService {
 
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
         self.admit(request)?;
-        Ok(Response::new(pb::ProbeResponse { log_version: state::LOG_VERSION }))
+        Ok(Response::new(self.node.raft().on_probe()))
+    }
+
+    async fn pulses(&self, request: Request<pb::PulseRequest>) -> Answer<Self::PulsesStream> {
+        self.admit(request)?;
+        Ok(Response::new(Box::pin(crate::raft::pulses())))
     }
 
     async fn offer_state(&self, request: Request<pb::StateManifest>) -> Answer<pb::StateProgress> {

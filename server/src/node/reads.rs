@@ -5,12 +5,14 @@
 //! together, and make only one call.
 //!
 //! A request joins the next round, never the current one: that may have begun
-//! before a write that the request must see.
+//! before a write that the request must see. The next round does not wait long for
+//! the current one. So a round that is slow, or never ends, delays no later request.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::ask;
 use crate::error::Unavailable;
@@ -18,9 +20,18 @@ use crate::raft::Raft;
 
 type Waiter = oneshot::Sender<Result<(), Unavailable>>;
 
-/// The rounds of one thread. Clones share them.
+/// The event that a request waits for.
+#[derive(Clone, Copy)]
+pub(super) enum Until {
+    /// The leader has shown that it still leads. Without a leader, the request fails at once.
+    Confirmed,
+    /// This member has applied all writes acknowledged before the request. The caller limits the time.
+    Applied,
+}
+
+/// The rounds of one thread, for each kind of [`Until`]. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Reads(Arc<Mutex<Rounds>>);
+pub(super) struct Reads(Arc<[Mutex<Rounds>; 2]>);
 
 #[derive(Default)]
 struct Rounds {
@@ -30,45 +41,52 @@ struct Rounds {
 }
 
 impl Reads {
-    /// Returns when this member has applied all writes acknowledged before the call.
-    pub(super) async fn wait(&self, raft: &Raft) -> Result<(), Unavailable> {
+    /// Returns after the event.
+    pub(super) async fn wait(&self, raft: &Raft, until: Until) -> Result<(), Unavailable> {
         if let Some(index) = raft.read_index_alone() {
             return raft.wait_applied(index).await;
         }
         let (waiter, answer) = oneshot::channel();
         let first = {
-            let mut rounds = self.0.lock();
+            let mut rounds = self.0[until as usize].lock();
             rounds.next.push(waiter);
             !std::mem::replace(&mut rounds.under_way, true)
         };
         if first {
             // A separate task: if this request is dropped, the round must continue for the others.
-            tokio::spawn(self.clone().run(raft.clone()));
+            tokio::spawn(self.clone().run(raft.clone(), until));
         }
-        answer.await.unwrap_or(Err(Unavailable::Stopped))
+        answer.await.unwrap_or(Err(Unavailable::TimedOut))
     }
 
-    async fn run(self, raft: Raft) {
-        let mut waiting = Vec::new();
+    async fn run(self, raft: Raft, until: Until) {
+        let timeouts = raft.timeouts();
         loop {
-            {
-                let mut rounds = self.0.lock();
-                std::mem::swap(&mut rounds.next, &mut waiting);
-                if waiting.is_empty() {
+            let waiting = {
+                let mut rounds = self.0[until as usize].lock();
+                if rounds.next.is_empty() {
                     rounds.under_way = false;
                     return;
                 }
-            }
-            let result = round(&raft).await;
-            for waiter in waiting.drain(..) {
-                // The request may have been dropped.
-                waiter.send(result).ok();
+                std::mem::take(&mut rounds.next)
+            };
+            let mut round = Box::pin(round(raft.clone(), until, waiting));
+            if mutants::simulated(mutants::Simulated::UncommittedReadIndex) {
+                round.await;
+            } else if timeout(timeouts.linger(), &mut round).await.is_err() {
+                tokio::spawn(timeout(timeouts.request(), round));
             }
         }
     }
 }
 
-async fn round(raft: &Raft) -> Result<(), Unavailable> {
-    let index = ask(raft, || raft.read_index()).await?;
-    raft.wait_applied(index).await
+async fn round(raft: Raft, until: Until, waiting: Vec<Waiter>) {
+    let result = match until {
+        Until::Confirmed => raft.read_index().await.map(drop),
+        Until::Applied => async { raft.wait_applied(ask(&raft, || raft.read_index()).await?).await }.await,
+    };
+    for waiter in waiting {
+        // The request may have been dropped.
+        waiter.send(result).ok();
+    }
 }

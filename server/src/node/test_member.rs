@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::{Credentials, Encoded, Node, Prefixes, Settings, Sink};
 use crate::auth::Auth;
 use crate::lessor::Lessor;
-use crate::raft::{self, ApplySink, Raft, RaftConfig};
+use crate::raft::{self, ApplySink, Raft, RaftConfig, Timeouts};
 use crate::watch::Hub;
 
 pub(crate) const CLUSTER: u64 = 7;
@@ -78,8 +78,7 @@ impl TestMember {
             known_peers: Vec::new(),
             receive_dir: dir.path().join("receive"),
             initial_members: members.iter().map(member).collect(),
-            heartbeat_ms: 100,
-            election_ms: 1000,
+            timeouts: Timeouts::default(),
             wal_dir: dir.path().join("wal"),
             fsync: false,
             slow_apply: Duration::ZERO,
@@ -94,7 +93,7 @@ impl TestMember {
             member_id: MEMBER,
             request_bytes_max: 1_572_864,
             txn_ops_max: 128,
-            election_timeout: Duration::from_secs(1),
+            timeouts: Timeouts::default(),
             quota_bytes: -1,
             prefixes: Prefixes::default(),
             request_memory: usize::MAX,

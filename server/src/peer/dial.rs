@@ -27,17 +27,17 @@ use tonic::transport::{Channel, Endpoint};
 use tracing::debug;
 
 use super::connection_errors::{ConnectionErrors, describe_connection_error};
-use super::timed::{Limits, Timed};
+use super::timed::{Limits, PING_TIMEOUT, Timed};
 use crate::config::Config;
 use crate::tls::{Connector, Protocol};
 
-/// The time limit for connecting.
+/// The time limit for connecting, unless the flags allow more.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum time between two attempts to connect a channel.
+/// The minimum time between two attempts to connect a channel. It only saves CPU time.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The bytes that a peer may send before this member reads them.
 const WINDOW: u32 = 8 << 20;
-/// The interval between pings on a connection without incoming data.
+/// The interval between pings on a connection without incoming data. `--raft-read-timeout` is at least five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval for pings to a client port. A server treats more frequent pings as an attack.
 const CLIENT_PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -61,6 +61,7 @@ pub struct Dialer {
 #[derive(Clone, Copy)]
 struct Timeouts {
     connect: Duration,
+    request: Duration,
     ping_interval: Duration,
     ping_timeout: Duration,
     /// Whether connections without running calls are pinged too.
@@ -71,6 +72,7 @@ impl Default for Timeouts {
     fn default() -> Self {
         Timeouts {
             connect: CONNECT_TIMEOUT,
+            request: CONNECT_TIMEOUT,
             ping_interval: PING_INTERVAL,
             ping_timeout: CONNECT_TIMEOUT,
             ping_idle: true,
@@ -95,19 +97,31 @@ pub struct Got {
     pub body: Bytes,
 }
 
+/// The time for a new connection with TLS and one request: four round trips of half an election timeout each, and some
+/// more. Even with a short election timeout, a busy host gets two seconds.
+fn peer_request_time(config: &Config) -> Duration {
+    (Duration::from_millis(config.flags.election_timeout) * 5 / 2).max(Duration::from_secs(2))
+}
+
 impl Dialer {
+    /// The time in which a peer within the limits of the flags answers [`Dialer::get`].
+    pub fn request_time(&self) -> Duration {
+        self.timeouts.request
+    }
+
     /// Creates a dialer for other members, according to the flags `--peer-*` and `--raft-*-timeout`.
     ///
     /// # Errors
     /// If a certificate or a CA cannot be read.
     pub fn new(config: &Config) -> anyhow::Result<Dialer> {
         let limits = Limits::new(config);
+        let request = peer_request_time(config);
+        let connect = CONNECT_TIMEOUT.max(request);
         Ok(Dialer {
             tls: Some(Arc::new(Connector::for_peers(config)?)),
             local: config.peer_local_address,
             limits: Some(limits),
-            // The limit for reads also ends a connection on which pings are not answered. So both limits must be equal.
-            timeouts: Timeouts { ping_timeout: limits.read(), ..Timeouts::default() },
+            timeouts: Timeouts { connect, request, ping_timeout: PING_TIMEOUT, ..Timeouts::default() },
             ..Dialer::default()
         })
     }
@@ -118,7 +132,7 @@ impl Dialer {
         let limits = Limits::defaults();
         Dialer {
             limits: Some(limits),
-            timeouts: Timeouts { ping_timeout: limits.read(), ..Timeouts::default() },
+            timeouts: Timeouts { ping_timeout: PING_TIMEOUT, ..Timeouts::default() },
             network: Some(network),
             ..Dialer::default()
         }
@@ -135,6 +149,7 @@ impl Dialer {
                 ping_interval: flags.discovery_keepalive_time.get().max(CLIENT_PING_INTERVAL_MIN),
                 ping_timeout: flags.discovery_keepalive_timeout.get(),
                 ping_idle: false,
+                ..Timeouts::default()
             },
             ..Dialer::default()
         }

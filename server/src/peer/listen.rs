@@ -36,7 +36,7 @@ use tower_service::Service;
 use tracing::{debug, error, info};
 
 use super::http::PeerHttp;
-use super::timed::{Limits, Timed};
+use super::timed::{Limits, PING_TIMEOUT, Timed};
 use crate::descriptors::Caller;
 use crate::listen::{
     Accepted, AsyncListener, FirstRequest, HEAD_BYTES_MAX, Listener, OpeningTimeout, Stream,
@@ -51,11 +51,13 @@ const WINDOW: u32 = 8 << 20;
 const FRAME: u32 = 256 << 10;
 /// The number of calls that a peer may cancel before this member has read them.
 const RESETS: usize = 4096;
-/// The interval between pings on a connection without incoming data.
+/// The number of open calls on one connection. On a long link, many forwarded calls wait, and votes must pass them.
+const CALLS_MAX: u32 = 1 << 16;
+/// The interval between pings on a connection without incoming data. `--raft-read-timeout` is at least five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The time limit for the headers of an HTTP/1.1 request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(300);
-/// The time limit for running calls when the port closes.
+/// The time limit for running calls when the port closes. Consensus has ended by then, so no caller needs its answer.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// A gRPC service that can answer on the peer port.
@@ -271,10 +273,11 @@ impl<G: Grpc> Port<G> {
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
             .max_frame_size(FRAME)
+            .max_concurrent_streams(CALLS_MAX)
             // After a pause of the process, many calls can arrive that the peers have cancelled. That is not an attack.
             .max_pending_accept_reset_streams(RESETS)
             .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(self.limits.read());
+            .keep_alive_timeout(PING_TIMEOUT);
         builder
             .http1()
             .timer(TokioTimer::new())

@@ -14,6 +14,10 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::config::Config;
 
+/// The timeout of a ping between members: practically none. A ping can wait behind a long message on a narrow link. The
+/// limit for reads closes a connection that is really dead.
+pub const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
 /// The time limits for reads and writes without progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -33,11 +37,6 @@ impl Limits {
     pub fn defaults() -> Limits {
         let limit = Duration::from_secs(5);
         Limits { read: limit, write: limit }
-    }
-
-    /// The limit for reads.
-    pub fn read(&self) -> Duration {
-        self.read
     }
 }
 
@@ -92,6 +91,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Timed<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
+        // The peer lives. On a narrow link, the system may need long until it has room for the next write.
+        if polled.is_ready() && self.write.since.is_some() {
+            self.write.since = Some(Instant::now());
+        }
         self.read.check(context, polled)
     }
 }

@@ -26,10 +26,15 @@ use crate::version::Version;
 /// The advice when `--initial-cluster` does not match the members of the running cluster.
 const LIST_ADVICE: &str =
     "; --initial-cluster must have the members that `etcdctl member list` shows, and no others";
-/// How long a member of a new cluster waits for the others to tell it that it has run before.
-const HAS_RUN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a member that joins a running cluster waits for the list of members.
+/// How long a member that joins a running cluster waits for the list of members, at least.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why a new member asks the others for the list of members.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asking {
+    WhetherItHasRun,
+    ToJoin,
+}
 
 /// The founders, in the form in which the state stores members.
 pub fn nodes(founding: &Founding) -> Vec<state::Node> {
@@ -60,7 +65,7 @@ async fn create(config: &Config, members: &Named, dialer: &Dialer) -> Result<Fou
         &flags.initial_advertise_peer_urls.0,
     )?;
     let own = founding.identity.member_id;
-    if let Ok(known) = fetch_members(members, &flags.name, dialer, HAS_RUN_TIMEOUT).await
+    if let Ok(known) = fetch_members(members, &flags.name, dialer, Asking::WhetherItHasRun).await
         && known.members.iter().any(|member| member.id == own && !member.client_urls.is_empty())
     {
         return Err(bootstrapped(own));
@@ -71,7 +76,7 @@ async fn create(config: &Config, members: &Named, dialer: &Dialer) -> Result<Fou
 async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Founding, String> {
     let flags = &config.flags;
     check_duplicates(members)?;
-    let known = fetch_members(members, &flags.name, dialer, JOIN_TIMEOUT)
+    let known = fetch_members(members, &flags.name, dialer, Asking::ToJoin)
         .await
         .map_err(|reason| {
             format!("cannot fetch cluster info from peer urls: {reason}; a new cluster needs --initial-cluster-state=new")
@@ -131,8 +136,13 @@ async fn fetch_members(
     members: &Named,
     own_name: &str,
     dialer: &Dialer,
-    time_limit: Duration,
+    asking: Asking,
 ) -> Result<RunningCluster, String> {
+    let time_limit = match asking {
+        // A host that is not up yet delays the start by this time.
+        Asking::WhetherItHasRun => dialer.request_time().min(JOIN_TIMEOUT),
+        Asking::ToJoin => dialer.request_time().max(JOIN_TIMEOUT),
+    };
     let others = members.iter().filter(|(name, _)| name != own_name).flat_map(|(_, urls)| urls);
     let mut answers: FuturesUnordered<_> = others
         .map(|url| async move { (url, timeout(time_limit, fetch_members_from(url.as_str(), dialer)).await) })
@@ -144,7 +154,7 @@ async fn fetch_members(
             Err(_elapsed) => "no answer in time".to_owned(),
         };
         // The other members of a new cluster often do not run yet. That is no reason for a warning.
-        match time_limit == HAS_RUN_TIMEOUT {
+        match asking == Asking::WhetherItHasRun {
             true => debug!(address = %url, error = reason, "failed to get cluster response"),
             false => {
                 warn!(address = %format!("{url}{MEMBERS}"), error = reason, "failed to get cluster response")

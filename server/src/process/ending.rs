@@ -14,9 +14,6 @@ use crate::node::Node;
 
 /// How often a member checks its state for its own removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a removed member continues, so that it can apply the last entries and answer the requests that wait for
-/// them.
-const REMOVED_GRACE: Duration = Duration::from_secs(1);
 
 /// The parts of a running member that stop in order.
 pub(super) struct Running {
@@ -50,7 +47,8 @@ impl Running {
                     "data-dir used by this member must be removed; to join again, add a new member with `etcdctl member add` and start it with --initial-cluster-state=existing"
                 );
                 self.dir.mark_removed()?;
-                tokio::time::sleep(REMOVED_GRACE).await;
+                // The member can still apply the last entries, and answer the requests that wait for them.
+                tokio::time::sleep(self.node.settings().timeouts.election.min(GRACE)).await;
             }
         }
         self.stop.send_replace(true);
@@ -86,14 +84,12 @@ async fn hand_over(node: &Node) {
     let transferee = format!("{successor:x}");
     info!("transferee-member-id" = transferee, "leadership transfer starting");
     let started = Instant::now();
-    // A transfer that takes longer will not succeed: the successor may be stopping as well.
-    match timeout(2 * node.settings().election_timeout, node.raft().transfer_leader(successor)).await {
-        Ok(Ok(())) => {
+    match node.raft().transfer_leader(successor).await {
+        Ok(()) => {
             let took_ms = started.elapsed().as_millis() as u64;
             info!("transferee-member-id" = transferee, took_ms, "leadership transfer finished");
         }
-        Ok(Err(error)) => warn!("transferee-member-id" = transferee, %error, "leadership transfer failed"),
-        Err(_elapsed) => warn!("transferee-member-id" = transferee, "leadership transfer took too long"),
+        Err(error) => warn!("transferee-member-id" = transferee, %error, "leadership transfer failed"),
     }
 }
 

@@ -27,8 +27,6 @@ use crate::version::Version;
 
 /// The interval at which the leader asks for the members' versions.
 const ROUND: Duration = Duration::from_secs(4);
-/// How long the leader waits for the version of a member.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The leader asks an unreachable member again in each round, but logs the same error at most once in this time.
 static LOGGED: Repeats = Repeats::every(Duration::from_secs(600));
 /// The interval when the check for the end of a downgrade is off.
@@ -211,7 +209,7 @@ async fn fetch_version(member: &pb::Member, dialer: &Dialer) -> Option<Version> 
         }
     };
     for url in &member.peer_ur_ls {
-        match timeout(ASK_TIMEOUT, dialer.get(url, "/version")).await {
+        match timeout(dialer.request_time(), dialer.get(url, "/version")).await {
             Ok(Ok(got)) => {
                 let versions: Option<Versions> = serde_json::from_slice(&got.body).ok();
                 if let Some(version) = versions.and_then(|versions| Version::parse(&versions.etcdserver)) {

@@ -335,6 +335,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             Ok(membership) => {
                 let nodes = membership.nodes().map(|(id, node)| (*id, node.peer_urls.as_slice()));
                 self.peers.set_all(nodes);
+                self.status.check_again.notify_one();
             }
             Err(error) => fatal(&error),
         }

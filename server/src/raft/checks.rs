@@ -3,73 +3,66 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use openraft::{Instant as _, ReadPolicy};
+use tokio::time::MissedTickBehavior;
 
+use super::leading::Leading;
 use super::start::Member;
 use super::types::{OpenraftLogId, StoredMembership, state_log_id};
-use super::{Inner, membership};
+use super::{Context, Inner, membership};
 use crate::metrics::METRICS;
 
-/// The longest pause between two checks.
+/// The longest pause between two checks. With a long election timeout, the log must still be purged in time.
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl Member {
     /// Publishes each change of the leader, and runs the other checks. Returns when openraft has ended, with the
     /// reason.
-    pub(super) async fn supervise(&self, raft: &Inner) -> String {
-        let (mut roles, metrics) = (raft.server_metrics(), raft.metrics());
-        let mut ticks = tokio::time::interval(POLL_PAUSE_MAX.min(self.election_time() / 4));
-        let mut stepping_down = None;
+    pub(super) async fn supervise(&self, context: &Context) -> String {
+        let (raft, me) = (&context.core, self.config.member_id);
+        // openraft's other channels change with each append.
+        let (mut votes, metrics) = (raft.watch_vote_progress(), raft.metrics());
+        let mut ticks = tokio::time::interval(POLL_PAUSE_MAX.min(self.config.timeouts.election / 4));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut leading, mut disk_hung) = (Leading::default(), false);
         let mut giving_votes: Option<tokio::task::JoinHandle<()>> = None;
         let mut configuration = String::new();
         loop {
-            let leads = {
-                let polled_at = Instant::now();
-                let role = roles.borrow_and_update();
-                let now = describe_configuration(&role.membership_config);
-                if now != configuration {
-                    tracing::info!("{:x} switched to configuration {now}", self.config.member_id);
-                    configuration = now;
-                }
-                let leader = role.current_leader.filter(|leader| self.can_lead(*leader, raft)).unwrap_or(0);
-                let own = role.membership_config.membership().get_node(&self.config.member_id);
-                self.status.set_role(leader, role.vote.leader_id.term, own.is_some_and(|node| node.learner));
-                // Leader and term count as up to date for half an election timeout. After that, a leader asks a quorum
-                // before it keeps a lease alive: if it was cut off or suspended, its successor may have revoked the
-                // lease. Voters elect a successor only when openraft's `election_timeout_max`, also half an election
-                // timeout, has passed since they last answered the leader.
-                let alone = role.membership_config.voter_ids().eq([self.config.member_id]);
-                let leads = leader == self.config.member_id;
-                // So on the leader, the time counts from the last answer of a quorum.
-                let acked = metrics.borrow_watched().last_quorum_acked.filter(|_| leads);
-                let age = acked.map_or(Duration::ZERO, |at| at.elapsed());
-                let known = (self.election_time() / 2).saturating_sub(age);
-                self.status.set_role_valid_until((!alone).then(|| polled_at + known));
-                leads
+            let (leader, vote, members) = {
+                let metrics = metrics.borrow_watched();
+                (metrics.current_leader, metrics.vote, Arc::clone(&metrics.membership_config))
             };
-            if leads && self.status.read_index_alone().is_none() {
-                self.check_alone(raft).await;
+            let now = describe_configuration(&members);
+            if now != configuration {
+                tracing::info!("{me:x} switched to configuration {now}");
+                configuration = now;
             }
-            if self.status.fingerprints.diverged() {
-                raft.runtime_config().elect(false);
+            // While a new vote is being written, the leader is newer than the term.
+            let leader = leader.filter(|leader| vote.is_committed() && vote.leader_id.voted_for == *leader);
+            let term = vote.leader_id.term;
+            let leader = leading.check(context, leader, term, members.membership()).unwrap_or(0);
+            self.status.set_role(leader, term, members.get_node(&me).is_some_and(|node| node.learner));
+            let leads = leader == me;
+            if leads && self.status.read_index_alone().is_none() && is_alone(&members, me) {
+                self.check_alone(raft).await;
             }
             if let Err(error) = &metrics.borrow_watched().running_state {
                 return format!("raft: {error}");
             }
-            self.check_disk(raft, &mut stepping_down).await;
+            self.log_hanging_disk(&mut disk_hung);
             self.check_log(raft).await;
             self.send_state.prune();
             self.receive.prune();
             if leads && giving_votes.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
-                giving_votes = Some(tokio::spawn(membership::give_votes(raft.clone(), self.status.clone())));
+                giving_votes = Some(tokio::spawn(membership::give_votes(context.clone())));
             }
             tokio::select! {
-                changed = roles.changed() => if changed.is_err() {
+                changed = votes.changed() => if changed.is_err() {
                     return "raft: its core has ended".into();
                 },
+                () = self.status.check_again.notified() => {}
                 _ = ticks.tick() => {}
             }
         }
@@ -77,18 +70,15 @@ impl Member {
 
     /// If this member is the only one, records this with a read index. Then reads need no call of openraft.
     async fn check_alone(&self, raft: &Inner) {
-        let id = self.config.member_id;
-        let alone = move |membership: &StoredMembership| membership.nodes().map(|(id, _)| *id).eq([id]);
-        if !alone(&raft.metrics().borrow_watched().membership_config) {
-            return;
-        }
-        let Ok(read) = raft.get_read_linearizer(ReadPolicy::ReadIndex).await else { return };
-        let read_index = state_log_id(read.read_log_id().log_id()).index;
-        let status = Arc::clone(&self.status);
+        let (id, status) = (self.config.member_id, Arc::clone(&self.status));
         // On openraft's task, because the published membership may be out of date.
         let checked = raft.with_raft_state(move |state| {
-            if alone(state.membership_state.effective()) {
-                status.set_alone(read_index);
+            let term = state.vote_ref().leader_id.term;
+            let committed = state.local_committed().filter(|committed| committed.leader_id.term == term);
+            if let Some(committed) = committed
+                && is_alone(state.membership_state.effective(), id)
+            {
+                status.set_alone(state_log_id(committed).index);
             }
         });
         // If openraft has ended, `supervise` reports it.
@@ -118,53 +108,23 @@ impl Member {
         }
     }
 
-    /// If the disk hangs, logs this and hands leadership over to another member. Asks again until another member leads.
-    async fn check_disk(&self, raft: &Inner, asked: &mut Option<Instant>) {
-        if !self.status.disk_hangs() {
-            if asked.take().is_some() {
-                tracing::info!("the disk of the raft log answers again");
-            }
-            return;
-        }
-        if asked.is_some_and(|at| at.elapsed() < self.election_time()) {
-            return;
-        }
-        let again = asked.replace(Instant::now()).is_some();
-        let heir = membership::successor(raft, &self.peers);
-        if !again {
-            tracing::error!(
+    /// Logs when the disk begins to hang, and when it answers again.
+    fn log_hanging_disk(&self, hung: &mut bool) {
+        let hangs = self.status.disk_hangs();
+        match (std::mem::replace(hung, hangs), hangs) {
+            (false, true) => tracing::error!(
                 wal_dir = %self.config.wal_dir.display(),
-                heir = heir.map(|id| format!("{id:x}")),
-                "the disk of the raft log hangs: until it answers, this member does not lead or serve requests"
-            );
-        }
-        if let Some(heir) = heir
-            && let Err(error) = raft.trigger().transfer_leader(heir).await
-        {
-            tracing::debug!(%error, "the leadership is not handed over");
+                "the disk of the raft log hangs: until it answers, this member stores no writes"
+            ),
+            (true, false) => tracing::info!("the disk of the raft log answers again"),
+            _ => {}
         }
     }
+}
 
-    fn election_time(&self) -> Duration {
-        Duration::from_millis(self.config.election_ms.max(10))
-    }
-
-    /// Whether the leader that openraft names counts as the leader. If it is this member: a quorum answered within one
-    /// election timeout. Otherwise: this member heard from the leader within two. While the disk hangs, no leader
-    /// counts.
-    fn can_lead(&self, leader: u64, raft: &Inner) -> bool {
-        if self.status.disk_hangs() {
-            return false;
-        }
-        if leader != self.config.member_id {
-            return self.status.heard_from_leader_within(2 * self.election_time());
-        }
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let alone = metrics.membership_config.voter_ids().eq([leader]);
-        let acked = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < self.election_time());
-        alone || acked
-    }
+/// Whether this member is the only one, without any learners.
+fn is_alone(membership: &StoredMembership, me: u64) -> bool {
+    membership.nodes().map(|(id, _)| *id).eq([me])
 }
 
 /// The voters and learners, in the format of etcd's log. During a change of voters: the new and the old voters.

@@ -13,7 +13,7 @@ impl Raft {
     pub fn debug_status(&self) -> Value {
         let status = self.status();
         let (role, vote, last) = {
-            let metrics = self.shared.core.metrics();
+            let metrics = self.shared.context.core.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.state, metrics.vote.leader_id.voted_for, metrics.last_log_index.map_or(0, state_index))
         };

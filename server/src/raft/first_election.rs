@@ -3,65 +3,69 @@
 //! This works as in etcd. With the flag, the member starts an election soon after it has reached its peers. By then it
 //! would have heard from an existing leader. Without the flag, it waits for one to two election timeouts, so that a
 //! distant member does not become the leader before the intended ones. A member that is the only voter never waits.
+//! All later elections follow [`super::elections`].
 
-use std::time::{Duration, Instant};
+use std::convert::Infallible;
+use std::time::Duration;
 
 use rand::RngExt;
 
-use super::Inner;
 use super::peers::Peers;
 use super::start::Member;
+use super::timeouts::Timeouts;
+use super::{Context, Inner};
 
-/// The pause between two checks for active peers.
-const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// The longest time for these checks. The usual election timeout has passed by then. A longer one was chosen by an
-/// operator who can wait.
-const POLL_TIME_MAX: Duration = Duration::from_secs(5);
 /// With this many active peers, the member would hear from an existing leader.
 const PEERS_ENOUGH: usize = 2;
 
 impl Member {
-    /// Waits as described above, and starts an election unless there is a leader.
-    pub(super) async fn first_election(&self, raft: &Inner) {
-        let (heartbeat, election) = (self.config.heartbeat_ms, self.config.election_ms);
-        let random = |max_ms: u64| Duration::from_millis(rand::rng().random_range(0..max_ms.max(1)));
-        if !self.config.advance_first_election {
-            tracing::info!(election_timeout_ms = election, "skipping initial election tick advance");
-            tokio::time::sleep(Duration::from_millis(election) + random(election)).await;
-            // openraft's own timeout has passed long ago, so it starts an election at its next tick.
-            raft.runtime_config().elect(!self.status.fingerprints.diverged());
-            return;
+    /// Starts all elections of this member.
+    pub(super) async fn elect(&self, context: &Context) -> Infallible {
+        let election = self.config.timeouts.election;
+        let election_timeout_ms = election.as_millis() as u64;
+        if self.is_alone(&context.core).await {
+            self.elect_when_due(context).await
+        } else if self.config.advance_first_election {
+            tracing::info!(election_timeout_ms, "starting initial election tick advance");
+            tokio::join!(self.elect_early(&context.core), self.elect_when_due(context)).1
+        } else {
+            tracing::info!(election_timeout_ms, "skipping initial election tick advance");
+            tokio::time::sleep(random(election)).await;
+            self.elect_when_due(context).await
         }
-        tracing::info!(election_timeout_ms = election, "starting initial election tick advance");
-        if !wait_for_peers(&self.peers).await {
-            return;
-        }
-        let rest = Duration::from_millis(2 * heartbeat) + random(election / 2);
+    }
+
+    /// Starts an election soon after the peers answer, unless there is a leader.
+    async fn elect_early(&self, raft: &Inner) {
+        let Timeouts { heartbeat, election } = self.config.timeouts;
+        wait_for_peers(&self.peers).await;
+        let term = || self.status.vote().leader_id.term;
+        let first_term = term();
+        let rest = 2 * heartbeat + random(election / 2);
         tracing::info!(
             remaining_ms = rest.as_millis() as u64,
             "initialized peer connections; fast-forwarding election ticks"
         );
         tokio::time::sleep(rest).await;
-        let heard = self.status.heard_from_leader_within(Duration::from_millis(election));
-        if heard || self.status.leader().0 != 0 || self.status.fingerprints.diverged() {
-            return;
-        }
-        if raft.trigger().elect(self.config.pre_vote).await.is_err() {
-            tracing::debug!("consensus has ended before the first election");
+        let heard = self.status.heard_from_leader_within(election);
+        // A new term shows that an election is under way.
+        if !heard && self.status.leader().0 == 0 && term() == first_term {
+            self.campaign(raft).await;
         }
     }
 }
 
-/// Waits for active peers. Returns whether there were enough in time.
-async fn wait_for_peers(peers: &Peers) -> bool {
-    let began = Instant::now();
-    while began.elapsed() < POLL_TIME_MAX {
-        let known = peers.active_since();
-        let active = known.iter().filter(|(_, since)| since.is_some()).count();
-        if active > 0 && active >= known.len().min(PEERS_ENOUGH) {
-            return true;
+fn random(longest: Duration) -> Duration {
+    rand::rng().random_range(Duration::ZERO..=longest)
+}
+
+/// Waits until enough peers answer.
+async fn wait_for_peers(peers: &Peers) {
+    loop {
+        let active = peers.answers().len();
+        if active > 0 && active >= peers.links().len().min(PEERS_ENOUGH) {
+            return;
         }
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(peers.timeouts().retry_pause() / 2).await;
     }
-    false
 }

@@ -162,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn a_skipped_proposal_is_not_proposed_again() {
         let member = TestMember::without_leader();
-        let raft = &member.node.raft().shared;
+        let raft = &member.node.raft().shared.context;
         let (leader, urls) = (MEMBER + 1, ["http://127.0.0.1:1".to_owned()]);
         raft.peers.set(leader, &urls);
         let put = Encoded::new(Op::Put(PutRequest { key: "k".into(), ..Default::default() }));

@@ -411,7 +411,7 @@ fn damaged_messages_cause_no_panic() {
                     1 => Outcome::Conflict(last.unwrap_or_default()),
                     _ => Outcome::HigherVote(vote.unwrap_or_default()),
                 };
-                let response = peer::AppendResponse { outcome: Some(outcome) };
+                let response = peer::AppendResponse { outcome: Some(outcome), log_end: None };
                 let response = through(random, &response).map(wire::to_append_response);
                 response.and_then(Result::ok).map(|response| {
                     wire::append_response(&response);

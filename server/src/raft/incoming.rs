@@ -1,11 +1,13 @@
-//! Answers the Raft requests of other members.
+//! Answers the Raft requests of other members, except those for a vote ([`super::voting`]).
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::errors::Fatal;
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use openraft::storage::Snapshot;
 use parking_lot::Mutex;
 use prost::Message;
@@ -16,9 +18,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::log_store::last_log_id;
 use super::state_machine::{StateFiles, stored};
-use super::types::{Origin, SnapshotMeta, TypeConfig};
-use super::{Raft, wire};
+use super::status::Shared;
+use super::types::{Origin, SnapshotMeta, TypeConfig, state_index};
+use super::{Context, Inner, Raft, wire};
 use crate::error::Unavailable;
 use crate::metrics::METRICS;
 use crate::threads;
@@ -40,53 +44,90 @@ impl Raft {
         // Of each request: the leader's fingerprints, which are used only if the request is accepted, and whether to omit
         // the response.
         let pending = Arc::new(Mutex::new(VecDeque::new()));
-        let added = Arc::clone(&pending);
+        let (added, hearing) = (Arc::clone(&pending), Arc::clone(&self.shared.context.status));
         let requests = requests.scan((), move |(), request| {
             let request = request.and_then(|mut request| {
                 received.inc_by(request.encoded_len() as u64);
                 added.lock().push_back((std::mem::take(&mut request.fingerprints), request.omit_response));
                 wire::to_append_request(request)
             });
+            if request.as_ref().is_ok_and(|request| request.vote >= hearing.vote()) {
+                hearing.heard_from_leader();
+            }
             let request = request.inspect_err(|status| tracing::debug!(%status, "an append stream ends"));
             futures::future::ready(request.ok())
         });
-        let status = self.shared.status.clone();
-        let respond = move |result: Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>| {
+        let status = self.shared.context.status.clone();
+        let mut log = Some(self.shared.log.clone());
+        let mut respond = move |result: Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>| {
             let result = result.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
             let (fingerprints, omit_response) = pending.lock().pop_front().unwrap_or_default();
             if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-                status.heard_from_leader();
-                for pb::Fingerprint { index, since, value } in fingerprints {
-                    status.fingerprints.leader_applied(index, state::Fingerprint { since, value });
-                }
+                compare_fingerprints(&status, fingerprints);
             }
             if omit_response && result.is_ok() {
                 return Ok(None);
             }
-            let response = wire::append_response(&result);
+            let mut response = wire::append_response(&result);
+            response.log_end =
+                log.take().map(|log| pb::Matched { log_id: last_log_id(&log).as_ref().map(wire::log_id) });
             sent.inc_by(response.encoded_len() as u64);
             Ok(Some(response))
         };
-        let results = self.shared.core.stream_append(requests);
+        let results = self.shared.context.core.stream_append(requests);
         results.filter_map(move |result| futures::future::ready(respond(result).transpose()))
     }
 
-    /// Another member asks for this member's vote.
-    ///
-    /// # Errors
-    /// When the request is malformed, or consensus has ended.
-    pub async fn on_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        let answer = self.shared.core.vote(wire::to_vote_request(request)?).await;
-        answer.map(|answer| wire::vote_response(&answer)).map_err(ended)
+    /// Answers a leader's heartbeats, in order. openraft answers only when all earlier entries are on disk. A read needs
+    /// less: that this member has not voted for a later leader. So a slow disk delays no read and no keep-alive.
+    pub fn on_heartbeats(
+        &self,
+        from: &str,
+        requests: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
+    ) -> impl Stream<Item = Result<pb::AppendResponse, Status>> + Send + 'static {
+        let received = METRICS.network.peer_received_bytes.with_label_values(&[from]);
+        let sent = METRICS.network.peer_sent_bytes.with_label_values(&[from]);
+        let raft = self.clone();
+        let answers = requests.and_then(move |request| {
+            received.inc_by(request.encoded_len() as u64);
+            raft.clone().on_heartbeat(request)
+        });
+        answers.inspect_ok(move |response| sent.inc_by(response.encoded_len() as u64))
     }
 
-    /// Another member asks whether it would get this member's vote.
-    ///
-    /// # Errors
-    /// When the request is malformed, or consensus has ended.
-    pub async fn on_pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        let answer = self.shared.core.pre_vote(wire::to_vote_request(request)?).await;
-        answer.map(|answer| wire::vote_response(&answer)).map_err(ended)
+    async fn on_heartbeat(self, mut request: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
+        let Context { core, status, peers, .. } = &self.shared.context;
+        let fingerprints = std::mem::take(&mut request.fingerprints);
+        let request = wire::to_append_request(request)?;
+        let (was_silent, own) = (!status.heard_from_leader_within(peers.timeouts().loyalty()), status.vote());
+        let result = if request.vote.partial_cmp(&own).is_none_or(Ordering::is_lt) {
+            Err(StreamAppendError::HigherVote(own))
+        } else if request.prev_log_id.is_some() && request.prev_log_id > last_log_id(&self.shared.log) {
+            // The log may be lost. openraft finds out.
+            status.heard_from_leader();
+            append_one(core.clone(), request).await?
+        } else {
+            status.heard_from_leader();
+            // openraft must learn of a new leader, of a leader that is back, and of new commits.
+            let committed = request.leader_commit.map_or(0, |committed| state_index(committed.index));
+            if (request.vote != own || was_silent || committed > status.status().committed)
+                && !status.disk_hangs()
+            {
+                tokio::spawn(append_one(core.clone(), request));
+            }
+            Ok(None)
+        };
+        if result.is_ok() {
+            compare_fingerprints(status, fingerprints);
+        }
+        Ok(wire::append_response(&result))
+    }
+
+    /// Another member checks whether this one runs.
+    pub fn on_probe(&self) -> pb::ProbeResponse {
+        let log_write_micros =
+            u32::try_from(self.shared.context.status.log_write_time().as_micros()).unwrap_or(u32::MAX);
+        pb::ProbeResponse { log_version: state::LOG_VERSION, log_write_micros }
     }
 
     /// The leader hands over to this member or another one.
@@ -98,10 +139,11 @@ impl Raft {
         &self,
         request: pb::TransferRequest,
     ) -> Result<pb::TransferResponse, Status> {
-        if self.shared.status.fingerprints.diverged() && request.to == self.status().member_id {
+        if self.shared.context.status.fingerprints.diverged() && request.to == self.status().member_id {
             return Err(Status::failed_precondition("a member whose data differs does not lead"));
         }
-        let answer = self.shared.core.handle_transfer_leader(wire::to_transfer_request(request)?).await;
+        let answer =
+            self.shared.context.core.handle_transfer_leader(wire::to_transfer_request(request)?).await;
         answer.map(|answer| wire::transfer_response(&answer)).map_err(ended)
     }
 
@@ -115,7 +157,7 @@ impl Raft {
         let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
         let raft = self.clone();
         tokio::spawn(async move {
-            let mut requests = std::pin::pin!(requests);
+            let mut requests = pin!(requests);
             // After an error the connection has ended.
             while let Some(Ok(pb::LeadRequest { request: Some(request) })) = requests.next().await {
                 match request {
@@ -190,12 +232,18 @@ impl Raft {
             last_membership: stored(membership).map_err(malformed)?,
         };
         let (receive, name) = (self.shared.receive.clone(), request.name);
-        let core = self.shared.core.clone();
+        let core = self.shared.context.core.clone();
         // A separate task, so that the installation continues if the leader stops waiting.
         let installing = tokio::spawn(async move {
             let finishing = Arc::clone(&receive);
             let files = blocking(move || finishing.finish(&name)).await?;
             let snapshot = Snapshot { meta, snapshot: StateFiles::Received(files.clone()) };
+            // openraft may acknowledge a state before the log below it is on disk, and it panics if commands for the log
+            // still wait when a state replaces them.
+            let barrier =
+                AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            // The installation reports a higher vote too.
+            append_one(core.clone(), barrier).await?.ok();
             let answer = core.install_full_snapshot(vote, snapshot).await;
             let answer = answer.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
             let installed = move || {
@@ -206,6 +254,21 @@ impl Raft {
             Ok(pb::InstallResponse { vote: Some(wire::vote(&answer.vote)) })
         });
         installing.await.map_err(ended)?
+    }
+}
+
+/// Gives one request to openraft. Returns when the log is on disk.
+async fn append_one(
+    core: Inner,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<StreamAppendResult<TypeConfig>, Status> {
+    let result = pin!(core.stream_append(futures::stream::iter([request]))).next().await;
+    result.ok_or_else(|| ended("consensus has ended"))?.map_err(ended)
+}
+
+fn compare_fingerprints(status: &Shared, of_leader: Vec<pb::Fingerprint>) {
+    for pb::Fingerprint { index, since, value } in of_leader {
+        status.fingerprints.leader_applied(index, state::Fingerprint { since, value });
     }
 }
 
@@ -256,7 +319,7 @@ mod tests {
             let requests = [request(100, false), request(100, true), request(100, false), request(1, true)];
             let responses: Vec<_> = raft.on_append("8", futures::stream::iter(requests)).collect().await;
             let matched = |response: &Result<pb::AppendResponse, Status>| {
-                matches!(response, Ok(pb::AppendResponse { outcome: Some(Outcome::Matched(_)) }))
+                matches!(response, Ok(pb::AppendResponse { outcome: Some(Outcome::Matched(_)), .. }))
             };
             assert_eq!(
                 responses.iter().map(matched).collect::<Vec<_>>(),

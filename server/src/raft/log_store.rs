@@ -25,11 +25,35 @@ const READ_BYTES_MAX: usize = 2 << 20;
 pub(crate) struct LogStore {
     log: Log,
     status: Arc<Shared>,
+    /// The term of the last vote that this store has written, if that vote was for a candidate.
+    voted_in: Option<u64>,
 }
 
 impl LogStore {
     pub fn new(log: Log, status: Arc<Shared>) -> Self {
-        Self { log, status }
+        Self { log, status, voted_in: None }
+    }
+
+    /// Whether the log has this entry.
+    pub async fn contains(&self, log_id: OpenraftLogId) -> bool {
+        let entries = self.read_some(log_id.index..log_id.index + 1).await.unwrap_or_default();
+        entries.first().is_some_and(|entry| entry.log_id == log_id)
+    }
+
+    async fn store_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        if mutants::simulated(mutants::Simulated::VoteNotSaved) {
+            return Ok(());
+        }
+        let (done, receiver) = waiter();
+        self.log.save_vote(codec::encode_vote(vote), done).map_err(raftlog::Error::into_io)?;
+        let term = vote.leader_id().term;
+        let voted_in = std::mem::replace(&mut self.voted_in, (!vote.is_committed()).then_some(term));
+        // The disk has the term and this member's vote in it, and no entry was appended since. Raft needs no more, so the
+        // name of the winner may be written later. This saves each election two syncs.
+        if vote.is_committed() && voted_in == Some(term) {
+            return Ok(());
+        }
+        durable(receiver).await
     }
 
     /// The first entries of the range. If they are not in memory, another thread reads them, because this one sends
@@ -60,6 +84,11 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
         Bound::Unbounded => u64::MAX,
     };
     start..end
+}
+
+/// The last entry of the log. It may not be on disk yet.
+pub(super) fn last_log_id(log: &Log) -> Option<OpenraftLogId> {
+    log.state().last.map(from_raftlog)
 }
 
 fn from_raftlog(log_id: raftlog::LogId) -> OpenraftLogId {
@@ -102,13 +131,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
-        if crate::simulation::votes_are_lost() {
-            return Ok(());
-        }
-        let (done, receiver) = waiter();
-        self.log.save_vote(codec::encode_vote(vote), done).map_err(raftlog::Error::into_io)?;
-        durable(receiver).await
+        self.status.set_vote(*vote, true);
+        self.store_vote(vote).await?;
+        self.status.set_vote(*vote, false);
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<OpenraftLogId>) -> io::Result<()> {
@@ -207,12 +233,17 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let disk = Arc::new(RealDisk::open(dir.path()).expect("a folder"));
         let log = Log::open_manual(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
-        let mut store = LogStore::new(log.clone(), Arc::new(Shared::new(7)));
+        let mut store = LogStore::new(log.clone(), Arc::new(Shared::new(7, Default::default())));
         let vote = Vote::new(3, 7);
         let mut saved = Box::pin(store.save_vote(&vote));
         assert!(poll!(&mut saved).is_pending());
         log.run_pending();
         saved.await.expect("written");
+        assert!(
+            poll!(Box::pin(store.save_vote(&Vote::new_committed(3, 7)))).is_ready(),
+            "the term is on disk"
+        );
+        assert!(poll!(Box::pin(store.save_vote(&Vote::new_committed(4, 8)))).is_pending());
     }
 
     /// Old entries for a slow follower were read on the thread that sends heartbeats, 2 MiB at a time.
@@ -226,7 +257,7 @@ mod tests {
         let written = Box::new(|written: Result<(), raftlog::Error>| written.expect("written"));
         log.append(vec![codec::encode_entry(entry)], written).expect("accepted");
         log.run_pending();
-        let mut store = LogStore::new(log, Arc::new(Shared::new(7)));
+        let mut store = LogStore::new(log, Arc::new(Shared::new(7, Default::default())));
         threads::runtime("read", 1).expect("a runtime").block_on(async {
             let (release, released) = std::sync::mpsc::channel::<()>();
             let busy = tokio::task::spawn_blocking(move || released.recv().is_err());
@@ -249,7 +280,7 @@ mod tests {
         log.append(entries, Box::new(|written| written.expect("written"))).expect("accepted");
         log.purge(raftlog::LogId { term: 1, index: 2 }).expect("accepted");
         log.run_pending();
-        let mut store = LogStore::new(log, Arc::new(Shared::new(7)));
+        let mut store = LogStore::new(log, Arc::new(Shared::new(7, Default::default())));
         assert_eq!(store.limited_get_log_entries(2, 6).await.expect("a read").len(), 0);
         assert_eq!(store.limited_get_log_entries(3, 6).await.expect("a read").len(), 3);
     }

@@ -1,4 +1,4 @@
-//! Changes the membership and the leader.
+//! Changes the membership.
 //!
 //! A new member first follows the log without a vote. It gets its vote once it
 //! has caught up. So the quorum never depends on a member that has not started
@@ -8,22 +8,16 @@
 //! lost between them, the next leader first takes the second step.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Precondition};
-use tokio::time::Instant;
+use openraft::{ChangeMembers, Precondition, RaftMetrics, ServerState};
+use tokio::time::{sleep, timeout};
 
-use super::peers::Peers;
-use super::status::Shared;
-use super::types::{OpenraftLogId, OpenraftNode, TypeConfig, state_index};
-use super::{Change, Contact, Inner, Raft};
+use super::types::{OpenraftLogId, OpenraftNode, Term, TypeConfig, state_index};
+use super::{Change, Contact, Context, Inner, Raft};
 use crate::error::Unavailable;
 
-/// The pause while another change is under way.
-const PAUSE: Duration = Duration::from_millis(20);
 /// A member has caught up when it lacks no more entries than this.
 const LAG_MAX: u64 = 1_000;
 
@@ -36,12 +30,13 @@ impl Raft {
     /// # Errors
     /// When this member does not lead or the change was not committed.
     pub async fn change(&self, change: Change) -> Result<(), Unavailable> {
-        let core = &self.shared.core;
+        let core = &self.shared.context.core;
         match change {
             Change::Add(node) => {
                 self.commit(ChangeMembers::AddNodes(BTreeMap::from([(node.id, node.into())]))).await
             }
             Change::Remove(id) => {
+                self.keep_a_voter(id).await?;
                 let voter = core.voter_ids().any(|voter| voter == id);
                 let ids = BTreeSet::from([id]);
                 let remove =
@@ -56,109 +51,57 @@ impl Raft {
         }
     }
 
+    /// Before the only voter is removed, waits until a new member has got its vote.
+    async fn keep_a_voter(&self, removed: u64) -> Result<(), Unavailable> {
+        let timeouts = self.shared.context.peers.timeouts();
+        let waiting = async {
+            while self.shared.context.core.voter_ids().eq([removed]) {
+                sleep(timeouts.linger()).await;
+            }
+        };
+        timeout(timeouts.request(), waiting).await.map_err(|_| Unavailable::TimedOut)
+    }
+
     async fn set_node(&self, id: u64, set: impl FnOnce(&mut OpenraftNode)) -> Result<(), Unavailable> {
-        let node =
-            self.shared.core.metrics().borrow_watched().membership_config.membership().get_node(&id).cloned();
+        let node = self
+            .shared
+            .context
+            .core
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .get_node(&id)
+            .cloned();
         let Some(mut node) = node else { return Ok(()) };
         set(&mut node);
         self.commit(ChangeMembers::SetNodes(BTreeMap::from([(id, node)]))).await
     }
 
     async fn commit(&self, changes: Changes) -> Result<(), Unavailable> {
-        let index = commit(&self.shared.core, &self.shared.status, changes).await?;
+        let index = commit(&self.shared.context, changes).await?;
         self.wait_applied(index).await
-    }
-
-    /// Hands leadership over to another voter. Returns when the new leader answers.
-    ///
-    /// # Errors
-    /// When this member does not lead, the other one does not answer, or no other member leads within two election
-    /// timeouts.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), Unavailable> {
-        let mut changes = self.status_watch();
-        let me = self.status().member_id;
-        if self.status().leader != me {
-            return Err(Unavailable::NoLeader);
-        }
-        if to == me {
-            return Ok(());
-        }
-        // A leader writes nothing while it hands over. If the other member cannot lead, this would never end.
-        if !self.shared.core.voter_ids().any(|voter| voter == to) {
-            return Err(Unavailable::TimedOut);
-        }
-        let until = Instant::now() + 2 * self.shared.election_time;
-        let mut ask_at = Instant::now();
-        loop {
-            if Instant::now() >= ask_at {
-                let asked = self.shared.core.trigger().transfer_leader(to).await;
-                asked.map_err(|_| Unavailable::Stopped)?;
-                ask_at = Instant::now() + self.shared.election_time;
-            }
-            let changed = async {
-                changes.wait_for(|status| status.leader != me && status.leader != 0).await.map(drop)
-            };
-            match tokio::time::timeout(PAUSE, changed).await {
-                Ok(Ok(())) => return self.leads(to, until).await,
-                Ok(Err(_)) => return Err(Unavailable::Stopped),
-                Err(_elapsed) if Instant::now() >= until || !self.is_active(to) => {
-                    return Err(Unavailable::TimedOut);
-                }
-                Err(_elapsed) => {}
-            }
-        }
-    }
-
-    fn is_active(&self, member: u64) -> bool {
-        let active_since = self.shared.peers.active_since();
-        active_since.iter().any(|(id, since)| *id == member && since.is_some())
-    }
-
-    /// Returns when the member answers as the leader, when a third member leads, or when the time is over.
-    async fn leads(&self, member: u64, until: Instant) -> Result<(), Unavailable> {
-        while self.status().leader == member && Instant::now() < until {
-            if let Ok(Ok(_)) = tokio::time::timeout(PAUSE * 10, self.read_index()).await {
-                break;
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        Ok(())
-    }
-
-    /// On the leader: the voter that should lead next.
-    pub fn successor(&self) -> Option<u64> {
-        successor(&self.shared.core, &self.shared.peers)
     }
 
     /// The connections to the other members.
     pub fn contacts(&self) -> Vec<Contact> {
-        contacts(&self.shared.core, &self.shared.peers)
+        let matched =
+            self.shared.context.core.metrics().borrow_watched().replication.clone().unwrap_or_default();
+        let contacts = self.shared.context.peers.probed().into_iter().map(|(id, probed)| Contact {
+            id,
+            active_since: probed.active_since,
+            matched: matched
+                .get(&id)
+                .and_then(|log_id| log_id.as_ref())
+                .map(|log_id| state_index(log_id.index)),
+        });
+        contacts.collect()
     }
 }
 
-fn contacts(core: &Inner, peers: &Peers) -> Vec<Contact> {
-    let matched = core.metrics().borrow_watched().replication.clone().unwrap_or_default();
-    let contacts = peers.active_since().into_iter().map(|(id, active_since)| Contact {
-        id,
-        active_since,
-        matched: matched.get(&id).and_then(|log_id| log_id.as_ref()).map(|log_id| state_index(log_id.index)),
-    });
-    contacts.collect()
-}
-
-/// On the leader: of the other voters that answer, the one with the most log entries.
-pub(super) fn successor(core: &Inner, peers: &Peers) -> Option<u64> {
-    let voters: BTreeSet<u64> = core.voter_ids().collect();
-    let able = |contact: &Contact| voters.contains(&contact.id) && contact.active_since.is_some();
-    contacts(core, peers)
-        .into_iter()
-        .filter(able)
-        .max_by_key(|contact| contact.matched)
-        .map(|contact| contact.id)
-}
-
 /// Commits a change, after the changes under way. Returns the index of its last entry.
-async fn commit(core: &Inner, status: &Shared, changes: Changes) -> Result<u64, Unavailable> {
+async fn commit(context: &Context, changes: Changes) -> Result<u64, Unavailable> {
+    let Context { core, status, peers, .. } = context;
     let _turn = status.membership_turn.lock().await;
     loop {
         let current = CurrentMembership::read(core);
@@ -166,8 +109,12 @@ async fn commit(core: &Inner, status: &Shared, changes: Changes) -> Result<u64, 
         if !current.votes {
             return Err(Unavailable::NoLeader);
         }
+        if !current.has_committed {
+            sleep(peers.timeouts().linger()).await;
+            continue;
+        }
         let step = if current.is_joint { complete_change() } else { changes.clone() };
-        match core.change_membership_if(step, false, [current.unchanged()]).await {
+        match core.change_membership_if(step, false, current.unchanged()).await {
             Ok(_) if current.is_joint => {}
             Ok(written) => return Ok(state_index(written.log_id.index)),
             Err(RaftError::Fatal(_)) => return Err(Unavailable::Stopped),
@@ -182,11 +129,11 @@ async fn commit(core: &Inner, status: &Shared, changes: Changes) -> Result<u64, 
                     tracing::warn!(%error, "a change of the membership is refused");
                     return Err(Unavailable::TimedOut);
                 }
-                tokio::time::sleep(PAUSE).await;
+                sleep(peers.timeouts().linger()).await;
             }
             // The membership has changed since it was read.
             Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {
-                tokio::time::sleep(PAUSE).await;
+                sleep(peers.timeouts().linger()).await;
             }
         }
     }
@@ -197,8 +144,12 @@ struct CurrentMembership {
     log_id: Option<OpenraftLogId>,
     /// True: only the first step of a change of voters was taken.
     is_joint: bool,
-    /// Whether this member has a vote.
+    /// Whether this member leads, and has a vote.
     votes: bool,
+    term: u64,
+    /// Whether an entry of this term is committed. Before that, the log of another member may contain a change that this
+    /// leader does not know. Two different changes could then elect two leaders.
+    has_committed: bool,
 }
 
 impl CurrentMembership {
@@ -209,13 +160,21 @@ impl CurrentMembership {
         CurrentMembership {
             log_id: *membership.log_id(),
             is_joint: membership.get_joint_config().len() > 1,
-            votes: membership.voter_ids().any(|voter| voter == metrics.id),
+            votes: metrics.state == ServerState::Leader
+                && membership.voter_ids().any(|voter| voter == metrics.id),
+            term: metrics.current_term,
+            has_committed: metrics
+                .local_committed
+                .is_some_and(|last| last.leader_id.term == metrics.current_term),
         }
     }
 
-    /// The condition that the membership is still this one.
-    fn unchanged(&self) -> Precondition<TypeConfig> {
-        Precondition::LastMembershipLogId { last_membership_log_id: self.log_id }
+    /// The conditions that the membership and the term are still these.
+    fn unchanged(&self) -> [Precondition<TypeConfig>; 2] {
+        [
+            Precondition::LastMembershipLogId { last_membership_log_id: self.log_id },
+            Precondition::CommittedLeaderId { committed_leader_id: Term::new(self.term) },
+        ]
     }
 }
 
@@ -231,16 +190,16 @@ fn in_progress(error: &ClientWriteError<TypeConfig>) -> bool {
 
 /// On the leader: completes the change of an earlier leader, or gives votes to new members that have caught up. Does
 /// nothing while another change is under way.
-pub(super) async fn give_votes(core: Inner, status: Arc<Shared>) {
+pub(super) async fn give_votes(Context { core, status, .. }: Context) {
     let Ok(_turn) = status.membership_turn.try_lock() else { return };
     let current = CurrentMembership::read(&core);
     let voters = if current.is_joint { BTreeSet::new() } else { pending_voters(&core) };
-    if !current.votes || (voters.is_empty() && !current.is_joint) {
+    if !current.votes || !current.has_committed || (voters.is_empty() && !current.is_joint) {
         return;
     }
     let ids: Vec<String> = voters.iter().map(|id| format!("{id:x}")).collect();
     let changes = ChangeMembers::AddVoterIds(voters);
-    match core.change_membership_if(changes, false, [current.unchanged()]).await {
+    match core.change_membership_if(changes, false, current.unchanged()).await {
         Ok(_) if current.is_joint => tracing::info!("completed the last leader's change of the membership"),
         Ok(_) => tracing::info!(members = ids.join(","), "members have caught up and vote from now on"),
         Err(error) => tracing::debug!(%error, "no votes given"),
@@ -251,14 +210,14 @@ pub(super) async fn give_votes(core: Inner, status: Arc<Shared>) {
 fn pending_voters(core: &Inner) -> BTreeSet<u64> {
     let metrics = core.metrics();
     let metrics = metrics.borrow_watched();
-    let Some(replication) = &metrics.replication else { return BTreeSet::new() };
-    let last = metrics.last_log_index.unwrap_or(0);
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let caught_up = |id: &u64| {
-        let matched = replication.get(id).and_then(|log_id| log_id.as_ref());
-        matched.is_some_and(|log_id| log_id.index + LAG_MAX >= last)
-    };
     let waiting = membership.nodes().filter(|(id, node)| !node.learner && !voters.contains(id));
-    waiting.map(|(id, _)| *id).filter(caught_up).collect()
+    waiting.map(|(id, _)| *id).filter(|id| has_caught_up(&metrics, *id)).collect()
+}
+
+/// On the leader: whether the member lacks only few entries.
+pub(super) fn has_caught_up(metrics: &RaftMetrics<TypeConfig>, id: u64) -> bool {
+    let matched = metrics.replication.as_ref().and_then(|replication| *replication.get(&id)?);
+    matched.is_some_and(|log_id| log_id.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use mutants::Mutant;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
@@ -15,35 +15,34 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
 use prost::Message;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
-use tonic::{Code, Status, Streaming};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status};
 
 use super::heartbeat_timing::HeartbeatTiming;
+use super::heartbeats::Heartbeats;
+use super::log_store::LogStore;
 use super::peers::{ConnectionKind, Link, OMITS_RESPONSES_HEADER, Peers};
+use super::pulses::with_pulses;
 use super::retention::Retention;
+use super::search::Search;
 use super::send_state::SendState;
 use super::state_machine::StateFiles;
 use super::status::Shared;
 use super::types::{OpenraftNode, Term, TypeConfig, Vote, new_log_id, state_log_id};
+use super::window::{Window, limit_in_flight};
 use super::wire;
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
-/// The shortest timeout for a vote: the receiver writes it to disk before it answers.
-const VOTE_TIME_MIN: Duration = Duration::from_millis(500);
-
-/// Append requests to one peer that may be without an answer. While the peer writes one to disk, the next is on its
-/// way. More would only make the writes smaller.
-const APPENDS_IN_FLIGHT: usize = 2;
-
-/// If an append gets no answer for this time, the leader checks whether the peer is too far behind for the log.
+/// If an append gets no answer for this time, the leader checks whether the peer is too far behind for the log. The
+/// append goes on if it is not.
 const SILENCE_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 /// Creates openraft's clients for peers.
@@ -52,6 +51,8 @@ pub(crate) struct Network {
     send_state: Arc<SendState>,
     retention: Arc<Retention>,
     status: Arc<Shared>,
+    heartbeats: Arc<Heartbeats>,
+    log: LogStore,
 }
 
 impl Network {
@@ -60,8 +61,10 @@ impl Network {
         send_state: Arc<SendState>,
         retention: Arc<Retention>,
         status: Arc<Shared>,
+        heartbeats: Arc<Heartbeats>,
+        log: LogStore,
     ) -> Self {
-        Self { peers, send_state, retention, status }
+        Self { peers, send_state, retention, status, heartbeats, log }
     }
 
     fn peer(&self, id: u64, node: &OpenraftNode, heartbeats_only: bool) -> Peer {
@@ -74,7 +77,9 @@ impl Network {
             status: Arc::clone(&self.status),
             heartbeats_only,
             heartbeat_timing: HeartbeatTiming::default(),
-            heartbeats: None,
+            heartbeats: Arc::clone(&self.heartbeats),
+            log: self.log.clone(),
+            search: Search::default(),
         }
     }
 }
@@ -101,7 +106,9 @@ pub(crate) struct Peer {
     /// True: this client sends only heartbeats, over the control connection.
     heartbeats_only: bool,
     heartbeat_timing: HeartbeatTiming,
-    heartbeats: Option<Heartbeats>,
+    heartbeats: Arc<Heartbeats>,
+    log: LogStore,
+    search: Search,
 }
 
 impl Peer {
@@ -113,12 +120,21 @@ impl Peer {
     }
 
     async fn append(
-        &self,
+        &mut self,
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-    ) -> Result<BoxStream<'_, Rpc<StreamAppendResult<TypeConfig>>>, Status> {
+    ) -> Result<BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>, Status> {
         let link = self.peers.link(self.id)?;
+        let mut input = input.fuse();
+        let first = if matches!(self.search, Search::Known { .. }) { input.next().await } else { None };
+        if let Some(answer) = first
+            .as_ref()
+            .and_then(|first| self.search.answer(first, link.acknowledged(first.vote.leader_id.term)))
+        {
+            return Ok(Box::pin(futures::stream::iter([Ok(answer)])));
+        }
+        let input = futures::stream::iter(first).chain(input);
         let mut client = self.peers.client(&link, ConnectionKind::Append)?;
-        let window = Arc::new(Semaphore::new(APPENDS_IN_FLIGHT));
+        let window = Arc::new(Window::new(Arc::clone(&link), self.peers.timeouts().linger()));
         let (assumed_sender, assumed) = mpsc::unbounded_channel();
         let term = Arc::new(AtomicU64::new(0));
         let (sent_term, sent) = (Arc::clone(&term), link.sent.clone());
@@ -138,7 +154,7 @@ impl Peer {
                     request.entries.is_empty() && !is_first && may_omit.load(Ordering::Relaxed);
                 is_first = false;
                 if request.omit_response {
-                    sending.add_permits(1);
+                    sending.answered();
                 }
                 sent.inc_by(request.encoded_len() as u64);
                 if mutants::on(Mutant::AnswerBeforeCommit) {
@@ -148,7 +164,9 @@ impl Peer {
                 }
                 request
             });
-        let response = client.append(link.request(requests)).await?;
+        let (response, pulses) =
+            with_pulses(&link, client.clone(), client.append(link.request(requests))).await;
+        let response = response?;
         omits_responses.store(response.metadata().contains_key(OMITS_RESPONSES_HEADER), Ordering::Relaxed);
         let mut answers = response.into_inner();
         link.succeeded();
@@ -156,85 +174,57 @@ impl Peer {
             tokio::spawn(async move {
                 let _answers_open = answers_open;
                 while let Ok(Some(_)) = answers.message().await {
-                    window.add_permits(1);
+                    window.answered();
                 }
             });
             return Ok(Box::pin(UnboundedReceiverStream::new(assumed)));
         }
-        let its_link = Arc::clone(&link);
-        let answers = answers.map(move |answer| {
-            let _answers_open = &answers_open;
-            window.add_permits(1);
+        let first = if self.search == Search::Unanswered { answers.message().await? } else { None };
+        if let Some(first) = &first {
+            self.search = self.search_from(first.log_end).await;
+        }
+        let (its_link, peers, failing) = (Arc::clone(&link), self.peers.clone(), Arc::clone(&link));
+        let answers = futures::stream::iter(first.map(Ok)).chain(answers).map(move |answer| {
+            let _open = (&answers_open, &pulses);
+            window.answered();
             let term = term.load(Ordering::Relaxed);
             its_link.received.inc_by(answer.as_ref().map_or(0, |answer| answer.encoded_len() as u64));
             answer
                 .and_then(wire::to_append_response)
-                .and_then(|answer| record_progress(&its_link, term, answer))
+                .and_then(|answer| its_link.record_progress(term, answer))
         });
         let answers = end_when_too_far_behind(answers, link, Arc::clone(&self.retention));
-        Ok(Box::pin(
-            answers.map(|answer| answer.map_err(|status| self.error(ConnectionKind::Append, status))),
-        ))
+        Ok(Box::pin(answers.map_err(move |status| {
+            peers.failed(&failing, ConnectionKind::Append, &status);
+            error(status)
+        })))
     }
 
-    /// Sends one heartbeat. If the future is dropped before the answer arrives, the stream ends. Otherwise the next
-    /// heartbeat would get this answer.
+    /// The rest of the search, after the peer's first answer. A member of the first releases names no end of its log.
+    async fn search_from(&self, log_end: Option<proto::peer::Matched>) -> Search {
+        match log_end.map(|end| wire::to_log_id_if_any(end.log_id)) {
+            Some(Ok(Some(last))) => Search::known(Some(last), self.log.contains(last).await),
+            Some(Ok(None)) => Search::known(None, true),
+            Some(Err(_)) | None => Search::Over,
+        }
+    }
+
+    /// Sends one heartbeat. Returns an answer if there is one before the next heartbeat is due.
     async fn heartbeat(
         &mut self,
         mut input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    ) -> Result<Option<StreamAppendResult<TypeConfig>>, Status> {
-        let Some(request) = input.next().await else { return Ok(None) };
-        let link = self.peers.link(self.id)?;
-        let term = request.vote.leader_id().term;
+    ) -> Option<StreamAppendResult<TypeConfig>> {
+        let request = input.next().await?;
+        let interval = self.peers.timeouts().heartbeat;
+        self.heartbeat_timing.record(Instant::now(), interval, self.id);
         let mut request = wire::append_request(request);
         let fingerprints =
             self.status.fingerprints.for_heartbeat().into_iter().map(|(index, fingerprint)| {
                 proto::peer::Fingerprint { index, since: fingerprint.since, value: fingerprint.value }
             });
         request.fingerprints = fingerprints.collect();
-        let mut stream = match self.heartbeats.take() {
-            Some(stream) if Arc::ptr_eq(&stream.link, &link) => stream,
-            _ => Heartbeats::open(&self.peers, &link).await?,
-        };
-        let gone = || Status::unavailable("the stream of heartbeats has ended");
-        link.sent.inc_by(request.encoded_len() as u64);
-        stream.requests.send(request).await.map_err(|_| gone())?;
-        let answer = stream.answers.message().await?.ok_or_else(gone)?;
-        link.received.inc_by(answer.encoded_len() as u64);
-        self.heartbeats = Some(stream);
-        record_progress(&link, term, wire::to_append_response(answer)?).map(Some)
+        self.heartbeats.beat(self.id, request, interval / 2).await
     }
-}
-
-/// A stream of heartbeats to one peer, over the control connection. Each heartbeat is answered before the next is sent.
-struct Heartbeats {
-    link: Arc<Link>,
-    requests: mpsc::Sender<proto::peer::AppendRequest>,
-    answers: Streaming<proto::peer::AppendResponse>,
-}
-
-impl Heartbeats {
-    async fn open(peers: &Peers, link: &Arc<Link>) -> Result<Self, Status> {
-        let (requests, receiver) = mpsc::channel(1);
-        let mut client = peers.client(link, ConnectionKind::Control)?;
-        let answers = client.append(link.request(ReceiverStream::new(receiver))).await?.into_inner();
-        Ok(Self { link: Arc::clone(link), requests, answers })
-    }
-}
-
-/// Records how much of the log a peer has. Fails if the peer has lost entries that it had acknowledged: openraft would
-/// take this for a fault of its own, and stop.
-fn record_progress(
-    link: &Link,
-    term: u64,
-    answer: StreamAppendResult<TypeConfig>,
-) -> Result<StreamAppendResult<TypeConfig>, Status> {
-    match &answer {
-        Ok(Some(matched)) => link.record_matched(term, matched.index),
-        Err(StreamAppendError::Conflict(missing)) => link.record_missing(term, missing.index)?,
-        _ => {}
-    }
-    Ok(answer)
 }
 
 /// Passes the answers to appends on, until the peer is too far behind. openraft never purges entries that it is
@@ -270,19 +260,6 @@ fn end_when_too_far_behind(
     })
 }
 
-/// Takes the next request only when fewer than [`APPENDS_IN_FLIGHT`] are without an answer. Meanwhile further entries
-/// join it.
-fn limit_in_flight(
-    input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-    window: Arc<Semaphore>,
-) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static {
-    futures::stream::unfold((input, window), |(mut input, window)| async move {
-        window.acquire().await.ok()?.forget();
-        let request = input.next().await?;
-        Some((request, (input, window)))
-    })
-}
-
 /// Converts a status to openraft's errors. After `Unreachable`, openraft pauses before it sends the next request.
 fn error(status: Status) -> RPCError<TypeConfig> {
     match status.code() {
@@ -303,18 +280,15 @@ impl NetStreamAppend<TypeConfig> for Peer {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             if self.heartbeats_only {
-                self.heartbeat_timing.record(Instant::now(), option.hard_ttl(), self.id);
-                return match self.heartbeat(input).await {
-                    Ok(answer) => Ok(Box::pin(futures::stream::iter(answer.map(Ok))) as BoxStream<'s, _>),
-                    Err(status) => Err(self.error(ConnectionKind::Control, status)),
-                };
+                let answer = self.heartbeat(input).await;
+                return Ok(Box::pin(futures::stream::iter(answer.map(Ok))) as BoxStream<'s, _>);
             }
             match self.append(input).await {
                 Ok(answers) => Ok(answers),
@@ -323,7 +297,7 @@ impl NetStreamAppend<TypeConfig> for Peer {
                     // openraft pauses only before it sends a request. Without a connection it sends none, and would
                     // retry at once.
                     if let Ok(link) = self.peers.link(self.id) {
-                        link.back_off().await;
+                        link.back_off(self.peers.timeouts()).await;
                     }
                     Err(error)
                 }
@@ -336,24 +310,31 @@ impl NetVote<TypeConfig> for Peer {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let request = wire::vote_request(&rpc);
-        let limit = option.hard_ttl().max(VOTE_TIME_MIN);
+        let limit = self.peers.timeouts().request();
         let answer =
             self.peers.control(self.id, limit, request, |mut client, r| async move { client.vote(r).await });
-        answer.await.and_then(wire::to_vote_response).map_err(error)
+        let answer = answer.await.and_then(wire::to_vote_response).map_err(error)?;
+        if answer.last_log_id > rpc.last_log_id {
+            self.status.set_log_is_behind();
+        }
+        Ok(answer)
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let request = wire::vote_request(&rpc);
-        let answer = self.peers.control(self.id, option.hard_ttl(), request, |mut client, r| async move {
-            client.pre_vote(r).await
-        });
+        let answer = self.peers.control(
+            self.id,
+            self.peers.timeouts().request(),
+            request,
+            |mut client, r| async move { client.pre_vote(r).await },
+        );
         answer.await.and_then(wire::to_vote_response).map_err(error)
     }
 }
@@ -369,7 +350,13 @@ impl NetSnapshot<TypeConfig> for Peer {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let at_least = snapshot.meta.last_log_id.map(|log_id| state_log_id(&log_id).index);
-        let sent = self.send_state.send(&self.peers, self.id, vote, at_least);
+        let sent = self.send_state.send(&self.peers, self.id, vote, at_least).inspect_ok(|response| {
+            if let (Ok(link), Some(last), true) =
+                (self.peers.link(self.id), snapshot.meta.last_log_id, response.vote == vote)
+            {
+                link.record_matched(vote.leader_id.term, last.index);
+            }
+        });
         tokio::select! {
             sent = sent => sent.map_err(|status| StreamingError::from(self.error(ConnectionKind::State, status))),
             closed = cancel => Err(closed.into()),
@@ -381,10 +368,10 @@ impl NetTransferLeader<TypeConfig> for Peer {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let request = wire::transfer_request(&req);
-        let limit = option.hard_ttl().max(VOTE_TIME_MIN);
+        let limit = self.peers.timeouts().request();
         let answer = self
             .peers
             .control(self.id, limit, request, |mut client, r| async move { client.transfer_leader(r).await });
@@ -413,7 +400,7 @@ mod tests {
     async fn a_member_that_lags_too_far_does_not_keep_the_log() {
         let dir = tempfile::tempdir().expect("a folder");
         let retention = Arc::new(long(dir.path()));
-        let peers = Peers::new(9, 7, Dialer::default());
+        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
         peers.set(8, &["http://localhost:1".to_owned()]);
         let link = peers.link(8).expect("was set");
         let silent =

@@ -1,8 +1,8 @@
 //! The connections to the other members.
 //!
 //! ```text
-//!   each peer:  append   entries for its log
-//!               control  votes, heartbeats, read indexes, forwarded requests, probes
+//!   each peer:  append   entries for its log, or proposals if it leads
+//!               control  votes, heartbeats, read indexes, forwarded calls, probes
 //!               state    whole states, for a member that is too far behind
 //! ```
 //!
@@ -13,20 +13,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::raft::{StreamAppendError, StreamAppendResult};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{self as pb, MESSAGE_BYTES_MAX};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use super::types::state_index;
+use super::probes::Probed;
+use super::timeouts::Timeouts;
+use super::types::{TypeConfig, state_index};
 use crate::metrics::METRICS;
 use crate::peer::dial::Dialer;
 
@@ -36,20 +39,13 @@ pub const CLUSTER_HEADER: &str = "quorate-cluster";
 pub const FROM_HEADER: &str = "quorate-from";
 /// The header with the member id of the receiver.
 pub const TO_HEADER: &str = "quorate-to";
+/// The header of a stream that has only heartbeats.
+pub const HEARTBEATS_HEADER: &str = "quorate-heartbeats";
 /// The response header of a member that omits responses to appends if the leader does not need them.
 pub const OMITS_RESPONSES_HEADER: &str = "quorate-omits-responses";
 
-/// The pause between probes while all peers answer.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between probes while a peer does not answer.
-const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The timeout of a probe.
-const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// The pause after the first failed append. It doubles with each further failure.
+/// The pause after the first failed append. It doubles with each further failure, up to [`Timeouts::retry_pause`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// The longest pause after a failed append.
-const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,26 +67,23 @@ struct Shared {
     cluster_id: u64,
     member_id: u64,
     dialer: Dialer,
+    timeouts: Timeouts,
     runtime: Handle,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
+    links_changed: Notify,
     /// True once a peer reported that this member was removed from the cluster.
     removed: watch::Sender<bool>,
 }
 
 /// One peer and its connections.
 pub(crate) struct Link {
-    id: u64,
+    pub id: u64,
     urls: Vec<String>,
     /// The position of the current URL, modulo the number of URLs.
     url_index: AtomicUsize,
     clients: [Mutex<Option<PeerClient<Channel>>>; CONNECTION_KINDS],
     headers: MetadataMap,
-    /// Since when the peer has answered all probes. `None`: it does not answer.
-    active_since: Mutex<Option<Instant>>,
-    /// When the peer last answered a probe. Before its first answer: when this member began to probe it.
-    answered: Mutex<Instant>,
-    /// The version of the log in the last answer to a probe. `None`: the peer has not answered yet.
-    log_version: Mutex<Option<u32>>,
+    pub probed: Mutex<Probed>,
     /// The last entry that the peer acknowledged, and the term of the leader that got the acknowledgement.
     matched: Mutex<(u64, u64)>,
     /// The number of failed appends since the last successful one.
@@ -103,11 +96,35 @@ pub(crate) struct Link {
 
 impl Peers {
     /// Starts without peers. Later connections use the current runtime.
-    pub fn new(cluster_id: u64, member_id: u64, dialer: Dialer) -> Self {
+    pub fn new(cluster_id: u64, member_id: u64, dialer: Dialer, timeouts: Timeouts) -> Self {
         let (removed, _) = watch::channel(false);
-        let links = Mutex::default();
+        let (links, links_changed) = Default::default();
         let runtime = Handle::current();
-        Self { shared: Arc::new(Shared { cluster_id, member_id, dialer, runtime, links, removed }) }
+        Self {
+            shared: Arc::new(Shared {
+                cluster_id,
+                member_id,
+                dialer,
+                timeouts,
+                runtime,
+                links,
+                links_changed,
+                removed,
+            }),
+        }
+    }
+
+    /// This member's id.
+    pub fn member_id(&self) -> u64 {
+        self.shared.member_id
+    }
+
+    pub fn timeouts(&self) -> Timeouts {
+        self.shared.timeouts
+    }
+
+    pub fn dialer(&self) -> &Dialer {
+        &self.shared.dialer
     }
 
     /// The runtime of the connections.
@@ -125,12 +142,11 @@ impl Peers {
         if before.is_none_or(|link| link.urls != urls) {
             let link = Link::new(&self.shared, id, urls);
             if let Some(before) = before {
-                *link.active_since.lock() = *before.active_since.lock();
-                *link.answered.lock() = *before.answered.lock();
-                *link.log_version.lock() = *before.log_version.lock();
+                *link.probed.lock() = *before.probed.lock();
                 *link.matched.lock() = *before.matched.lock();
             }
             links.insert(id, Arc::new(link));
+            self.shared.links_changed.notify_one();
         }
     }
 
@@ -143,6 +159,7 @@ impl Peers {
         }
         for (id, link) in gone {
             self.shared.links.lock().remove(&id);
+            self.shared.links_changed.notify_one();
             let local = format!("{:x}", self.shared.member_id);
             METRICS.network.active_peers.with_label_values(&[&local, &link.name()]).set(0);
         }
@@ -160,19 +177,13 @@ impl Peers {
         link.ok_or_else(|| Status::unavailable(format!("no address of member {id:x} is known")))
     }
 
-    fn links(&self) -> Vec<Arc<Link>> {
+    pub fn links(&self) -> Vec<Arc<Link>> {
         self.shared.links.lock().values().cloned().collect()
     }
 
-    /// For each peer, since when it has answered all probes.
-    pub fn active_since(&self) -> Vec<(u64, Option<Instant>)> {
-        self.links().iter().map(|link| (link.id, *link.active_since.lock())).collect()
-    }
-
-    /// The peers that do not answer, and for how long.
-    pub fn silent(&self) -> Vec<(u64, Duration)> {
-        let links = self.links().into_iter().filter(|link| link.active_since.lock().is_none());
-        links.map(|link| (link.id, link.answered.lock().elapsed())).collect()
+    /// Returns when a peer was added or removed, or has new URLs. Only one task may wait here.
+    pub async fn links_changed(&self) {
+        self.shared.links_changed.notified().await;
     }
 
     /// The client of one connection to a peer.
@@ -232,29 +243,6 @@ impl Peers {
         result.inspect_err(|status| self.failed(&link, ConnectionKind::Control, status))
     }
 
-    /// Checks whether the peer answers. Returns the newest version of the log that the peer knows.
-    ///
-    /// # Errors
-    /// When the peer does not answer within a second.
-    pub async fn ping(&self, to: u64) -> Result<u32, Status> {
-        let request = pb::ProbeRequest {};
-        let answer =
-            self.control(to, PROBE_TIME_MAX, request, |mut client, r| async move { client.probe(r).await });
-        let version = answer.await?.log_version;
-        *self.link(to)?.log_version.lock() = Some(version);
-        Ok(version)
-    }
-
-    /// The newest version of the log that a peer knows. Asks the peer if its last reported version is below `needed`.
-    /// Without an answer, returns the last reported version. `None`: it has not answered since this member started.
-    pub async fn log_version(&self, of: u64, needed: u32) -> Option<u32> {
-        let reported = *self.link(of).ok()?.log_version.lock();
-        match reported {
-            Some(version) if version >= needed => reported,
-            _ => self.ping(of).await.ok().or(reported),
-        }
-    }
-
     /// Calls a method on a peer. See [`super::Raft::call`].
     pub async fn call(
         &self,
@@ -269,59 +257,6 @@ impl Peers {
         match Code::from(answer.code) {
             Code::Ok => Ok(answer.body),
             code => Err(Status::new(code, answer.message)),
-        }
-    }
-
-    /// Probes all peers repeatedly, and more often while one of them does not answer.
-    pub async fn probe_all(self) {
-        loop {
-            let probes = self.links().into_iter().map(|link| self.probe(link));
-            let active = futures::future::join_all(probes).await;
-            let all = !active.is_empty() && active.into_iter().all(|active| active);
-            tokio::time::sleep(if all { PROBE_INTERVAL } else { PROBE_INTERVAL_MIN }).await;
-        }
-    }
-
-    /// Probes a peer. Returns whether it answered.
-    async fn probe(&self, link: Arc<Link>) -> bool {
-        let (began, url) = (Instant::now(), link.url());
-        let answer = self.ping(link.id).await;
-        self.shared.dialer.connection_errors().probed(url, answer.as_ref().map(drop));
-        let peer = link.name();
-        if let Err(status) = answer {
-            self.mark_inactive(&link, &status);
-            return false;
-        }
-        *link.answered.lock() = Instant::now();
-        let before = {
-            let mut active_since = link.active_since.lock();
-            let before = *active_since;
-            active_since.get_or_insert_with(Instant::now);
-            before
-        };
-        if before.is_none() {
-            tracing::info!(peer, "peer became active");
-        }
-        let network = &METRICS.network;
-        network.active_peers.with_label_values(&[&format!("{:x}", self.shared.member_id), &peer]).set(1);
-        network.peer_round_trip_seconds.with_label_values(&[&peer]).observe(began.elapsed().as_secs_f64());
-        link.loss_logged.store(false, Ordering::Relaxed);
-        true
-    }
-
-    /// Records that the peer does not answer.
-    fn mark_inactive(&self, link: &Link, status: &Status) {
-        let was_active = link.active_since.lock().take().is_some();
-        let (local, peer) = (format!("{:x}", self.shared.member_id), link.name());
-        let (network, labels) = (&METRICS.network, [local.as_str(), peer.as_str()]);
-        network.active_peers.with_label_values(&labels).set(0);
-        if was_active {
-            network.disconnected_peers.with_label_values(&labels).inc();
-            tracing::warn!(
-                peer,
-                error = status.message(),
-                "peer became inactive (message send to peer failed)"
-            );
         }
     }
 }
@@ -343,9 +278,7 @@ impl Link {
             url_index: AtomicUsize::new(0),
             clients: Default::default(),
             headers,
-            active_since: Mutex::default(),
-            answered: Mutex::new(Instant::now()),
-            log_version: Mutex::default(),
+            probed: Mutex::default(),
             matched: Mutex::default(),
             failures: AtomicU32::new(0),
             loss_logged: AtomicBool::new(false),
@@ -355,14 +288,14 @@ impl Link {
     }
 
     /// The current URL.
-    fn url(&self) -> &str {
+    pub fn url(&self) -> &str {
         &self.urls[self.url_index.load(Ordering::Relaxed) % self.urls.len()]
     }
 
     /// Pauses before the next append, longer after each failure.
-    pub async fn back_off(&self) {
+    pub async fn back_off(&self, timeouts: Timeouts) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep((PAUSE_MIN * 2_u32.pow(failures.min(16))).min(PAUSE_MAX)).await;
+        tokio::time::sleep((PAUSE_MIN * 2_u32.pow(failures.min(16))).min(timeouts.retry_pause())).await;
     }
 
     /// Records that the peer accepts appends again.
@@ -370,10 +303,43 @@ impl Link {
         self.failures.store(0, Ordering::Relaxed);
     }
 
+    /// Records how much of the log the peer has, from its answer to the leader of `term`.
+    ///
+    /// # Errors
+    /// When the peer has lost entries that it had acknowledged: openraft would take this for a fault of its own, and stop.
+    pub fn record_progress(
+        &self,
+        term: u64,
+        answer: StreamAppendResult<TypeConfig>,
+    ) -> Result<StreamAppendResult<TypeConfig>, Status> {
+        match &answer {
+            Ok(Some(matched)) => self.record_matched(term, matched.index),
+            Err(StreamAppendError::Conflict(log_id)) => self.record_missing(term, log_id.index)?,
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// Whether the peer has lost its log since it last became active.
+    pub fn has_lost_log(&self) -> bool {
+        self.loss_logged.load(Ordering::Relaxed)
+    }
+
+    /// The peer is active again, perhaps with its old log.
+    pub fn forget_loss(&self) {
+        self.loss_logged.store(false, Ordering::Relaxed);
+    }
+
     /// The peer has acknowledged all entries up to `index` to the leader of `term`.
     pub fn record_matched(&self, term: u64, index: u64) {
         let mut matched = self.matched.lock();
         *matched = (*matched).max((term, index));
+    }
+
+    /// The number of entries that the peer has acknowledged to the leader of `term`.
+    pub fn acknowledged(&self, term: u64) -> u64 {
+        let (known_term, index) = *self.matched.lock();
+        if known_term == term { index + 1 } else { 0 }
     }
 
     /// The first entry that the peer may not have.

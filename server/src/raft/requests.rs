@@ -1,27 +1,25 @@
 //! Queues for proposals and for requests for a read index.
 //!
 //! A task takes all waiting requests of a queue at once. On the leader, the proposals become one append, and the reads
-//! share one read index. Other members send them to the leader together.
+//! share one read index ([`super::reads`]). Other members send them to the leader together.
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mutants::Mutant;
-use openraft::ReadPolicy;
-use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
+use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResponse;
 use parking_lot::Mutex;
 use proto::peer as pb;
 use state::Reply;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::Inner;
-use super::status::Shared;
+use super::Context;
 use super::to_leader::ToLeader;
-use super::types::{Command, OpenraftLogId, Origin, ResultSender, Term, TypeConfig, state_log_id};
+use super::types::{Command, OpenraftLogId, Origin, ResultSender, Term, TypeConfig};
 use crate::error::Unavailable;
 
 /// Proposals that may wait in the queue. Further ones are refused.
@@ -35,15 +33,8 @@ const FORWARD_BYTES: usize = 1 << 20;
 const FORWARD_PROPOSALS: usize = 1024;
 /// If this many messages to the leader are without an answer, further proposals wait and share the next message …
 const FORWARDS_IN_FLIGHT: usize = 2;
-/// … but they wait no longer than this.
-const LINGER_MAX: Duration = Duration::from_millis(3);
-/// If at least this many reads shared a round …
-const BUSY_READS: usize = 3;
-/// … and the round took at least this long, the processors are busy. Then the next round waits for the same time, but
-/// at most for [`LINGER_MAX`], so that more reads share it.
-const BUSY_ROUND: Duration = Duration::from_micros(400);
-/// The timeout of a request for a read index. Then the leader is asked again.
-const READ_TIME_MAX: Duration = Duration::from_millis(500);
+/// … but they wait no longer than this. The wait only saves CPU time, and adds little to any round trip.
+pub(super) const LINGER_MAX: Duration = Duration::from_millis(3);
 
 pub(crate) type Written = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>>;
 pub(crate) type Read = Result<u64, Unavailable>;
@@ -65,10 +56,10 @@ enum Proposer {
     Member { origin: Origin, term: u64, refused: Box<dyn FnOnce(Unavailable) + Send> },
 }
 
-struct ReadRequest {
-    answer: ResultSender<Read>,
+pub(super) struct ReadRequest {
+    pub answer: ResultSender<Read>,
     /// True: another member asks, so the request is not forwarded again.
-    from_member: bool,
+    pub from_member: bool,
 }
 
 /// A queue that many threads fill and one task empties.
@@ -248,6 +239,12 @@ impl Requests {
         }
     }
 
+    /// Waits for requests for a read index, and takes all of them. `None`: the queue is closed.
+    pub(super) async fn next_reads(&self) -> Option<Vec<ReadRequest>> {
+        let mut reads = Vec::new();
+        self.reads.drain(&mut reads).await.then_some(reads)
+    }
+
     pub fn close(&self) {
         self.free_bytes.close();
         self.proposals.close();
@@ -265,29 +262,14 @@ impl Proposer {
     }
 }
 
-/// What both tasks need to answer requests.
-#[derive(Clone)]
-pub(crate) struct TaskContext {
-    pub raft: Inner,
-    pub to_leader: Arc<ToLeader>,
-    pub status: Arc<Shared>,
-    pub member_id: u64,
-}
-
-impl TaskContext {
-    /// The leader and its term, if another member leads.
-    fn remote_leader(&self) -> Option<(u64, u64)> {
-        let (leader, term) = self.status.leader();
-        (leader != 0 && leader != self.member_id).then_some((leader, term))
-    }
-}
-
 /// Gives proposals to openraft, which appends all waiting ones at once, or sends them to the leader.
-pub(crate) async fn propose_all(requests: Arc<Requests>, context: TaskContext) {
+pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
+    let to_leader = Arc::new(ToLeader::for_proposals(context.peers.clone(), Arc::clone(&context.status)));
     let mut proposals = Vec::new();
     let window = Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT));
     while requests.proposals.drain(&mut proposals).await {
-        if let Some((leader, term)) = context.remote_leader() {
+        let (leader, term) = context.status.leader();
+        if leader != 0 && leader != context.peers.member_id() {
             // Proposals that arrive while messages are under way join the next message. The wait is short, because the
             // leader may hang.
             let in_flight = timeout(LINGER_MAX, Arc::clone(&window).acquire_owned()).await;
@@ -297,7 +279,7 @@ pub(crate) async fn propose_all(requests: Arc<Requests>, context: TaskContext) {
                 Proposer::Client(answer) => Some((command, answer, permit)),
                 Proposer::Leader { .. } | Proposer::Member { .. } => None,
             });
-            forward_all(&context, leader, term, here, in_flight.ok().and_then(Result::ok));
+            forward_all(&to_leader, leader, term, here, in_flight.ok().and_then(Result::ok));
         }
         let has_leader = context.status.leader().0 != 0;
         for Proposal { command: bytes, from, permit } in proposals.drain(..) {
@@ -315,14 +297,14 @@ pub(crate) async fn propose_all(requests: Arc<Requests>, context: TaskContext) {
                 Proposer::Client(answer) => {
                     let command = Command { origin: None, bytes };
                     context
-                        .raft
+                        .core
                         .client_write_ff(command, Some(ResultSender::ProposalChannel(answer, permit)))
                         .await
                 }
                 Proposer::Leader { term, answer } => {
                     let command = Command { origin: None, bytes };
                     context
-                        .raft
+                        .core
                         .write(command)
                         .with_leader(Term::new(term))
                         .responder(ResultSender::ProposalChannel(answer, permit))
@@ -336,7 +318,7 @@ pub(crate) async fn propose_all(requests: Arc<Requests>, context: TaskContext) {
                             refused(write_error(error));
                         }
                     }));
-                    context.raft.write(command).with_leader(Term::new(term)).responder(answer).await
+                    context.core.write(command).with_leader(Term::new(term)).responder(answer).await
                 }
             };
             if let Err(error) = sent {
@@ -350,7 +332,7 @@ pub(crate) async fn propose_all(requests: Arc<Requests>, context: TaskContext) {
 /// Sends proposals to the leader, in messages of moderate size. If no answer comes, the clients continue to wait,
 /// because the leader's log may contain their commands.
 fn forward_all(
-    context: &TaskContext,
+    to_leader: &Arc<ToLeader>,
     leader: u64,
     term: u64,
     proposals: impl Iterator<Item = (Bytes, oneshot::Sender<Written>, OwnedSemaphorePermit)>,
@@ -363,76 +345,32 @@ fn forward_all(
         permits.push(permit);
         // The next message may be sent when the first proposal is answered. The others are answered at about the same
         // time.
-        let number = context.status.forwarded.register(term, answer, in_flight.take());
+        let number = to_leader.forwarded().register(term, answer, in_flight.take());
         message.proposals.push(pb::Proposal { number, command });
         if bytes >= FORWARD_BYTES || message.proposals.len() >= FORWARD_PROPOSALS {
             bytes = 0;
             let rest = pb::ProposeRequest { proposals: Vec::new(), term };
-            forward(context, leader, std::mem::replace(&mut message, rest), std::mem::take(&mut permits));
+            forward(to_leader, leader, std::mem::replace(&mut message, rest), std::mem::take(&mut permits));
         }
     }
     if !message.proposals.is_empty() {
-        forward(context, leader, message, permits);
+        forward(to_leader, leader, message, permits);
     }
 }
 
 fn forward(
-    context: &TaskContext,
+    to_leader: &Arc<ToLeader>,
     leader: u64,
     message: pb::ProposeRequest,
     permits: Vec<OwnedSemaphorePermit>,
 ) {
     let numbers: Vec<u64> = message.proposals.iter().map(|proposal| proposal.number).collect();
-    if let Err(status) = context.to_leader.propose(leader, message, permits) {
+    if let Err(status) = to_leader.propose(leader, message, permits) {
         tracing::debug!(leader, %status, "proposals were not sent");
         for number in numbers {
             let refused = pb::Refused::NoLeader.into();
-            context.status.forwarded.refused(pb::Refusal { number, refused });
+            to_leader.forwarded().refused(pb::Refusal { number, refused });
         }
-    }
-}
-
-/// Answers requests for a read index. One round runs at a time, and requests that arrive meanwhile share the next one.
-pub(crate) async fn read_all(requests: Arc<Requests>, context: TaskContext) {
-    let mut waiting = Vec::new();
-    while requests.reads.drain(&mut waiting).await {
-        let remote_leader = context.remote_leader();
-        if let Some((leader, _)) = remote_leader {
-            for read in waiting.extract_if(.., |read| read.from_member) {
-                read.answer.send(Err(Unavailable::NotLeader { leader }));
-            }
-            if waiting.is_empty() {
-                continue;
-            }
-        }
-        let (began, many_reads) = (Instant::now(), waiting.len() >= BUSY_READS);
-        let result = match remote_leader {
-            Some((leader, _)) => ask_leader(&context, leader).await,
-            None if context.status.leader().0 == 0 => Err(Unavailable::NoLeader),
-            None => {
-                match timeout(READ_TIME_MAX, context.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
-                    Ok(Ok(linearizer)) => Ok(state_log_id(linearizer.read_log_id().log_id()).index),
-                    Ok(Err(error)) => Err(read_error(error)),
-                    // A new round costs less than waiting for a lost one.
-                    Err(_elapsed) => Err(Unavailable::NoLeader),
-                }
-            }
-        };
-        let took = began.elapsed();
-        for read in waiting.drain(..) {
-            read.answer.send(result);
-        }
-        if many_reads && took >= BUSY_ROUND {
-            sleep(took.min(LINGER_MAX)).await;
-        }
-    }
-}
-
-async fn ask_leader(context: &TaskContext, leader: u64) -> Read {
-    match context.to_leader.read_index(leader, READ_TIME_MAX).await {
-        Ok(answer) if answer.refused() == pb::Refused::NotRefused => Ok(answer.index),
-        // The caller asks again later, but not forever: the leader may be gone, and a new one not elected yet.
-        Ok(_) | Err(_) => Err(Unavailable::NoLeader),
     }
 }
 
@@ -452,14 +390,6 @@ fn write_error(error: ClientWriteError<TypeConfig>) -> Unavailable {
     }
 }
 
-fn read_error(error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> Unavailable {
-    match error {
-        RaftError::Fatal(_) => Unavailable::Stopped,
-        RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => not_leader(&forward),
-        RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => Unavailable::TimedOut,
-    }
-}
-
 fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> Unavailable {
     forward.leader_id.map_or(Unavailable::NoLeader, |leader| Unavailable::NotLeader { leader })
 }
@@ -468,7 +398,6 @@ fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> Unavailable {
 mod tests {
     use super::*;
     use crate::node::test_member::{MEMBER, TestMember};
-    use crate::raft::Handle;
 
     /// While the disk was slow, commands filled the memory although their clients had given up long ago.
     #[tokio::test]
@@ -499,20 +428,18 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", silent.local_addr().expect("bound"));
         let member = TestMember::without_leader();
-        let Handle { core, peers, status, .. } = &*member.node.raft().shared;
+        let Context { peers, status, .. } = &member.node.raft().shared.context;
         // Not a member, so that the membership does not change its URL.
         let leader = MEMBER + 7;
         peers.set(leader, &[url]);
-        let to_leader = Arc::new(ToLeader::new(peers.clone(), Arc::clone(status)));
-        let context =
-            TaskContext { raft: core.clone(), to_leader, status: Arc::clone(status), member_id: MEMBER };
+        let to_leader = Arc::new(ToLeader::for_proposals(peers.clone(), Arc::clone(status)));
         let permits = Arc::new(Semaphore::new(3));
         let large = Bytes::from(vec![0; FORWARD_BYTES]);
         let proposals = (0..3).map(|_| {
             let permit = Arc::clone(&permits).try_acquire_owned().expect("a permit is free");
             (large.clone(), oneshot::channel().0, permit)
         });
-        forward_all(&context, leader, 1, proposals, None);
+        forward_all(&to_leader, leader, 1, proposals, None);
         assert!(permits.available_permits() < 3);
         drop(silent);
         drop(permits.acquire_many(3).await.expect("all of it is free again"));
@@ -526,7 +453,7 @@ mod tests {
         let raft = member.node.raft();
         // The member notices repeatedly that this leader does not exist.
         for _ in 0..20 {
-            raft.shared.status.set_role(MEMBER + 1, 1, false);
+            raft.shared.context.status.set_role(MEMBER + 1, 1, false);
             assert_eq!(raft.read_index().await, Err(Unavailable::NoLeader));
         }
         member.end().await;

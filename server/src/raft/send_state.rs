@@ -28,6 +28,7 @@ use tonic::Status;
 
 use super::machine::Checkpointer;
 use super::peers::{ConnectionKind, Peers};
+use super::pulses::with_pulses;
 use super::types::{TypeConfig, Vote};
 use super::wire;
 use crate::metrics::METRICS;
@@ -44,7 +45,7 @@ const INSTALL_MAX: Duration = Duration::from_secs(600);
 /// How long the log is kept for a member that has received a state, and now needs the entries after it (etcd 3.7:
 /// `releaseDelayAfterSnapshot`).
 const LOG_KEPT_AFTER: Duration = Duration::from_secs(30);
-/// The pause after a failed transfer.
+/// The pause after a failed transfer. A new attempt may need a new checkpoint, which is much work.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Sends the state to other members.
@@ -131,7 +132,7 @@ impl SendState {
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         // Only a peer that answers gets a checkpoint, because the files of a checkpoint take disk space as long as it
         // exists.
-        let log_version = peers.ping(to).await?;
+        let log_version = peers.ping(to).await?.log_version;
         let peer = format!("{to:x}");
         let (network, labels) = (&METRICS.network, [peer.as_str()]);
         let began = Instant::now();
@@ -204,7 +205,7 @@ impl SendState {
         );
         let this = Arc::clone(self);
         let chunks = chunks(Arc::clone(stored), progress).inspect(move |_| this.progressed(to, STALL_MAX));
-        client.send_state(link.request(chunks)).await?;
+        with_pulses(&link, client.clone(), client.send_state(link.request(chunks))).await.0?;
         self.progressed(to, INSTALL_MAX);
         let membership = stored.checkpoint.membership.clone();
         let id = |id: state::LogId| pb::LogId { term: id.term, index: id.index };
@@ -433,7 +434,7 @@ mod tests {
             Err(state::Fault::Io { path: dir.to_owned(), source: std::io::ErrorKind::StorageFull.into() })
         });
         let send = Arc::new(SendState::new(checkpointer, dir.path().join("send")).expect("a folder"));
-        let (peers, to) = (Peers::new(9, 7, Dialer::default()), 0x5e4d);
+        let (peers, to) = (Peers::new(9, 7, Dialer::default(), Default::default()), 0x5e4d);
         let counted = METRICS.network.snapshot_send_inflight.with_label_values(&[&format!("{to:x}")]);
         let mut transfer = Box::pin(send.transfer(&peers, to, Vote::new(1, 7), None, 0));
         assert!(futures::poll!(&mut transfer).is_pending());
@@ -451,7 +452,7 @@ mod tests {
             Ok(Checkpoint { log_version: 1, ..Checkpoint::default() })
         });
         let send = Arc::new(SendState::new(checkpointer, dir.path().join("send")).expect("a folder"));
-        let peers = Peers::new(9, 7, Dialer::default());
+        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
         let sent = async |log_version| {
             let sent = send.transfer(&peers, 8, Vote::new(1, 7), None, log_version).await;
             sent.expect_err("there is no such peer").code()

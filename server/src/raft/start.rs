@@ -1,18 +1,17 @@
 //! Starts and stops the parts of consensus.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{InitializeError, RaftError};
-use openraft::{Config, EntryPayload, SnapshotPolicy};
+use openraft::{Config, EntryPayload, SnapshotPolicy, StepDownPolicy};
 use raftlog::{Log, Observer, RealDisk};
 use tokio::sync::oneshot;
 
 use super::apply::Applier;
 use super::apply_timing::Timing;
-use super::codec;
+use super::heartbeats::Heartbeats;
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::network::Network;
@@ -23,12 +22,12 @@ use super::retention::Retention;
 use super::send_state::SendState;
 use super::state_machine::StateMachine;
 use super::status::Shared;
-use super::to_leader::ToLeader;
 use super::types::{Membership, OpenraftEntry, OpenraftNode, Vote, log_index, new_log_id, state_index};
+use super::{codec, reads};
 use crate::metrics::METRICS;
 use crate::threads;
 
-use super::{ApplySink, Inner, RaftConfig};
+use super::{ApplySink, Context, Inner, RaftConfig};
 use crate::shutdown::fatal;
 
 /// The log keeps at least this many entries, whatever the configuration says: openraft must always find the entries
@@ -47,9 +46,8 @@ const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 type Stop = oneshot::Sender<oneshot::Sender<()>>;
 
 /// The running parts.
-pub(crate) struct Started {
-    pub core: Inner,
-    pub peers: Peers,
+pub(super) struct Started {
+    pub context: Context,
     pub receive: Arc<ReceiveState>,
     pub log: Log,
     pub stop: Stop,
@@ -62,7 +60,7 @@ pub(super) fn log_options(owner: u64) -> raftlog::Options {
 }
 
 /// Starts all threads. Returns when openraft runs.
-pub(crate) fn start(
+pub(super) fn start(
     config: RaftConfig,
     machine: impl Machine,
     sink: impl ApplySink,
@@ -92,7 +90,7 @@ pub(crate) fn start(
         };
         let peers = {
             let _runtime = runtime.enter();
-            Peers::new(config.cluster_id, config.member_id, config.dialer.clone())
+            Peers::new(config.cluster_id, config.member_id, config.dialer.clone(), config.timeouts)
         };
         for (id, urls) in &config.known_peers {
             peers.set(*id, urls);
@@ -111,9 +109,9 @@ pub(crate) fn start(
         let member = Member::new(config, log.clone(), status, requests, peers, send_state, its_receive);
         let done = runtime.block_on(async {
             match member.start_openraft(applier).await {
-                Ok(core) => {
-                    report(&ready, Ok((core.clone(), member.peers.clone())));
-                    member.run(core, stopped).await
+                Ok(context) => {
+                    report(&ready, Ok(context.clone()));
+                    member.run(context, stopped).await
                 }
                 Err(error) => {
                     report(&ready, Err(error));
@@ -134,13 +132,13 @@ pub(crate) fn start(
             done.send(()).ok();
         }
     })?;
-    let (core, peers) = started.recv()??;
-    Ok(Started { core, peers, receive, log: its_log, stop })
+    let context = started.recv()??;
+    Ok(Started { context, receive, log: its_log, stop })
 }
 
 /// Like [`start`], but on the current runtime and with a simulated disk.
 #[cfg(feature = "simulation")]
-pub(crate) async fn start_simulated(
+pub(super) async fn start_simulated(
     config: RaftConfig,
     (disk, options): (Arc<dyn raftlog::Disk>, raftlog::Options),
     machine: impl Machine,
@@ -155,17 +153,17 @@ pub(crate) async fn start_simulated(
     let send_state = SendState::new(machine.checkpointer(), config.receive_dir.with_file_name("send"))?;
     send_state.set_bytes(machine.bytes());
     let receive = Arc::new(ReceiveState::new(config.receive_dir.clone()));
-    let peers = Peers::new(config.cluster_id, config.member_id, config.dialer.clone());
+    let peers = Peers::new(config.cluster_id, config.member_id, config.dialer.clone(), config.timeouts);
     for (id, urls) in &config.known_peers {
         peers.set(*id, urls);
     }
     let timing = Timing::new(config.slow_apply);
     let (applier, thread) = Applier::start(machine, sink, status.clone(), peers.clone(), &log, timing)?;
     let (stop, stopped) = oneshot::channel();
-    let (its_peers, its_receive) = (peers.clone(), Arc::clone(&receive));
-    let member = Member::new(config, log.clone(), status, requests, its_peers, send_state, its_receive);
-    let core = member.start_openraft(applier).await?;
-    let (running, its_log) = (core.clone(), log.clone());
+    let its_receive = Arc::clone(&receive);
+    let member = Member::new(config, log.clone(), status, requests, peers, send_state, its_receive);
+    let context = member.start_openraft(applier).await?;
+    let (running, its_log) = (context.clone(), log.clone());
     tokio::spawn(async move {
         let done = member.run(running, stopped).await;
         if let Err(error) = thread.ended().await {
@@ -178,7 +176,7 @@ pub(crate) async fn start_simulated(
             done.send(()).ok();
         }
     });
-    Ok((Started { core, peers, receive, log: log.clone(), stop }, log))
+    Ok((Started { context, receive, log: log.clone(), stop }, log))
 }
 
 /// Does the work of the thread `log-flush`, as slowly as the simulated disk.
@@ -261,7 +259,7 @@ fn force_new_cluster(config: &RaftConfig, log: &Log, applied: state::LogId) -> a
     Ok(())
 }
 
-type StartResult = anyhow::Result<(Inner, Peers)>;
+type StartResult = anyhow::Result<Context>;
 
 fn report(ready: &std::sync::mpsc::Sender<StartResult>, result: StartResult) {
     ready.send(result).expect("start waits for the first report");
@@ -287,7 +285,7 @@ impl Observer for FlushObserver {
 
 pub(super) struct Member {
     pub(super) config: RaftConfig,
-    log: Log,
+    pub(super) log: Log,
     pub(super) status: Arc<Shared>,
     requests: Arc<Requests>,
     pub(super) peers: Peers,
@@ -313,13 +311,25 @@ impl Member {
         Self { config, log, status, requests, peers, send_state, retention, receive }
     }
 
-    async fn start_openraft(&self, applier: Applier) -> anyhow::Result<Inner> {
+    async fn start_openraft(&self, applier: Applier) -> StartResult {
         let config = &self.config;
+        if let Some(vote) = self.log.vote() {
+            self.status.set_vote(codec::decode_vote(&vote)?, false);
+        }
         let store = LogStore::new(self.log.clone(), self.status.clone());
         let behind_max = config.snapshot_count.saturating_mul(5);
         let machine = StateMachine::new(config.member_id, applier, behind_max, Arc::clone(&self.retention));
         let (send_state, retention) = (Arc::clone(&self.send_state), Arc::clone(&self.retention));
-        let network = Network::new(self.peers.clone(), send_state, retention, self.status.clone());
+        let (peers, status) = (self.peers.clone(), Arc::clone(&self.status));
+        let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status)));
+        let network = Network::new(
+            peers.clone(),
+            send_state,
+            retention,
+            Arc::clone(&status),
+            Arc::clone(&heartbeats),
+            store.clone(),
+        );
         let raft = Inner::new(config.member_id, Arc::new(settings(config)?), network, store, machine).await?;
         if !config.initial_members.is_empty() && !raft.is_initialized().await? {
             let members = config.initial_members.iter().cloned();
@@ -335,11 +345,11 @@ impl Member {
             // No other member can lead, so there is no need to wait for an election timeout.
             raft.trigger().elect(false).await?;
         }
-        Ok(raft)
+        Ok(Context { core: raft, peers, status, heartbeats })
     }
 
     /// Whether this member is the only voter. Asks openraft's core, because its published metrics are late.
-    async fn is_alone(&self, raft: &Inner) -> bool {
+    pub(super) async fn is_alone(&self, raft: &Inner) -> bool {
         let id = self.config.member_id;
         let alone =
             raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([id])).await;
@@ -351,28 +361,16 @@ impl Member {
     /// reported.
     async fn run(
         self,
-        raft: Inner,
+        context: Context,
         stopped: oneshot::Receiver<oneshot::Sender<()>>,
     ) -> Option<oneshot::Sender<()>> {
-        let context = requests::TaskContext {
-            raft: raft.clone(),
-            to_leader: Arc::new(ToLeader::new(self.peers.clone(), self.status.clone())),
-            status: self.status.clone(),
-            member_id: self.config.member_id,
-        };
         let proposer = tokio::spawn(requests::propose_all(self.requests.clone(), context.clone()));
-        let reader = tokio::spawn(requests::read_all(self.requests.clone(), context));
+        let reader = tokio::spawn(reads::read_all(self.requests.clone(), context.clone()));
         tokio::spawn(self.peers.clone().probe_all());
-        let first_election = async {
-            if !self.is_alone(&raft).await {
-                self.first_election(&raft).await;
-            }
-            std::future::pending::<Infallible>().await
-        };
         let done = tokio::select! {
             done = stopped => done.ok(),
-            fault = self.supervise(&raft) => fatal(&fault),
-            never = first_election => match never {},
+            fault = self.supervise(&context) => fatal(&fault),
+            never = self.elect(&context) => match never {},
         };
         self.requests.close();
         for task in [proposer, reader] {
@@ -380,7 +378,7 @@ impl Member {
                 fatal(&error);
             }
         }
-        if let Err(error) = raft.shutdown().await {
+        if let Err(error) = context.core.shutdown().await {
             fatal(&error);
         }
         done
@@ -390,14 +388,16 @@ impl Member {
 /// openraft's settings: etcd's heartbeat interval and election timeout, and values where openraft's defaults are unsafe
 /// or too small.
 fn settings(config: &RaftConfig) -> anyhow::Result<Config> {
-    // A follower campaigns after max + random(min, max): between 0.9 and 1.0 of etcd's election timeout.
-    let min = (config.election_ms * 2 / 5).max(config.heartbeat_ms * 2).max(2);
-    let max = (config.election_ms / 2).max(min + config.heartbeat_ms).max(min + 1);
+    let millis = |time: Duration| time.as_millis() as u64;
+    let heartbeat = millis(config.timeouts.heartbeat).max(1);
+    // `elections` and `voting` decide about elections. So openraft's timeouts only limit its wait for a vote, and the time
+    // in which a leader without answers accepts proposals. Neither should end before a request does.
+    let limit = millis(config.timeouts.request());
     let settings = Config {
         cluster_name: "etcd".into(),
-        heartbeat_interval: config.heartbeat_ms.max(1),
-        election_timeout_min: min,
-        election_timeout_max: max,
+        heartbeat_interval: heartbeat,
+        election_timeout_min: limit,
+        election_timeout_max: limit + 1,
         max_payload_entries: 4096,
         max_append_entries: Some(4096),
         api_batch_capacity: 4096,
@@ -407,8 +407,9 @@ fn settings(config: &RaftConfig) -> anyhow::Result<Config> {
         replication_lag_threshold: config.snapshot_count.saturating_add(config.catchup_entries).max(KEPT_MIN),
         install_snapshot_timeout: 60_000,
         enable_pre_vote: Some(config.pre_vote),
-        // If this is off, `first_election` turns elections on later.
-        enable_elect: config.advance_first_election,
+        enable_elect: false,
+        // The others refuse the calls of a removed member once they have applied its removal.
+        removed_leader_step_down: StepDownPolicy::After(0),
         // A restarted leader must be elected again: its state may lack writes that it had acknowledged.
         enable_leader_restore: Some(false),
         ..Config::default()

@@ -4,18 +4,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::delays::Delays;
 use super::divergence::Fingerprints;
 use super::forward::Forwarded;
+use super::timeouts::Timeouts;
+use super::types::Vote;
 use crate::error::Unavailable;
 
 /// The term of the entries that create a cluster. etcd counts elections from the next term, openraft from 1.
 const FOUNDING_TERM: u64 = 1;
-
-/// A disk that takes longer for one write counts as hanging.
-const HANG_MIN: Duration = Duration::from_secs(2);
 
 /// The value of [`Shared::read_index_alone`] while there are other members, or while it is unknown.
 const NOT_ALONE: u64 = u64::MAX;
@@ -46,6 +45,7 @@ pub(super) fn consensus_term(term: u64) -> u64 {
 
 pub(crate) struct Shared {
     member_id: u64,
+    timeouts: Timeouts,
     leader: AtomicU64,
     term: AtomicU64,
     committed: AtomicU64,
@@ -60,10 +60,20 @@ pub(crate) struct Shared {
     waiters: Mutex<Vec<(u64, oneshot::Sender<()>)>>,
     /// When the current group commit of the log began.
     flushing: Mutex<Option<Instant>>,
+    /// When the last group commit ended, and how long it took.
+    flushed: Mutex<Option<(Instant, Duration)>>,
     /// When this member last heard from the leader.
     last_contact: Mutex<Option<Instant>>,
-    /// Until when leader and term count as up to date. `None`: always.
-    role_until: Mutex<Option<Instant>>,
+    /// This member's newest vote. No peer learns of a vote before it is here.
+    vote: Mutex<Vote>,
+    /// True while that vote is being written.
+    storing_vote: AtomicBool,
+    /// The term in which this member began to hand over, and until when that may succeed.
+    transfer: Mutex<Option<(u64, Instant)>>,
+    /// True if a voter with a longer log has refused this member its vote.
+    log_is_behind: AtomicBool,
+    /// Notified when the leader or the membership may have changed.
+    pub check_again: Notify,
     pub fingerprints: Fingerprints,
     /// Long writes of the log.
     pub log_writes: Delays,
@@ -78,9 +88,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub fn new(member_id: u64) -> Self {
+    pub fn new(member_id: u64, timeouts: Timeouts) -> Self {
         Self {
             member_id,
+            timeouts,
             leader: AtomicU64::new(0),
             term: AtomicU64::new(0),
             committed: AtomicU64::new(0),
@@ -92,7 +103,12 @@ impl Shared {
             waiters: Mutex::new(Vec::new()),
             flushing: Mutex::new(None),
             last_contact: Mutex::new(None),
-            role_until: Mutex::new(None),
+            flushed: Mutex::new(None),
+            vote: Mutex::new(Vote::new(0, 0)),
+            storing_vote: AtomicBool::new(false),
+            transfer: Mutex::new(None),
+            log_is_behind: AtomicBool::new(false),
+            check_again: Notify::new(),
             fingerprints: Fingerprints::default(),
             log_writes: Delays::default(),
             applies: Delays::default(),
@@ -140,14 +156,48 @@ impl Shared {
         });
     }
 
-    /// Sets until when leader and term count as up to date. `None`: always.
-    pub fn set_role_valid_until(&self, until: Option<Instant>) {
-        *self.role_until.lock() = until;
+    /// Lets the regular checks run at once if no leader is known. Otherwise a new leader would stay unknown until the next
+    /// check.
+    pub fn check_again_without_leader(&self) {
+        if self.leader.load(Ordering::Acquire) == 0 {
+            self.check_again.notify_one();
+        }
     }
 
-    /// Whether leader and term are up to date. They are not when the process continues after a suspension.
-    pub fn role_is_current(&self) -> bool {
-        self.role_until.lock().is_none_or(|until| Instant::now() < until)
+    /// This member's newest vote. It may not be on disk yet.
+    pub fn vote(&self) -> Vote {
+        *self.vote.lock()
+    }
+
+    /// Records a vote, and whether it is being written.
+    pub fn set_vote(&self, vote: Vote, storing: bool) {
+        *self.vote.lock() = vote;
+        self.storing_vote.store(storing, Ordering::Relaxed);
+    }
+
+    /// Whether a vote is being written.
+    pub fn is_storing_vote(&self) -> bool {
+        self.storing_vote.load(Ordering::Relaxed)
+    }
+
+    /// Records that the leader of `term` hands over, and until when that may succeed.
+    pub fn set_transfer(&self, term: u64, until: Instant) {
+        *self.transfer.lock() = Some((term, until));
+    }
+
+    /// Whether the time for a transfer in this term is over.
+    pub fn transfer_has_failed(&self, term: u64) -> bool {
+        self.transfer.lock().is_some_and(|(began_in, until)| began_in == term && Instant::now() >= until)
+    }
+
+    /// Records that a voter with a longer log has refused this member its vote.
+    pub fn set_log_is_behind(&self) {
+        self.log_is_behind.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Shared::set_log_is_behind`] was called since the last call.
+    pub fn take_log_is_behind(&self) -> bool {
+        self.log_is_behind.swap(false, Ordering::Relaxed)
     }
 
     /// The read index, if this member leads and is the only one. Every acknowledged write was applied here first, so no
@@ -170,17 +220,35 @@ impl Shared {
 
     /// Records that a group commit of the log begins or ends.
     pub fn set_flushing(&self, flushing: bool) {
-        *self.flushing.lock() = flushing.then(Instant::now);
+        let now = Instant::now();
+        let began = std::mem::replace(&mut *self.flushing.lock(), flushing.then_some(now));
+        if let Some(began) = began.filter(|_| !flushing) {
+            *self.flushed.lock() = Some((now, now - began));
+        }
+    }
+
+    /// The time of the log's current write so far, or of the last one if that was longer. An old write says nothing: the
+    /// disk may have recovered.
+    pub fn log_write_time(&self) -> Duration {
+        let last = self.flushed.lock().filter(|(ended, _)| ended.elapsed() < self.timeouts.hang());
+        let current = self.flushing.lock().map(|began| began.elapsed());
+        current.max(last.map(|(_, took)| took)).unwrap_or_default()
     }
 
     /// Whether the log's disk hangs.
     pub fn disk_hangs(&self) -> bool {
-        self.flushing.lock().is_some_and(|since| since.elapsed() > HANG_MIN)
+        self.flushing.lock().is_some_and(|since| since.elapsed() > self.timeouts.hang())
     }
 
     /// Records that this member has just heard from the leader.
     pub fn heard_from_leader(&self) {
         *self.last_contact.lock() = Some(Instant::now());
+        self.check_again_without_leader();
+    }
+
+    /// When this member last heard from a leader.
+    pub fn last_contact(&self) -> Option<Instant> {
+        *self.last_contact.lock()
     }
 
     /// Whether this member heard from the leader within this time.
@@ -229,6 +297,10 @@ impl Shared {
                 return Ok(());
             }
             let (sender, receiver) = oneshot::channel();
+            // While the apply thread hangs, callers give up and others come.
+            if waiters.len() == waiters.capacity() {
+                waiters.retain(|(_, waiter)| !waiter.is_closed());
+            }
             waiters.push((index, sender));
             receiver
         };
@@ -253,7 +325,7 @@ mod tests {
     /// A read that continues one entry too early misses the last write.
     #[tokio::test]
     async fn a_read_waits_until_its_entry_is_applied() {
-        let status = Shared::new(7);
+        let status = Shared::new(7, Default::default());
         let mut waiting = Box::pin(status.wait_applied(5));
         for index in 0..5 {
             status.set_applied(index);

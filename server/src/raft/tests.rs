@@ -224,8 +224,8 @@ impl StoreBuilder<TypeConfig, LogStore, Suited, TempDir> for Builder {
         let disk = Arc::new(RealDisk::open(dir.path()).expect("a folder"));
         let options = Options { ring_bytes: 256, fsync: false, ..Options::default() };
         let log = Log::open(disk, options, Arc::new(NoObserver)).expect("a log");
-        let status = Arc::new(Shared::new(0));
-        let peers = Peers::new(9, 7, Dialer::default());
+        let status = Arc::new(Shared::new(0, Default::default()));
+        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
         let memory = Memory::default();
         let send_state = SendState::new(memory.checkpointer(), dir.path().join("send")).expect("a folder");
         let timing = Timing::new(Duration::ZERO);
@@ -277,8 +277,7 @@ fn config(dir: &Path) -> RaftConfig {
         dialer: Dialer::default(),
         known_peers: Vec::new(),
         receive_dir: dir.join("receive"),
-        heartbeat_ms: 100,
-        election_ms: 1000,
+        timeouts: Default::default(),
         wal_dir: dir.join("wal"),
         fsync: true,
         slow_apply: Duration::ZERO,
@@ -413,7 +412,7 @@ fn the_log_is_purged_below_the_persisted_state() {
 
 /// Waits until the log is purged up to an entry at least.
 async fn purged(raft: &Raft, index: u64) {
-    let wait = raft.shared.core.wait(Some(Duration::from_secs(60)));
+    let wait = raft.shared.context.core.wait(Some(Duration::from_secs(60)));
     let reached = wait.metrics(|metrics| metrics.purged.is_some_and(|at| at.index >= index), "purged").await;
     reached.expect("the log is purged");
 }
@@ -488,7 +487,8 @@ fn a_purge_that_waits_for_a_member_is_not_taken_back() {
             raft.propose(large.clone()).await.expect("committed");
         }
         // The log gets new snapshots until the leader gives up the connection.
-        let begin = || raft.shared.core.metrics().borrow_watched().purged.map_or(0, |at| at.index + 1);
+        let begin =
+            || raft.shared.context.core.metrics().borrow_watched().purged.map_or(0, |at| at.index + 1);
         while begin() < 2_000 {
             propose(&raft, 0..100).await;
         }
@@ -592,7 +592,10 @@ fn a_start_replays_only_committed_entries() {
     log.hint_committed(Some(raftlog::LogId { term: 1, index: 5 }));
     let machine = Memory::default();
     let thread = block_on(async {
-        let (status, peers) = (Arc::new(Shared::new(7)), Peers::new(9, 7, Dialer::default()));
+        let (status, peers) = (
+            Arc::new(Shared::new(7, Default::default())),
+            Peers::new(9, 7, Dialer::default(), Default::default()),
+        );
         let timing = Timing::new(Duration::ZERO);
         Applier::start(machine.clone(), Quiet, status, peers, &log, timing).expect("an apply thread").1
     });
@@ -638,7 +641,10 @@ fn the_sink_is_told_of_an_installed_state() {
     let files = dir.path().join("files");
     sent.checkpointer()(&files).expect("a checkpoint");
     let thread = block_on(async {
-        let (status, peers) = (Arc::new(Shared::new(7)), Peers::new(9, 7, Dialer::default()));
+        let (status, peers) = (
+            Arc::new(Shared::new(7, Default::default())),
+            Peers::new(9, 7, Dialer::default(), Default::default()),
+        );
         let timing = Timing::new(Duration::ZERO);
         let started = Applier::start(Memory::default(), sink.clone(), status, peers, &log, timing);
         let (applier, thread) = started.expect("an apply thread");
@@ -669,7 +675,10 @@ fn commands_wait_for_the_apply_thread_within_bytes() {
     let log = Log::open(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
     let (release, released) = std::sync::mpsc::channel();
     let thread = block_on(async {
-        let (status, peers) = (Arc::new(Shared::new(7)), Peers::new(9, 7, Dialer::default()));
+        let (status, peers) = (
+            Arc::new(Shared::new(7, Default::default())),
+            Peers::new(9, 7, Dialer::default(), Default::default()),
+        );
         let timing = Timing::new(Duration::ZERO);
         let started = Applier::start(Memory::default(), Stopped(released), status, peers, &log, timing);
         let (applier, thread) = started.expect("an apply thread");
@@ -702,7 +711,10 @@ fn a_snapshot_covers_only_the_state_on_disk() {
     machine.disk.lock().written.applied = LogId { term: 1, index: 9 };
     machine.disk.lock().persisted.applied = LogId { term: 1, index: 5 };
     let (position, thread) = block_on(async {
-        let (status, peers) = (Arc::new(Shared::new(7)), Peers::new(9, 7, Dialer::default()));
+        let (status, peers) = (
+            Arc::new(Shared::new(7, Default::default())),
+            Peers::new(9, 7, Dialer::default(), Default::default()),
+        );
         let timing = Timing::new(Duration::ZERO);
         let started = Applier::start(machine, Sink::default(), status, peers, &log, timing);
         let (applier, thread) = started.expect("an apply thread");

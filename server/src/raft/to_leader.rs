@@ -1,15 +1,15 @@
-//! Sends proposals and requests for read indexes to the leader, over one
-//! stream.
+//! Sends proposals or requests for read indexes to the leader, over a stream.
 //!
-//! A message on a stream costs one frame, a separate call costs three. The
+//! A message on a stream costs one frame, a separate call costs three. Proposals
+//! can be long, so they do not share a connection with reads and votes. The
 //! stream is opened when there is something to send. It is replaced when
 //! another member leads, or when it breaks. After a break, the leader's log may
 //! contain the last proposals or not. So their clients continue to wait, as
 //! [`super::forward`] describes.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -22,7 +22,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::forward::Forwarded;
 use super::peers::{ConnectionKind, Link, Peers};
+use super::pulses::with_pulses;
 use super::status::Shared;
 
 /// Messages that may wait for the connection. When the queue is full, further messages are refused.
@@ -32,6 +34,7 @@ const REQUESTS_MAX: usize = 1024;
 pub(crate) struct ToLeader {
     peers: Peers,
     status: Arc<Shared>,
+    kind: ConnectionKind,
     stream: Mutex<Option<Arc<LeaderStream>>>,
     /// The number of the next request for a read index.
     number: AtomicU64,
@@ -43,16 +46,31 @@ type QueuedMessage = (pb::LeadRequest, Vec<OwnedSemaphorePermit>);
 struct LeaderStream {
     link: Arc<Link>,
     requests: mpsc::Sender<QueuedMessage>,
-    /// The current request for a read index, with its number. There is only one at a time.
-    read: Mutex<Option<(u64, oneshot::Sender<pb::ReadIndexResponse>)>>,
+    /// The requests for a read index that have no answer yet, by number.
+    reads: Mutex<BTreeMap<u64, oneshot::Sender<pb::ReadIndexResponse>>>,
 }
 
 impl ToLeader {
-    pub fn new(peers: Peers, status: Arc<Shared>) -> Self {
-        Self { peers, status, stream: Mutex::default(), number: AtomicU64::new(0) }
+    pub fn for_proposals(peers: Peers, status: Arc<Shared>) -> Self {
+        Self {
+            peers,
+            status,
+            kind: ConnectionKind::Append,
+            stream: Mutex::default(),
+            number: AtomicU64::new(0),
+        }
     }
 
-    /// Sends proposals, which must already be registered in [`super::forward::Forwarded`]. `permits` are released when
+    pub fn for_reads(peers: Peers, status: Arc<Shared>) -> Self {
+        Self { kind: ConnectionKind::Control, ..Self::for_proposals(peers, status) }
+    }
+
+    /// The proposals that wait for their result.
+    pub fn forwarded(&self) -> &Forwarded {
+        &self.status.forwarded
+    }
+
+    /// Sends proposals, which must already be registered in [`Forwarded`]. `permits` are released when
     /// the message is sent.
     ///
     /// # Errors
@@ -66,28 +84,21 @@ impl ToLeader {
         send(&*self.stream(leader)?, Request::Propose(message), permits)
     }
 
-    /// Asks the leader for a read index.
+    /// Asks the leader for a read index. The caller limits the time.
     ///
     /// # Errors
-    /// When the leader cannot be asked, or does not answer in time.
-    pub async fn read_index(
-        self: &Arc<Self>,
-        leader: u64,
-        limit: Duration,
-    ) -> Result<pb::ReadIndexResponse, Status> {
-        let stream = self.stream(leader)?;
+    /// When the leader cannot be asked.
+    pub async fn read_index(self: &Arc<Self>, leader: u64) -> Result<pb::ReadIndexResponse, Status> {
         let (answer, receiver) = oneshot::channel();
-        let number = self.number.fetch_add(1, Ordering::Relaxed);
-        *stream.read.lock() = Some((number, answer));
-        send(&stream, Request::ReadIndex(pb::ReadIndexRequest { number }), Vec::new())?;
-        match tokio::time::timeout(limit, receiver).await {
-            Ok(answer) => answer.map_err(|_| Status::unavailable("the stream to the leader has ended")),
-            Err(_elapsed) => {
-                let status = Status::deadline_exceeded(format!("no answer from member {leader:x}"));
-                self.peers.failed(&stream.link, ConnectionKind::Control, &status);
-                Err(status)
-            }
+        {
+            let stream = self.stream(leader)?;
+            let number = self.number.fetch_add(1, Ordering::Relaxed);
+            send(&stream, Request::ReadIndex(pb::ReadIndexRequest { number }), Vec::new())?;
+            let mut reads = stream.reads.lock();
+            reads.retain(|_, waiter| !waiter.is_closed());
+            reads.insert(number, answer);
         }
+        receiver.await.map_err(|_| Status::unavailable("the stream to the leader has ended"))
     }
 
     /// The stream to this leader. Opens a new one if necessary.
@@ -99,9 +110,9 @@ impl ToLeader {
         {
             return Ok(Arc::clone(stream));
         }
-        let client = self.peers.client(&link, ConnectionKind::Control)?;
+        let client = self.peers.client(&link, self.kind)?;
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
-        let stream = Arc::new(LeaderStream { link, requests, read: Mutex::default() });
+        let stream = Arc::new(LeaderStream { link, requests, reads: Mutex::default() });
         self.peers.runtime().spawn(Arc::clone(self).run_stream(Arc::downgrade(&stream), client, receiver));
         *current = Some(Arc::clone(&stream));
         Ok(stream)
@@ -116,17 +127,14 @@ impl ToLeader {
     ) {
         let Some(link) = stream.upgrade().map(|stream| Arc::clone(&stream.link)) else { return };
         let ended = self.handle_responses(&stream, &link, client, requests).await;
-        let mut current = self.stream.lock();
-        if let Some(stream) = stream.upgrade() {
-            current.take_if(|current| Arc::ptr_eq(current, &stream));
-            // This fails the current request for a read index. The caller repeats it.
-            stream.read.lock().take();
+        // This fails its requests for a read index. The callers repeat them.
+        self.stream.lock().take_if(|current| Arc::as_ptr(current) == stream.as_ptr());
+        if self.kind == ConnectionKind::Append {
+            self.status.forwarded.stream_ended();
         }
-        drop(current);
-        self.status.forwarded.stream_ended();
         if let Err(status) = ended {
             tracing::debug!(peer = link.name(), %status, "the stream to the leader has ended");
-            self.peers.failed(&link, ConnectionKind::Control, &status);
+            self.peers.failed(&link, self.kind, &status);
         }
     }
 
@@ -138,13 +146,14 @@ impl ToLeader {
         requests: mpsc::Receiver<QueuedMessage>,
     ) -> Result<(), Status> {
         let requests = ReceiverStream::new(requests).map(|(request, _permits)| request);
-        let mut answers = client.lead(link.request(requests)).await?.into_inner();
+        let (answers, _pulses) = with_pulses(link, client.clone(), client.lead(link.request(requests))).await;
+        let mut answers = answers?.into_inner();
         while let Some(answer) = answers.message().await? {
             match answer.response {
                 Some(Response::ReadIndex(answer)) => {
                     let Some(stream) = stream.upgrade() else { return Ok(()) };
-                    let waiter = stream.read.lock().take_if(|(number, _)| *number == answer.number);
-                    if let Some((_, waiter)) = waiter {
+                    let waiter = stream.reads.lock().remove(&answer.number);
+                    if let Some(waiter) = waiter {
                         // The caller may have stopped waiting.
                         waiter.send(answer).ok();
                     }

@@ -1,5 +1,6 @@
 //! The types that openraft is used with.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -105,6 +106,14 @@ impl<C: RaftTypeConfig, T: OptionalSend + 'static> Responder<C, T> for ResultSen
     fn on_complete(self, result: T) {
         self.send(result);
     }
+}
+
+/// Whether the voters for which `counts` is true are a quorum. During a change of voters: of the old and the new ones.
+pub(crate) fn is_quorum(membership: &Membership, counts: impl Fn(u64) -> bool) -> bool {
+    let configs = membership.get_joint_config();
+    let is_majority =
+        |voters: &BTreeSet<u64>| 2 * voters.iter().filter(|id| counts(**id)).count() > voters.len();
+    !configs.is_empty() && configs.iter().all(is_majority)
 }
 
 /// The index of a log entry in the state, in messages for people, and in etcd: there the first entry has index 1, and 0

@@ -37,7 +37,7 @@ fn to_log_id(log_id: pb::LogId) -> Result<OpenraftLogId, Status> {
     }
 }
 
-fn to_log_id_if_any(log_id: Option<pb::LogId>) -> Result<Option<OpenraftLogId>, Status> {
+pub(crate) fn to_log_id_if_any(log_id: Option<pb::LogId>) -> Result<Option<OpenraftLogId>, Status> {
     log_id.map(to_log_id).transpose()
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn append_response(result: &StreamAppendResult<TypeConfig>) -> pb::Ap
         Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(log_id(at)),
         Err(StreamAppendError::HigherVote(higher)) => Outcome::HigherVote(vote(higher)),
     };
-    pb::AppendResponse { outcome: Some(outcome) }
+    pb::AppendResponse { outcome: Some(outcome), log_end: None }
 }
 
 pub(crate) fn to_append_response(

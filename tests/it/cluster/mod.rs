@@ -13,6 +13,7 @@ mod membership;
 mod metrics;
 mod partition;
 mod peers;
+mod slow_links;
 mod watcher;
 
 use std::future::Future;

@@ -9,7 +9,7 @@ use super::load::Load;
 use super::watcher::Watcher;
 use super::{put_eventually, shape, within};
 
-const CUT: LinkFaults = LinkFaults { cut: true, delay: Duration::ZERO };
+const CUT: LinkFaults = LinkFaults { cut: true, delay: Duration::ZERO, byte_time: Duration::ZERO };
 
 /// Three members with a long election timeout, so that a busy machine does not cause an election. For tests that check
 /// if there was an election.
@@ -19,7 +19,7 @@ fn with_long_election_timeout() -> Shape {
     shape
 }
 
-/// After the cut, the old leader may consider itself the leader for another half second. But it must not answer reads
+/// After the cut, the old leader may consider itself the leader for two more election timeouts. But it must not answer reads
 /// with old data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_leader_returns_no_old_data_and_rejoins() -> Result<()> {

@@ -1,0 +1,165 @@
+//! Decides when this member starts an election. openraft then runs it.
+//!
+//! openraft's own timer gives a candidate less than half of the time that a follower waits for its leader. That is too
+//! little for two syncs and a round trip. Here a follower waits for one election timeout, and a candidate for longer.
+//!
+//! The voters take turns, a measured time apart. So the first one usually wins, and the votes are rarely split.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use mutants::Simulated;
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use rand::RngExt;
+
+use super::log_store::last_log_id;
+use super::start::Member;
+use super::timeouts::Timeouts;
+use super::types::Vote;
+use super::{Context, Inner};
+
+/// No member has this id.
+const NOBODY: u64 = 0;
+/// The pause between two turns doubles with each failed election, but only this often.
+const DOUBLINGS_MAX: u32 = 4;
+
+/// The facts that decide how long a voter waits before it starts an election.
+#[derive(Debug, Clone, Copy)]
+struct Turn {
+    /// The number of voters that come before this one.
+    rank: u32,
+    /// The number of terms without a leader since the last one with a leader.
+    failures: u32,
+    /// The expected time until a quorum has stored a vote and answered.
+    voting: Duration,
+    /// A random number from 0 to 1.
+    chance: f64,
+}
+
+impl Turn {
+    fn patience(self, timeouts: Timeouts) -> Duration {
+        let Self { rank, failures, voting, chance } = self;
+        if failures > 0 && mutants::simulated(Simulated::ImpatientCandidate) {
+            return timeouts.election.mul_f64(0.1 + chance / 10.0);
+        }
+        // The margin grows, because the measured times may be too low.
+        let slot = voting.min(timeouts.silence()) + timeouts.heartbeat * (1 << failures.min(DOUBLINGS_MAX));
+        // An election that is under way gets a slot of its own.
+        let slots = f64::from(rank + failures.min(1)) + chance / 4.0;
+        timeouts.election + slot.mul_f64(slots)
+    }
+}
+
+impl Member {
+    /// Starts an election whenever this member has waited long enough for a leader.
+    pub(super) async fn elect_when_due(&self, context: &Context) -> Infallible {
+        let (raft, timeouts) = (&context.core, self.config.timeouts);
+        let (mut vote, mut heard) = (self.status.vote(), self.status.last_contact());
+        let (mut silence, mut failures, mut chance) = (Duration::ZERO, 0, random());
+        loop {
+            let turn =
+                || Turn { rank: self.rank(raft, &vote), failures, voting: context.voting_time(), chance };
+            let patience =
+                if silence < timeouts.election { timeouts.election } else { turn().patience(timeouts) };
+            if silence >= patience {
+                (silence, chance) = (Duration::ZERO, random());
+                self.campaign(raft).await;
+                continue;
+            }
+            // Only steps count, not the clock. So a process that was suspended first reads the waiting heartbeats.
+            let step = (patience - silence).min(timeouts.heartbeat);
+            tokio::time::sleep(step).await;
+            let voted = std::mem::replace(&mut vote, self.status.vote());
+            let was_heard = std::mem::replace(&mut heard, self.status.last_contact());
+            failures = if vote.is_committed() { 0 } else { failures + u32::from(vote != voted) };
+            let leads = raft.metrics().borrow_watched().state == ServerState::Leader;
+            silence = match heard {
+                _ if leads || vote != voted || self.status.is_storing_vote() => Duration::ZERO,
+                Some(at) if heard != was_heard => at.elapsed().min(step),
+                _ => silence + step,
+            };
+            if leads && self.status.transfer_has_failed(vote.leader_id.term) {
+                self.step_down(raft, vote.leader_id.term).await;
+                self.campaign(raft).await;
+            }
+        }
+    }
+
+    /// Starts an election, unless this member would be a bad leader.
+    pub(super) async fn campaign(&self, raft: &Inner) {
+        // Without pre-votes, a member with a short log would raise the term again and again.
+        let skips_turn = self.status.take_log_is_behind();
+        if skips_turn || self.status.fingerprints.diverged() || self.status.disk_hangs() {
+            return;
+        }
+        // openraft asks for no votes while it thinks that its leader is alive. It stops thinking so when the leader hands over.
+        let released =
+            raft.handle_transfer_leader(TransferLeaderRequest::new(self.status.vote(), NOBODY, None));
+        if released.await.is_err() || raft.trigger().elect(self.config.pre_vote).await.is_err() {
+            tracing::debug!("consensus has ended before an election");
+        }
+    }
+
+    /// Ends this member's leadership in `term`. After a failed transfer, openraft would accept no proposal until another
+    /// member wins an election. It has no call for this, so this member votes for nobody in the next term.
+    async fn step_down(&self, raft: &Inner, term: u64) {
+        let mut request = VoteRequest::new(Vote::new(term + 1, NOBODY), last_log_id(&self.log));
+        request.leadership_transfer = true;
+        if raft.vote(request).await.is_ok_and(|answer| answer.vote_granted) {
+            tracing::warn!("the leadership transfer did not finish in time: this member steps down");
+        }
+    }
+
+    /// The number of voters whose turn comes before this member's. A lost leader comes last. Without a leader, the order
+    /// changes with each term.
+    fn rank(&self, raft: &Inner, vote: &Vote) -> u32 {
+        let voters: Vec<u64> = raft.voter_ids().collect();
+        let below = |id: u64| voters.iter().filter(|voter| **voter < id).count() as u64;
+        let count = voters.len().max(1) as u64;
+        let leader = vote.leader_id();
+        let first = if vote.is_committed() { below(leader.voted_for.saturating_add(1)) } else { leader.term };
+        ((below(self.config.member_id) + count - first % count) % count) as u32
+    }
+}
+
+fn random() -> f64 {
+    rand::rng().random_range(0.0..1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn patience(rank: u32, failures: u32, voting: Duration, chance: f64) -> Duration {
+        Turn { rank, failures, voting, chance }.patience(Timeouts::default())
+    }
+
+    #[test]
+    fn the_first_voter_waits_for_one_election_timeout() {
+        assert_eq!(patience(0, 0, ms(1), 0.0), ms(1_000));
+        assert!(patience(0, 0, ms(1), 1.0) < ms(1_030));
+    }
+
+    /// With syncs of 300 ms, each candidate gave up before the votes arrived.
+    #[test]
+    fn each_voter_leaves_the_one_before_it_enough_time() {
+        for voting in [ms(0), ms(300), ms(1_000)] {
+            assert!(patience(0, 1, voting, 0.0) > ms(1_000) + voting);
+            for failures in 0..8 {
+                let gap = patience(1, failures, voting, 0.0) - patience(0, failures, voting, 1.0);
+                assert!(gap > voting * 3 / 4, "{voting:?}, {failures} failures: {gap:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_wait_has_a_limit() {
+        assert!(patience(4, u32::MAX, Duration::from_secs(3_600), 1.0) < ms(20_000));
+    }
+}

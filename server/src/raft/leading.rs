@@ -1,0 +1,108 @@
+//! Decides which leader the rest of the server sees, and whether this member should go on leading.
+//!
+//! No read or renewal relies on these decisions, so they may use the clock.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use mutants::Simulated;
+use tokio::task::JoinHandle;
+
+use super::Context;
+use super::fitness::{Condition, Verdict, verdict};
+use super::types::{Membership, is_quorum};
+
+/// The state of these decisions between two checks.
+#[derive(Default)]
+pub(super) struct Leading {
+    /// The term in which this member leads, and since when.
+    since: Option<(u64, Instant)>,
+    /// The last transfer because of a hanging disk.
+    handing_over: Option<JoinHandle<()>>,
+}
+
+impl Leading {
+    /// Takes the leader that openraft names. Returns it if it counts as the leader.
+    pub fn check(
+        &mut self,
+        context: &Context,
+        leader: Option<u64>,
+        term: u64,
+        membership: &Membership,
+    ) -> Option<u64> {
+        if leader == Some(context.peers.member_id()) {
+            return leader.filter(|_| self.leads(context, term, membership));
+        }
+        self.since = None;
+        context.heartbeats.retain(|_| false);
+        context.heartbeats.set_quiet(false);
+        let hears = context.status.heard_from_leader_within(context.peers.timeouts().silence());
+        // Without a leader, clients turn to other members. That helps them only if the disks of those work.
+        let hangs_alone = context.status.disk_hangs() && {
+            let conditions = conditions(context, BTreeMap::new());
+            is_quorum(membership, |id| conditions.get(&id) == Some(&Condition::Good))
+        };
+        leader.filter(|_| hears && !hangs_alone)
+    }
+
+    /// Gives way if the others may do better. Returns whether a quorum accepts this member's heartbeats.
+    fn leads(&mut self, context: &Context, term: u64, membership: &Membership) -> bool {
+        let Context { peers, heartbeats, .. } = context;
+        let (me, silence) = (peers.member_id(), peers.timeouts().silence());
+        self.since.take_if(|(led_in, _)| *led_in != term);
+        let (_, since) = *self.since.get_or_insert_with(|| (term, Instant::now()));
+        heartbeats.retain(|id| membership.get_node(&id).is_some());
+        let accepted = heartbeats.accepted(term);
+        let accepts = |id| id == me || accepted.get(&id).is_some_and(|sent| sent.elapsed() < silence);
+        let has_quorum = is_quorum(membership, accepts);
+
+        let conditions = conditions(context, accepted);
+        let verdict = verdict(me, membership, |id| conditions.get(&id).copied().unwrap_or(Condition::Silent));
+        // A new leader has no answers yet.
+        let quiet = verdict == Verdict::BeQuiet && since.elapsed() >= silence;
+        if heartbeats.set_quiet(quiet && !mutants::simulated(Simulated::LeadsWithoutQuorum)) {
+            match quiet {
+                true => tracing::warn!(
+                    "this leader has no quorum of members that answer and can write: it stops its heartbeats, so that the others can elect a leader"
+                ),
+                false => tracing::info!("this leader reaches a quorum again, and resumes its heartbeats"),
+            }
+        }
+        if verdict == Verdict::HandOver && self.handing_over.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.handing_over = Some(tokio::spawn(hand_over(context.clone())));
+        }
+        has_quorum && !quiet
+    }
+}
+
+/// The condition of this member, and of the peers that answer. `asked`: when their newest accepted heartbeats were sent.
+fn conditions(context: &Context, mut asked: BTreeMap<u64, Instant>) -> BTreeMap<u64, Condition> {
+    let timeouts = context.peers.timeouts();
+    let answers = context.peers.answers();
+    for (id, answer) in &answers {
+        asked.entry(*id).and_modify(|at| *at = answer.asked.max(*at)).or_insert(answer.asked);
+    }
+    // A quiet leader needs newer answers. Otherwise a link near the limit would switch it on and off, and the followers
+    // would never finish waiting.
+    let age_max = if context.heartbeats.is_quiet() { timeouts.silence() * 3 / 4 } else { timeouts.silence() };
+    let of_peer = |id| match answers.get(&id).map(|answer| answer.log_write) {
+        Some(time) if time > timeouts.hang() => Condition::Hanging,
+        Some(time) if time > timeouts.election => Condition::Slow,
+        _ => Condition::Good,
+    };
+    let answering = asked.into_iter().filter(|(_, at)| at.elapsed() < age_max);
+    let own = if context.status.disk_hangs() { Condition::Hanging } else { Condition::Good };
+    answering.map(|(id, _)| (id, of_peer(id))).chain([(context.peers.member_id(), own)]).collect()
+}
+
+async fn hand_over(context: Context) {
+    let Some(heir) = context.successor() else { return };
+    let transferee = format!("{heir:x}");
+    tracing::warn!(
+        transferee,
+        "the disk of the raft log hangs, and those of a quorum work: handing over the leadership"
+    );
+    if let Err(error) = context.hand_over(heir).await {
+        tracing::warn!(transferee, %error, "leadership transfer failed");
+    }
+}

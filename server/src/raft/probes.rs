@@ -1,0 +1,174 @@
+//! Asks each peer regularly whether it runs, and measures its round trip and its disk.
+//!
+//! Unlike a heartbeat, a probe does not keep the peer from starting an election.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use proto::peer as pb;
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use super::peers::{ConnectionKind, Link, Peers};
+use crate::metrics::METRICS;
+
+/// The results of the probes of one peer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Probed {
+    /// Since when the peer has answered all probes. `None`: it does not answer.
+    pub active_since: Option<Instant>,
+    /// When the peer last answered. Before its first answer: when this member began to probe it.
+    pub answered: Instant,
+    /// The last answer.
+    pub last: Option<Answer>,
+    /// The last round trips, the newest first. Zero stands for those before the first one.
+    round_trips: [Duration; 7],
+}
+
+impl Probed {
+    /// The median of the last round trips. So a new connection, or one busy moment, does not count.
+    pub fn usual_round_trip(&self) -> Duration {
+        let mut sorted = self.round_trips;
+        sorted.sort();
+        sorted[sorted.len() / 2]
+    }
+
+    fn record(&mut self, answer: Answer) {
+        self.last = Some(answer);
+        self.round_trips.rotate_right(1);
+        self.round_trips[0] = answer.round_trip;
+    }
+}
+
+impl Default for Probed {
+    fn default() -> Self {
+        Self { active_since: None, answered: Instant::now(), last: None, round_trips: Default::default() }
+    }
+}
+
+/// The answer to a probe.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Answer {
+    /// When the probe was sent.
+    pub asked: Instant,
+    /// The time until the answer arrived.
+    pub round_trip: Duration,
+    /// The longest recent write of the peer's log. Zero: the peer does not report it.
+    pub log_write: Duration,
+    /// The newest version of the log that the peer knows.
+    pub log_version: u32,
+}
+
+impl Peers {
+    /// Probes a peer now.
+    ///
+    /// # Errors
+    /// When the peer does not answer in time.
+    pub async fn ping(&self, to: u64) -> Result<Answer, Status> {
+        let (asked, limit) = (Instant::now(), self.timeouts().probe());
+        let probe = self
+            .control(to, limit, pb::ProbeRequest {}, |mut client, r| async move { client.probe(r).await });
+        let pb::ProbeResponse { log_version, log_write_micros } = probe.await?;
+        let log_write = Duration::from_micros(log_write_micros.into());
+        let answer = Answer { asked, round_trip: asked.elapsed(), log_write, log_version };
+        self.link(to)?.probed.lock().record(answer);
+        Ok(answer)
+    }
+
+    /// The results of the probes of each peer.
+    pub fn probed(&self) -> BTreeMap<u64, Probed> {
+        self.links().iter().map(|link| (link.id, *link.probed.lock())).collect()
+    }
+
+    /// The last answers of the peers that answer.
+    pub fn answers(&self) -> BTreeMap<u64, Answer> {
+        let active = self.probed().into_iter().filter(|(_, probed)| probed.active_since.is_some());
+        active.filter_map(|(id, probed)| Some((id, probed.last?))).collect()
+    }
+
+    /// The newest version of the log that a peer knows. Asks the peer if its last reported version is below `needed`.
+    /// Without an answer, returns the last reported version. `None`: it has not answered since this member started.
+    pub async fn log_version(&self, of: u64, needed: u32) -> Option<u32> {
+        let reported = self.link(of).ok()?.probed.lock().last.map(|answer| answer.log_version);
+        match reported {
+            Some(version) if version >= needed => reported,
+            _ => self.ping(of).await.ok().map(|answer| answer.log_version).or(reported),
+        }
+    }
+
+    /// Probes all peers for as long as they are members. A slow peer does not delay the probes of the others.
+    pub async fn probe_all(self) {
+        loop {
+            let mut probing = JoinSet::new();
+            for link in self.links() {
+                probing.spawn(self.clone().probe_repeatedly(link));
+            }
+            self.links_changed().await;
+        }
+    }
+
+    async fn probe_repeatedly(self, link: Arc<Link>) {
+        let timeouts = self.timeouts();
+        loop {
+            let active = self.probe(&link).await;
+            tokio::time::sleep(if active { timeouts.probe_pause() } else { timeouts.retry_pause() }).await;
+        }
+    }
+
+    /// Probes a peer. Returns whether it answered.
+    async fn probe(&self, link: &Arc<Link>) -> bool {
+        let url = link.url();
+        let answer = self.ping(link.id).await;
+        self.dialer().connection_errors().probed(url, answer.as_ref().map(drop));
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(status) => {
+                self.mark_inactive(link, &status);
+                return false;
+            }
+        };
+        let was_active = {
+            let mut probed = link.probed.lock();
+            probed.answered = Instant::now();
+            let was_active = probed.active_since.is_some();
+            probed.active_since.get_or_insert_with(Instant::now);
+            was_active
+        };
+        let peer = link.name();
+        if !was_active {
+            tracing::info!(peer, "peer became active");
+            self.connect_ahead(link);
+            link.forget_loss();
+        }
+        let network = &METRICS.network;
+        network.active_peers.with_label_values(&[&format!("{:x}", self.member_id()), &peer]).set(1);
+        network.peer_round_trip_seconds.with_label_values(&[&peer]).observe(answer.round_trip.as_secs_f64());
+        true
+    }
+
+    /// Opens the connection for log entries. Otherwise each new leader would first wait for its handshakes.
+    fn connect_ahead(&self, link: &Link) {
+        if let Ok(mut client) = self.client(link, ConnectionKind::Append) {
+            let request = link.request(pb::ProbeRequest {});
+            // After a failure, the first append connects again.
+            tokio::spawn(async move { client.probe(request).await.ok() });
+        }
+    }
+
+    /// Records that the peer does not answer.
+    pub(super) fn mark_inactive(&self, link: &Link, status: &Status) {
+        let was_active = link.probed.lock().active_since.take().is_some();
+        let (local, peer) = (format!("{:x}", self.member_id()), link.name());
+        let (network, labels) = (&METRICS.network, [local.as_str(), peer.as_str()]);
+        network.active_peers.with_label_values(&labels).set(0);
+        if was_active {
+            network.disconnected_peers.with_label_values(&labels).inc();
+            tracing::warn!(
+                peer,
+                error = status.message(),
+                "peer became inactive (message send to peer failed)"
+            );
+        }
+    }
+}

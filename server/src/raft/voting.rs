@@ -1,0 +1,61 @@
+//! Answers the requests of other members for this member's vote.
+//!
+//! While its leader is alive, a member refuses its vote. So a member that has lost only its own link cannot depose the
+//! leader. This rule serves progress alone: no read relies on it.
+//!
+//! openraft has the same rule, but ties its time to the timeout of a request for a vote. So this module replaces it.
+
+use openraft::raft::{VoteRequest, VoteResponse};
+use proto::peer as pb;
+use tonic::Status;
+
+use super::log_store::last_log_id;
+use super::types::TypeConfig;
+use super::{Context, Raft, wire};
+
+impl Raft {
+    /// Another member asks for this member's vote.
+    ///
+    /// # Errors
+    /// When the request is malformed, or consensus has ended.
+    pub async fn on_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
+        let mut request = wire::to_vote_request(request)?;
+        if self.stays_with_leader(&request) {
+            return Ok(self.answer(false));
+        }
+        // This turns openraft's own rule off.
+        request.leadership_transfer = true;
+        let answer = self.shared.context.core.vote(request).await;
+        Ok(wire::vote_response(&answer.map_err(|ended| Status::unavailable(ended.to_string()))?))
+    }
+
+    /// Another member asks whether it would get this member's vote. The answer changes nothing.
+    ///
+    /// # Errors
+    /// When the request is malformed.
+    pub fn on_pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
+        let (request, status) = (wire::to_vote_request(request)?, &self.shared.context.status);
+        let is_current =
+            request.vote >= status.vote() && request.last_log_id >= last_log_id(&self.shared.log);
+        Ok(self.answer(is_current && !self.stays_with_leader(&request) && !status.disk_hangs()))
+    }
+
+    /// Whether the leader is alive, and does not want this election.
+    fn stays_with_leader(&self, request: &VoteRequest<TypeConfig>) -> bool {
+        let Context { status, peers, .. } = &self.shared.context;
+        let (own, asked) = (status.vote(), request.vote.leader_id);
+        let is_heir = request.leadership_transfer && own.leader_id.term.checked_add(1) == Some(asked.term);
+        if !own.is_committed() || is_heir || asked.voted_for == own.leader_id.voted_for {
+            return false;
+        }
+        match own.leader_id.voted_for == peers.member_id() {
+            true => status.leader().0 == peers.member_id(),
+            false => status.heard_from_leader_within(peers.timeouts().loyalty()),
+        }
+    }
+
+    fn answer(&self, granted: bool) -> pb::VoteResponse {
+        let vote = self.shared.context.status.vote();
+        wire::vote_response(&VoteResponse::new(vote, last_log_id(&self.shared.log), granted))
+    }
+}
