@@ -1,5 +1,7 @@
 //! The facts about a cluster. A fact that nobody could learn is `None`, and the checks that need it find nothing.
 
+use std::fmt;
+
 use proto::etcdserverpb as pb;
 use proto::insight::{self, Interval};
 
@@ -54,6 +56,10 @@ pub struct Member {
     pub space: Option<Space>,
     /// The IDs of the members that do not answer it, and for how many seconds.
     pub silent_peers: Vec<(u64, f64)>,
+    /// Its longest usual round trip to another member, in seconds.
+    pub round_trip: Option<f64>,
+    /// Its heartbeat interval and its election timeout.
+    pub flags: Option<Flags>,
     /// The changes of the leader that it saw.
     pub leader_changes: Option<LeaderChanges>,
     /// The certificates that it uses.
@@ -64,6 +70,21 @@ pub struct Member {
     pub seconds_without_snapshot: Option<f64>,
     /// True if it leads and cannot write to the archive.
     pub archive_failing: bool,
+}
+
+/// The values of `--heartbeat-interval` and `--election-timeout`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Flags {
+    /// The heartbeat interval.
+    pub heartbeat_ms: u64,
+    /// The election timeout.
+    pub election_ms: u64,
+}
+
+impl fmt::Display for Flags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--heartbeat-interval={} --election-timeout={}", self.heartbeat_ms, self.election_ms)
+    }
 }
 
 /// A clock, compared with the observer's.
@@ -150,6 +171,8 @@ impl Member {
             disk: None,
             space: None,
             silent_peers: Vec::new(),
+            round_trip: None,
+            flags: None,
             leader_changes: None,
             certificates: Vec::new(),
             hash: None,
@@ -198,6 +221,10 @@ impl Member {
         }
         self.silent_peers =
             health.silent_peers.iter().map(|peer| (peer.member_id, peer.seconds as f64)).collect();
+        self.round_trip = (health.round_trip_nanos > 0).then(|| health.round_trip_nanos as f64 / 1e9);
+        let flags =
+            Flags { heartbeat_ms: health.heartbeat_interval_ms, election_ms: health.election_timeout_ms };
+        self.flags = (flags.election_ms > 0).then_some(flags);
         self.certificates = health.certificates.iter().map(Certificate::from).collect();
         let since_snapshot = now - health.snapshot_unix_seconds as f64;
         self.seconds_without_snapshot = Some(since_snapshot.clamp(0.0, running));

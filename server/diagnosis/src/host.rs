@@ -9,7 +9,7 @@ const CLOCK_DIFFERENCE_MAX: f64 = 1.0;
 const LOG_SYNC_SLOW: f64 = 0.1;
 const STATE_COMMIT_SLOW: f64 = 0.25;
 /// The latencies of a shorter time say little about a disk.
-const MEASURED_SECONDS_MIN: f64 = 60.0;
+pub const MEASURED_SECONDS_MIN: f64 = 60.0;
 /// With less free space than both limits, a disk is nearly full.
 const FREE_PERCENT_MIN: u64 = 10;
 const FREE_BYTES_MIN: u64 = 5 << 30;

@@ -8,6 +8,7 @@
 //!   members  members that do not answer, votes, the leader, versions, lag
 //!   storage  alarms, the quota, different data, backups
 //!   host     clocks, disks, certificates
+//!   timing   the heartbeat interval and the election timeout
 //! ```
 
 mod facts;
@@ -18,11 +19,15 @@ mod storage;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod timing;
 
 use serde::Serialize;
 
-pub use facts::{Certificate, Clock, Cluster, Disk, Hash, INTERVAL_SECONDS, LeaderChanges, Member, Space};
+pub use facts::{
+    Certificate, Clock, Cluster, Disk, Flags, Hash, INTERVAL_SECONDS, LeaderChanges, Member, Space,
+};
 pub use members::GONE_SECONDS;
+pub use timing::Timing;
 
 /// The urgency of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -94,6 +99,7 @@ pub fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = members::check(cluster);
     findings.extend(storage::check(cluster));
     findings.extend(host::check(cluster));
+    findings.extend(timing::check(cluster));
     findings.sort_by_key(|finding| finding.severity);
     findings
 }

@@ -185,7 +185,7 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
         most.max_by_key(|changes| changes.times).filter(|changes| changes.times > LEADER_CHANGES_MAX)?;
     let fact = format!("The leader changed {} times in the last {}", most.times, time(most.seconds));
     let advice = "Unless members were restarted, a disk, the network or a CPU is overloaded. Look for slow disks, and \
-                  compare --heartbeat-interval with the round-trip time between the hosts.";
+                  compare --election-timeout with the round-trip time between the hosts.";
     Some(Finding::warning("leader-changes", fact, advice).run([LOG]))
 }
 

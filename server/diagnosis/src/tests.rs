@@ -27,6 +27,8 @@ fn healthy() -> Cluster {
         let listed = pb::Member { id, name: format!("n{id}"), ..Default::default() };
         let mut member = Member::new(&listed, Ok(status));
         member.has_vote = Some(true);
+        member.round_trip = Some(0.25);
+        member.flags = Some(Flags { heartbeat_ms: 100, election_ms: 1_000 });
         member.clock = Some(Clock { ahead: 0.9, error: 0.01 });
         member.disk = Some(Disk { log_sync: Some(0.004), state_commit: None, hangs: false, seconds: 600.0 });
         member.space = Some(Space { free: 40 << 30, total: 100 << 30, refuses_writes: false });
@@ -59,12 +61,33 @@ fn a_healthy_cluster_has_no_findings() {
     assert_eq!(diagnose(&healthy()), []);
 }
 
+#[test]
+fn the_flags_follow_the_slowest_link_or_disk() {
+    let fitting = |round_trip, sync| {
+        let flags = Flags { heartbeat_ms: 100, election_ms: 1_000 };
+        let Flags { heartbeat_ms, election_ms } = Timing { round_trip, sync, flags }.fitting();
+        (heartbeat_ms, election_ms)
+    };
+    assert_eq!(fitting(0.25, Some(0.25)), (100, 1_000));
+    assert_eq!(fitting(0.31, None), (200, 2_000));
+    assert_eq!(fitting(0.001, Some(0.6)), (300, 3_000));
+    assert_eq!(fitting(1e30, None), (5_000, 50_000));
+}
+
 /// Each trouble, the severity, the check and the member of its only finding, and a part of the text.
 #[test]
 fn each_trouble_has_its_finding() {
     use Severity::{Fault, Note, Warning};
     let troubles: &[(Trouble, Severity, &str, &str, &str)] = &[
         (|c| silence(&mut c.members[1]), Fault, "answer", "n2", "n2 does not answer"),
+        (|c| c.members[2].round_trip = Some(0.31), Warning, "timing", "", "take up to 310 ms"),
+        (
+            |c| c.members[2].flags = Some(Flags { heartbeat_ms: 1_000, election_ms: 10_000 }),
+            Warning,
+            "timing",
+            "",
+            "n3 --heartbeat-interval=1000",
+        ),
         (
             |c| {
                 silence(&mut c.members[1]);

@@ -52,6 +52,9 @@ impl Node {
             archive_failing: METRICS.own.archive_failing.get() != 0,
             certificates: condition.certificates,
             recent: INSIGHT.history.intervals(),
+            round_trip_nanos: nanos(self.raft().longest_round_trip()),
+            heartbeat_interval_ms: self.settings().timeouts.heartbeat.as_millis() as u64,
+            election_timeout_ms: self.settings().timeouts.election.as_millis() as u64,
             silent_peers: self.raft().silent_peers().into_iter().map(silent_peer).collect(),
         }
     }

@@ -1,6 +1,6 @@
 //! Prints the findings, as text or as JSON.
 
-use diagnosis::{Finding, Member, Severity, diagnose, text};
+use diagnosis::{Finding, Member, Severity, Timing, diagnose, text};
 use serde::Serialize;
 
 use super::survey::Survey;
@@ -22,6 +22,33 @@ pub struct Report {
     members: Vec<Row>,
     /// The facts that could not be checked, with the reasons.
     not_checked: Vec<String>,
+    /// Absent if no member reports a round trip.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timing: Option<Times>,
+}
+
+/// The measured times, and the flags that fit them.
+#[derive(Debug, Serialize)]
+struct Times {
+    round_trip_seconds: f64,
+    sync_seconds: Option<f64>,
+    heartbeat_interval_ms: u64,
+    election_timeout_ms: u64,
+    #[serde(skip)]
+    text: String,
+}
+
+impl Times {
+    fn new(timing: Timing) -> Self {
+        let fitting = timing.fitting();
+        Self {
+            round_trip_seconds: timing.round_trip,
+            sync_seconds: timing.sync,
+            heartbeat_interval_ms: fitting.heartbeat_ms,
+            election_timeout_ms: fitting.election_ms,
+            text: format!("{}.\nThese flags fit: {fitting}", timing.measured()),
+        }
+    }
 }
 
 /// A member that was asked.
@@ -63,6 +90,7 @@ impl Report {
             healthy: findings.iter().all(|finding| finding.severity == Severity::Note),
             findings,
             members: survey.cluster.members.iter().map(Row::new).collect(),
+            timing: Timing::of(&survey.cluster).map(Times::new),
             not_checked: survey.not_checked,
         }
     }
@@ -86,6 +114,7 @@ impl Report {
             add_finding(&mut lines, finding);
             lines.push(String::new());
         }
+        lines.extend(self.timing.iter().map(|times| times.text.clone()));
         lines.push(self.summary());
         for reason in &self.not_checked {
             lines.extend(wrapped(&format!("Not checked: {reason}"), 0));
