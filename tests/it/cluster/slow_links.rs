@@ -14,9 +14,9 @@ use super::{move_leader, put_eventually, refused, shape, within};
 const WORKS: LinkFaults = LinkFaults { cut: false, delay: Duration::ZERO, byte_time: Duration::ZERO };
 const CUT: LinkFaults = LinkFaults { cut: true, ..WORKS };
 
-/// Three members whose election timeout is long enough for a busy machine.
-fn patient() -> Shape {
-    let mut shape = shape(3).with_network();
+/// Members whose election timeout is long enough for a busy machine.
+fn patient(members: usize) -> Shape {
+    let mut shape = shape(members).with_network();
     (shape.heartbeat_ms, shape.election_ms) = (100, 2000);
     shape
 }
@@ -36,7 +36,7 @@ async fn keep_alive(client: &Client, ids: Vec<i64>) -> Result<Vec<(i64, i64)>, S
 /// With a round trip above the heartbeat interval, every answer was thrown away, and nothing worked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn distant_members_serve_every_call() -> Result<()> {
-    let mut cluster = Cluster::prepare(patient().with_tls()).await?;
+    let mut cluster = Cluster::prepare(patient(3).with_tls()).await?;
     cluster.network().delay(Duration::from_millis(150));
     for at in 0..3 {
         cluster[at].spawn()?;
@@ -76,7 +76,10 @@ async fn late_answers_confirm_no_read_and_no_keep_alive() -> Result<()> {
     grant(&client, 5).await?;
     sleep(Duration::from_millis(500)).await;
 
-    others.iter().for_each(|other| network.set(*other, old, CUT));
+    // The answers keep their distances, and those of the second follower come half a second later.
+    let late = Duration::from_millis(2500);
+    network.set(others[0], old, LinkFaults { delay: late, ..WORKS });
+    network.set(others[1], old, LinkFaults { delay: late + Duration::from_millis(500), ..WORKS });
     for key in ["a", "b"] {
         ensure!(within(Duration::from_millis(100), client.put(key, "")).await.is_err());
     }
@@ -85,15 +88,9 @@ async fn late_answers_confirm_no_read_and_no_keep_alive() -> Result<()> {
     new.put("k", "new").await?;
     new.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id: 5 }).await?;
 
-    let deliver = async {
-        for other in &others {
-            network.set(*other, old, WORKS);
-            sleep(Duration::from_millis(500)).await;
-        }
-    };
-    let limit = Duration::from_secs(3);
-    let (read, renewed, ()) =
-        tokio::join!(within(limit, client.get("k")), within(limit, keep_alive(&client, vec![5])), deliver);
+    let limit = late + Duration::from_secs(1);
+    let (read, renewed) =
+        tokio::join!(within(limit, client.get("k")), within(limit, keep_alive(&client, vec![5])));
     ensure!(read.is_err(), "the old leader answers {read:?}");
     ensure!(renewed.is_err(), "the old leader answers {renewed:?}");
     network.heal();
@@ -103,7 +100,7 @@ async fn late_answers_confirm_no_read_and_no_keep_alive() -> Result<()> {
 /// The one follower that heard the leader refused its vote forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_reaches_one_of_five_gives_way() -> Result<()> {
-    let mut cluster = Cluster::start(shape(5).with_network()).await?;
+    let mut cluster = Cluster::start(patient(5)).await?;
     let leader = cluster.leader().await?;
     let others = cluster.others(&[leader]);
     cluster[others[3]].kill().await?;
@@ -119,7 +116,7 @@ async fn a_leader_that_reaches_one_of_five_gives_way() -> Result<()> {
 /// Pings waited behind the long message. So each attempt ended with a closed connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_may_take_longer_than_the_read_timeout() -> Result<()> {
-    let mut cluster = Cluster::start(patient()).await?;
+    let mut cluster = Cluster::start(patient(3)).await?;
     let leader = cluster.leader().await?;
     let follower = cluster.others(&[leader])[0];
     let narrow = LinkFaults { byte_time: Duration::from_micros(10), ..WORKS };
@@ -136,7 +133,7 @@ async fn a_message_may_take_longer_than_the_read_timeout() -> Result<()> {
 /// The call reported success when a third member had become the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_does_not_move_to_a_frozen_member() -> Result<()> {
-    let mut cluster = Cluster::start(patient()).await?;
+    let mut cluster = Cluster::start(patient(3)).await?;
     move_leader(&mut cluster, 0).await?;
     let (request, term) = (
         pb::MoveLeaderRequest { target_id: cluster.id(1).await? },
