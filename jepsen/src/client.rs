@@ -82,6 +82,8 @@ pub struct Client {
     step: u32,
     endpoints: Endpoints,
     member: usize,
+    /// Whether the client stays with its member after a failure.
+    stays: bool,
     channel: Option<Channel>,
     patience: Duration,
     clock: Stopwatch,
@@ -110,6 +112,7 @@ impl Client {
             step,
             endpoints,
             member,
+            stays: false,
             channel: None,
             patience,
             clock,
@@ -129,6 +132,12 @@ impl Client {
     pub fn turn_to(&mut self, member: usize) {
         self.member = member;
         self.channel = None;
+    }
+
+    /// Sends all further requests to this member, whether they fail or not.
+    pub fn stay_at(&mut self, member: usize) {
+        self.turn_to(member);
+        self.stays = true;
     }
 
     /// Sends one request, and records it with its outcome.
@@ -179,7 +188,10 @@ impl Client {
     }
 
     fn change_member(&mut self) {
-        let member = another(self.member, self.endpoints.len(), &mut self.rng);
+        let member = match self.stays {
+            true => self.member,
+            false => another(self.member, self.endpoints.len(), &mut self.rng),
+        };
         self.turn_to(member);
     }
 }

@@ -10,11 +10,13 @@
 //! and recorded in [`Cluster::deaths`].
 
 mod access;
+mod conditions;
 mod members;
 mod site;
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -27,7 +29,8 @@ use tokio::time::{timeout, timeout_at};
 use crate::client::{Address, ask, outcome_of};
 use crate::clock::Clock;
 use crate::disk::{Disk, Loss, Lost, NameSync};
-use crate::history::{Action, End, Outcome};
+use crate::history::{Action, Conditions, End, Outcome};
+use crate::monitor::leads;
 use crate::net::{CLIENTS, Counts, Link, Namespaces};
 
 use site::Site;
@@ -127,6 +130,10 @@ pub struct Cluster {
     nemesis_writes: Vec<NemesisWrite>,
     compactions: Vec<(Instant, i64)>,
     leaps: Vec<(Instant, Instant, Duration)>,
+    election_timeout: Duration,
+    /// The links that have faults.
+    links: Mutex<HashMap<(usize, usize), Link>>,
+    conditions: Vec<(Instant, Conditions)>,
 }
 
 impl Cluster {
@@ -170,6 +177,9 @@ impl Cluster {
             nemesis_writes: Vec::new(),
             compactions: Vec::new(),
             leaps: Vec::new(),
+            election_timeout: Duration::from_millis(shape.election_ms),
+            links: Mutex::default(),
+            conditions: Vec::new(),
         };
         for at in cluster.all() {
             cluster.inner[at].spawn()?;
@@ -350,10 +360,6 @@ impl Cluster {
     /// The member that reports itself as the leader, in the latest term; `None` if no member does.
     pub async fn leader(&self) -> Option<usize> {
         let statuses = self.statuses().await;
-        let leads = |status: &StatusResponse| {
-            status.leader != 0
-                && status.header.as_ref().is_some_and(|header| header.member_id == status.leader)
-        };
         let leaders = statuses.iter().filter(|(_, status)| leads(status));
         leaders.max_by_key(|(_, status)| status.raft_term).map(|(at, _)| *at)
     }
@@ -531,7 +537,12 @@ impl Cluster {
                 );
             }
         }
+        self.links().insert((from, to), link);
         Ok(())
+    }
+
+    fn links(&self) -> MutexGuard<'_, HashMap<(usize, usize), Link>> {
+        self.links.lock().expect("the lock is not poisoned")
     }
 
     /// Counts of the packets from one member to another; `None` if the network consists of proxies.
@@ -541,6 +552,7 @@ impl Cluster {
 
     /// Removes all network faults.
     pub fn heal_network(&self) {
+        self.links().clear();
         match &self.site.namespaces {
             Some(namespaces) => namespaces.switch().heal(),
             None => self.inner.network().heal(),

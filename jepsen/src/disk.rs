@@ -1,4 +1,4 @@
-//! A simulated disk that can lose unsynced data, fill up, hang and fail.
+//! A simulated disk that can lose unsynced data, fill up, be slow, hang and fail.
 //!
 //! ```text
 //!   member ─► kernel ─ FUSE ─► this process ─► tree     names of files, and which of them are synced
@@ -22,6 +22,7 @@ mod tree;
 use std::fmt::{Debug, Formatter};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use fuser::{BackgroundSession, Config, MountOption};
@@ -133,6 +134,16 @@ impl Disk {
     /// A process that waits for the disk can neither be paused nor killed until the hang ends.
     pub fn set_hanging(&self, hanging: bool) {
         self.switches().set_hanging(hanging);
+    }
+
+    /// Each sync takes this time from now on. The kernel lets writes to the same file wait for it.
+    pub fn set_sync_time(&self, time: Duration) {
+        self.switches().set_sync_time(time);
+    }
+
+    /// The time of a sync; `None` while the disk hangs.
+    pub fn sync_time(&self) -> Option<Duration> {
+        (!self.switches().is_hanging()).then(|| self.switches().sync_time())
     }
 
     /// While the disk fails, writes and syncs return an I/O error.

@@ -70,7 +70,7 @@ impl Driver {
             observers.spawn(watcher.run());
         }
         for number in 0..load.clients {
-            let client = Client::new(
+            let mut client = Client::new(
                 number,
                 load.clients + 1,
                 endpoints.clone(),
@@ -78,6 +78,9 @@ impl Driver {
                 clock,
                 split(&mut rng),
             );
+            if let Some(member) = workload.member_of(number) {
+                client.stay_at(member);
+            }
             let worker = Worker {
                 number,
                 client,

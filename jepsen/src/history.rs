@@ -5,9 +5,13 @@
 //! value is written twice in a run, so that an event identifies the write that
 //! caused it.
 
+mod circumstances;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+pub use circumstances::{Call, Circumstances, Conditions, Role};
 
 /// Nanoseconds since the run began.
 pub type Nanos = u64;
@@ -31,6 +35,9 @@ pub struct History {
     pub leaps: Vec<Leap>,
     /// The final state of each member, once all were healthy again.
     pub ends: Vec<End>,
+    /// The input of the checker of progress, if the workload probes all members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub circumstances: Option<Circumstances>,
 }
 
 /// The settings of a run.
@@ -419,6 +426,9 @@ pub struct Watch {
     /// Whether this is an observer: it watches all keys, and the checkers learn from it which changes there were.
     #[serde(default)]
     pub observer: bool,
+    /// The only member that the watcher uses, if it does not change between members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<usize>,
     /// All notices, in order of arrival.
     pub seen: Vec<Seen>,
 }

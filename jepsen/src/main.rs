@@ -10,6 +10,7 @@ use jepsen::cell::{recheck, run_cell};
 use jepsen::driver::Load;
 use jepsen::matrix::{Matrix, Options, UNFIT};
 use jepsen::run::{Settings, Unfit};
+use jepsen::slowness::{self, Measurement};
 use jepsen::trials::{self, Trials};
 use jepsen::{nemesis, report, say, workload};
 use tests::Program;
@@ -39,6 +40,8 @@ enum Command {
     Matrix(MatrixArgs),
     /// Runs servers with a deliberate bug until the checkers notice it; needs a server that was built with mutants.
     Mutants(MutantsArgs),
+    /// Measures three members with slow links and slow disks, and prints a Markdown table.
+    Slowness(SlownessArgs),
     /// Writes tables of all results below a directory into a page, between its markers.
     Page {
         /// A Markdown file with the markers `<!-- results: begin -->` and `<!-- results: end -->`, and for mutants with
@@ -52,13 +55,19 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Common {
+struct Server {
     /// The Quorate server to test.
     #[arg(long, value_name = "PATH", required_unless_present = "real_etcd", conflicts_with = "real_etcd")]
     program: Option<PathBuf>,
     /// The etcd server to test.
     #[arg(long, value_name = "PATH")]
     real_etcd: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct Common {
+    #[command(flatten)]
+    server: Server,
     /// Number of members.
     #[arg(long, default_value_t = 3)]
     members: usize,
@@ -129,6 +138,9 @@ struct MatrixArgs {
     /// The directory for the evidence of all cells.
     #[arg(long, default_value = "jepsen-matrix")]
     out: PathBuf,
+    /// Writes the tables of all results in that directory into this page at the end, as `jepsen page` does.
+    #[arg(long, value_name = "FILE")]
+    page: Option<PathBuf>,
     #[command(flatten)]
     common: Common,
 }
@@ -151,6 +163,24 @@ struct MutantsArgs {
     out: PathBuf,
     #[command(flatten)]
     common: Common,
+}
+
+#[derive(Debug, Args)]
+struct SlownessArgs {
+    /// Round trips between members in milliseconds, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = "0,20,60,150,300")]
+    round_trips: Vec<u64>,
+    /// Durations of a sync in milliseconds, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = "0,50,300")]
+    syncs: Vec<u64>,
+    /// Seconds for which clients send calls in each row.
+    #[arg(long, default_value_t = 20)]
+    seconds: u64,
+    /// How often the leader is killed in each row.
+    #[arg(long, default_value_t = 5)]
+    kills: usize,
+    #[command(flatten)]
+    server: Server,
 }
 
 #[tokio::main]
@@ -177,8 +207,9 @@ impl Command {
             }
             Command::Matrix(args) => args.run().await,
             Command::Mutants(args) => args.run().await,
+            Command::Slowness(args) => args.run().await,
             Command::Page { page, results } => {
-                report::page::update(&page, &results)?;
+                report::page::update(&page, &results, None)?;
                 Ok(true)
             }
             Command::List => {
@@ -202,6 +233,19 @@ impl Command {
     }
 }
 
+impl Server {
+    fn program(&self) -> Result<Program> {
+        let path = |path: &Path| {
+            std::fs::canonicalize(path).with_context(|| format!("no server at {}", path.display()))
+        };
+        match (&self.program, &self.real_etcd) {
+            (Some(ours), _) => Ok(Program::at(path(ours)?, true)),
+            (None, Some(etcd)) => Ok(Program::at(path(etcd)?, false)),
+            (None, None) => anyhow::bail!("no server to run"),
+        }
+    }
+}
+
 impl Common {
     fn settings(&self, workload: &str, nemesis: &str, seed: u64, seconds: u64) -> Result<Settings> {
         ensure!(
@@ -209,21 +253,13 @@ impl Common {
             "--rate, --clients and --members must be above 0"
         );
         ensure!(self.patience > 0.0, "--patience must be above 0");
-        let path = |path: &Path| {
-            std::fs::canonicalize(path).with_context(|| format!("no server at {}", path.display()))
-        };
-        let program = match (&self.program, &self.real_etcd) {
-            (Some(ours), _) => Program::at(path(ours)?, true),
-            (None, Some(etcd)) => Program::at(path(etcd)?, false),
-            (None, None) => anyhow::bail!("no server to run"),
-        };
         Ok(Settings {
             workload: workload.to_owned(),
             nemesis: nemesis.to_owned(),
             seed,
             time: Duration::from_secs(seconds),
             members: self.members,
-            program,
+            program: self.server.program()?,
             load: Load {
                 clients: self.clients,
                 rate: self.rate,
@@ -275,12 +311,37 @@ impl MatrixArgs {
             resume: self.resume,
             histories: self.histories,
         };
-        tokio::select! {
-            well = matrix.run(seed, settings, &way) => well,
+        let well = tokio::select! {
+            well = matrix.run(seed, settings, &way) => well?,
             signal = signalled() => {
                 anyhow::bail!("ended by {}; --resume continues from here", signal?);
             }
+        };
+        if let Some(page) = &self.page {
+            let cores = std::thread::available_parallelism()?;
+            let origin = format!(
+                "`jepsen matrix --seconds {seconds} --rate {} --jobs {} --seed {seed}` on {cores} cores.",
+                common.rate, self.jobs
+            );
+            report::page::update(page, &self.out, Some(&origin))?;
         }
+        Ok(well)
+    }
+}
+
+impl SlownessArgs {
+    async fn run(self) -> Result<bool> {
+        let (program, time) = (self.server.program()?, Duration::from_secs(self.seconds));
+        say(format!("{}\n\n{}", jepsen::run::version(&program)?, slowness::HEAD));
+        let measurement = Measurement { program, time, kills: self.kills };
+        for &round_trip in &self.round_trips {
+            for &sync in &self.syncs {
+                let row =
+                    measurement.row(Duration::from_millis(round_trip), Duration::from_millis(sync)).await?;
+                say(row.to_string());
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -12,7 +12,7 @@ mod tests;
 pub use process::UNFIT;
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use comfy_table::Table;
@@ -24,11 +24,16 @@ use crate::run::{Settings, Unfit, version};
 use crate::{nemesis, say, workload};
 
 /// The nemeses of the full matrix. If a nemesis has variants, this is the one that uses all of them.
-const FULL: [&str; 23] = [
+const FULL: [&str; 28] = [
     "none",
     "kill",
     "pause",
     "partition",
+    "partition-partial",
+    "delay",
+    "delay-changing",
+    "slow-sync",
+    "slow-failover",
     "slow",
     "lossy",
     "clock-wall",
@@ -49,13 +54,31 @@ const FULL: [&str; 23] = [
     "corrupt-data",
     "mix",
 ];
+/// The nemeses of the full matrix for the workloads that check progress. During the faults of the others, the checker
+/// demands nothing.
+const PROBED: [&str; 11] = [
+    "none",
+    "kill",
+    "pause",
+    "partition",
+    "partition-partial",
+    "delay",
+    "delay-changing",
+    "slow-sync",
+    "slow-failover",
+    "slow",
+    "disk-hang",
+];
+/// The shortest time of a cell that checks progress. One lasting fault fits into it, with the longest election timeout.
+const PROBING_TIME_MIN: Duration = Duration::from_secs(32);
 /// How long the clients work in a cell of the short matrix. With start, end and checks a cell takes 1.5 times as long.
 const SHORT_SECONDS: u64 = 15;
 /// The cells of the short matrix: every workload, and every nemesis with a workload that is likely to reveal bugs.
-const SHORT: [(&str, &str); 30] = [
+const SHORT: [(&str, &str); 35] = [
     ("register", "kill"),
     ("register", "pause-leader"),
     ("register", "partition"),
+    ("register", "delay-changing"),
     ("register", "transfer"),
     ("register", "few-descriptors"),
     ("register", "mix"),
@@ -83,6 +106,10 @@ const SHORT: [(&str, &str); 30] = [
     ("kubernetes", "stopped-reader"),
     ("kubernetes", "disk-fail"),
     ("kubernetes", "mix"),
+    ("progress", "partition-partial"),
+    ("progress", "slow-sync"),
+    ("progress", "slow-failover"),
+    ("idle", "delay"),
 ];
 
 /// The cells to run.
@@ -113,9 +140,10 @@ impl Cell {
 impl Matrix {
     /// Every workload under every kind of nemesis.
     pub fn full(seconds: u64) -> Matrix {
-        let cells = workload::NAMES
-            .iter()
-            .flat_map(|workload| FULL.iter().map(|nemesis| ((*workload).to_owned(), (*nemesis).to_owned())));
+        let cells = workload::NAMES.iter().flat_map(|workload| {
+            let nemeses: &[&str] = if probes(workload) { &PROBED } else { &FULL };
+            nemeses.iter().map(|nemesis| ((*workload).to_owned(), (*nemesis).to_owned()))
+        });
         Matrix { cells: cells.collect(), seconds }
     }
 
@@ -123,6 +151,15 @@ impl Matrix {
     pub fn short() -> Matrix {
         let cells = SHORT.iter().map(|(workload, nemesis)| ((*workload).to_owned(), (*nemesis).to_owned()));
         Matrix { cells: cells.collect(), seconds: SHORT_SECONDS }
+    }
+
+    /// How long the clients of a workload work.
+    fn time(&self, workload: &str) -> Duration {
+        Duration::from_secs(self.seconds).max(if probes(workload) {
+            PROBING_TIME_MIN
+        } else {
+            Duration::ZERO
+        })
     }
 
     /// Selects cells by name. If workloads are given, only their cells remain. If nemeses are given, they replace the
@@ -163,7 +200,7 @@ impl Matrix {
         std::fs::create_dir_all(&way.out).with_context(|| format!("cannot make {}", way.out.display()))?;
         // Each cell has its own seed, so that it can be repeated alone.
         let of = |(at, (workload, nemesis)): (usize, &(String, String))| {
-            Ok((at, settings(workload, nemesis, seed + at as u64)?))
+            Ok((at, Settings { time: self.time(workload), ..settings(workload, nemesis, seed + at as u64)? }))
         };
         let all = self.cells.iter().enumerate().map(of).collect::<Result<Vec<_>>>()?;
         let count = all.len();
@@ -181,6 +218,11 @@ impl Matrix {
         say(format!("{}\n{count} cells in {} s", table(&cells), began.elapsed().as_secs()));
         Ok(cells.iter().all(|(_, cell)| cell.is_well()))
     }
+}
+
+/// Whether a workload checks progress.
+fn probes(workload: &str) -> bool {
+    workload::by_name(workload).is_some_and(|workload| !workload.probes().is_empty())
 }
 
 /// How cells are run.

@@ -8,6 +8,7 @@ mod away;
 mod clock;
 mod compact;
 mod corrupt;
+mod delay;
 mod disk;
 mod few_descriptors;
 mod filler;
@@ -16,10 +17,12 @@ mod kill;
 mod member;
 mod mix;
 mod none;
+mod partial;
 mod partition;
 mod pause;
 mod registry;
 mod slow;
+mod slow_sync;
 mod snapshot;
 mod stopped_reader;
 mod transfer;
@@ -39,9 +42,16 @@ pub use filler::fill;
 pub use registry::{NAMES, by_name, names};
 pub use snapshot::fill_until_snapshot;
 
+use crate::check::progress::BOUND;
 use crate::cluster::{Cluster, Shape};
 use crate::disk::NameSync;
 use crate::history::Fault;
+
+/// Round trips and syncs at which a cluster must work, in election timeouts. The limit is a half, and the machine adds a
+/// little to each time.
+const WITHIN_LIMIT: [f64; 5] = [0.0, 0.06, 0.15, 0.3, 0.45];
+/// Round trips and syncs beyond that limit, in election timeouts.
+const BEYOND_LIMIT: [f64; 5] = [0.6, 1.0, 2.0, 3.0, 5.0];
 
 /// The description of an injected fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,17 +81,34 @@ pub trait Nemesis: Send {
     /// Injects a fault.
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected>;
 
+    /// Whether [`Conditions`](crate::history::Conditions) describe all of the present fault. Only then is the progress of
+    /// the cluster checked during the fault.
+    fn has_known_conditions(&self) -> bool {
+        false
+    }
+
+    /// Keeps the fault until this time.
+    async fn hold(&mut self, _cluster: &mut Cluster, until: Instant) -> Result<()> {
+        tokio::time::sleep_until(until.into()).await;
+        Ok(())
+    }
+
     /// Removes the fault, even if [`Nemesis::begin`] failed halfway.
     async fn end(&mut self, cluster: &mut Cluster) -> Result<()>;
 }
 
 /// Gives the members simulated disks. Quorate must survive everything that POSIX allows; etcd relies on a journal.
-fn request_disks(shape: &mut Shape) {
+pub(crate) fn request_disks(shape: &mut Shape) {
     shape.disks = Some(if shape.program.is_ours() { NameSync::Posix } else { NameSync::Journal });
 }
 
 fn why_no_disks(cluster: &Cluster) -> Option<String> {
     (!cluster.has_disks()).then(|| cluster.why_no_disks().to_owned())
+}
+
+fn why_too_few(cluster: &Cluster, members_min: usize) -> Option<String> {
+    (cluster.len() < members_min)
+        .then(|| format!("needs at least {members_min} members, not {}", cluster.len()))
 }
 
 /// The duration of faults and of the pauses between them.
@@ -91,6 +118,16 @@ pub struct Pace {
     pub quiet: Range<Duration>,
     /// The duration of a fault.
     pub held: Range<Duration>,
+}
+
+impl Pace {
+    /// Faults that last longer than the bound of the checker of progress.
+    pub fn lasting(election_timeout: Duration) -> Pace {
+        Pace {
+            quiet: election_timeout * 2..election_timeout * 4,
+            held: election_timeout * (BOUND + 3)..election_timeout * (BOUND + 6),
+        }
+    }
 }
 
 impl Default for Pace {
@@ -133,12 +170,20 @@ pub async fn run(
         }
         tokio::time::sleep(quiet).await;
         let began = Instant::now();
+        cluster.note_unknown_conditions();
         let injected = nemesis.begin(cluster, rng).await;
         if injected.is_ok() {
-            tokio::time::sleep_until(until.min(Instant::now() + held).into()).await;
+            if nemesis.has_known_conditions() {
+                cluster.note_conditions();
+            }
+            if let Err(error) = nemesis.hold(cluster, until.min(Instant::now() + held)).await {
+                work.failures.push(format!("hold: {error:#}"));
+            }
+            cluster.note_unknown_conditions();
         }
-        if let Err(error) = nemesis.end(cluster).await {
-            work.failures.push(format!("end: {error:#}"));
+        match nemesis.end(cluster).await {
+            Ok(()) => cluster.note_conditions(),
+            Err(error) => work.failures.push(format!("end: {error:#}")),
         }
         let ended = Instant::now();
         match injected {

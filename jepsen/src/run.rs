@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use futures::future::OptionFuture;
 use mutants::{Mutant, VARIABLE};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -22,11 +23,12 @@ use tokio::time::{sleep_until, timeout};
 use crate::check::Check;
 use crate::cluster::{Cluster, Shape};
 use crate::driver::{Driver, Load, split};
-use crate::history::{Compaction, End, History, Leap, Operation, Run};
+use crate::history::{Circumstances, Compaction, End, History, Leap, Operation, Run};
+use crate::monitor::Monitor;
 use crate::nemesis::{self, Pace, Work};
 use crate::report::summary;
 use crate::stopwatch::{Stopwatch, nanos};
-use crate::workload;
+use crate::{timing, workload};
 
 /// The longest time a cluster may take to recover after everything was healed.
 const HEAL_TIME_MAX: Duration = Duration::from_secs(120);
@@ -88,7 +90,7 @@ pub struct Finished {
     pub history: History,
     /// The anomalies that the run itself found.
     pub check: Check,
-    /// For people: the kind of network, and the failures of the nemesis.
+    /// For people: the kind of network, the timing flags, and the failures of the nemesis.
     pub notes: Vec<String>,
 }
 
@@ -154,16 +156,28 @@ impl Settings {
         let mut shape = self.shape(&mut rng);
         workload.prepare(&mut shape);
         nemesis.prepare(&mut shape);
+        let calls = workload.probes().to_vec();
+        let probing = !calls.is_empty();
+        // Lasting faults are multiples of the election timeout, so short ones save time. Other workloads keep the
+        // processor busy, and need longer ones.
+        timing::choose(&mut shape, if probing { 500..=1000 } else { 800..=1200 })?;
+        let (members, heartbeat_ms) = (shape.members, shape.heartbeat_ms);
         let mut cluster = Cluster::start(shape).await.context("the cluster does not start")?;
         if let Some(why) = nemesis.unfit(&cluster) {
             bail!(Unfit(why));
         }
+        let election_timeout = cluster.election_timeout();
+        let (load, pace) = match probing {
+            true => (workload::probing_load(members, election_timeout), Pace::lasting(election_timeout)),
+            false => (self.load.clone(), Pace::default()),
+        };
+        cluster.note_conditions();
         let clock = Stopwatch::start();
+        let monitor = probing.then(|| Monitor::start(&cluster, clock));
         let endpoints = Arc::from(cluster.endpoints());
-        let mut driver = Driver::start(&*workload, self.load.clone(), endpoints, clock, split(&mut rng));
+        let mut driver = Driver::start(&*workload, load, endpoints, clock, split(&mut rng));
         let ends = clock.began() + self.time;
         let quiet = ends - RECOVERY.min(self.time / 4);
-        let pace = Pace::default();
         let mut chance = split(&mut rng);
         let work = match self.nemesis.as_str() {
             "none" => Work::default(),
@@ -171,6 +185,10 @@ impl Settings {
         };
         sleep_until(ends.into()).await;
         driver.stop().await;
+        let circumstances = OptionFuture::from(monitor.map(Monitor::finish)).await.map(|(roles, stalls)| {
+            let (election_timeout, conditions) = (nanos(election_timeout), cluster.conditions(clock.began()));
+            Circumstances { election_timeout, calls, conditions, roles, stalls }
+        });
 
         let mut check = Check::new(CHECKER);
         let healed = timeout(HEAL_TIME_MAX, heal(&mut cluster, &mut driver, &*workload)).await;
@@ -211,9 +229,13 @@ impl Settings {
             most: nanos(most),
         };
         let leaps = cluster.leaps().iter().map(leapt).collect();
-        let (run, faults) = (self.run_info()?, work.faults);
-        let history = History { run, operations, watches, faults, compactions, leaps, ends };
+        let (run, faults) = (self.run_info(members)?, work.faults);
+        let history = History { run, operations, watches, faults, compactions, leaps, ends, circumstances };
         let mut notes = vec![format!("network: {}", cluster.network())];
+        notes.push(format!(
+            "--heartbeat-interval={heartbeat_ms} --election-timeout={}",
+            election_timeout.as_millis()
+        ));
         notes.extend(work.failures.into_iter().map(|failure| format!("nemesis: {failure}")));
         cluster.keep_logs(logs)?;
         Ok(Finished { history, check, notes })
@@ -230,14 +252,14 @@ impl Settings {
         shape
     }
 
-    fn run_info(&self) -> Result<Run> {
+    fn run_info(&self, members: usize) -> Result<Run> {
         Ok(Run {
             seed: self.seed,
             command: self.command(),
             workload: self.workload.clone(),
             nemesis: self.nemesis.clone(),
             program: version(&self.program)?,
-            members: self.members,
+            members,
             duration: nanos(self.time),
         })
     }

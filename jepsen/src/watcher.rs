@@ -51,6 +51,8 @@ pub struct Plan {
     pub life: Option<Duration>,
     /// How long the watcher keeps each connection; by default as long as possible.
     pub reconnect: Option<Duration>,
+    /// The only member to use; by default any.
+    pub member: Option<usize>,
 }
 
 /// The progress of the observers. Scripts learn from it which revisions exist.
@@ -109,13 +111,14 @@ impl Watcher {
         mut rng: StdRng,
         until: watch::Receiver<Until>,
     ) -> Watcher {
-        let member = rng.random_range(0..endpoints.len());
+        let member = plan.member.unwrap_or_else(|| rng.random_range(0..endpoints.len()));
         let record = Watch {
             client,
             keys: plan.keys.clone(),
             start: plan.start,
             previous: plan.previous,
             progress: plan.progress,
+            member: plan.member,
             ..Watch::default()
         };
         Watcher { endpoints, clock, rng, until, observed: None, member, next: plan.start, plan, record }
@@ -156,7 +159,7 @@ impl Watcher {
                 End::Cancelled if self.observed.is_none() => return self.record,
                 End::Cancelled | End::Again => {}
             }
-            member = another(member, self.endpoints.len(), &mut self.rng);
+            member = self.plan.member.unwrap_or_else(|| another(member, self.endpoints.len(), &mut self.rng));
             sleep(RETRY_PAUSE).await;
         }
     }

@@ -50,7 +50,9 @@ async fn healthy_runs_are_complete_and_have_no_anomalies() -> Result<()> {
         let dir = tempfile::tempdir()?;
         let results = run_cell(&settings(name), dir.path()).await.context(name)?;
         ensure!(results.anomalies.is_empty(), "{name}: {:?}", results.anomalies);
-        ensure!(results.operations.done > 100, "{name}: {:?}", results.operations);
+        // The workloads that check progress set their own, low rate.
+        let probes = workload::by_name(name).is_some_and(|workload| !workload.probes().is_empty());
+        ensure!(results.operations.done > if probes { 15 } else { 100 }, "{name}: {:?}", results.operations);
 
         let history = history(dir.path())?;
         let ended = history.ends.first().context("the run got the member's hash")?.revision;

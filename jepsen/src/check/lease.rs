@@ -386,6 +386,6 @@ fn leapt(history: &History, from: Nanos, to: Nanos) -> Nanos {
     between.map(|leap| leap.most).sum()
 }
 
-fn seconds(nanos: Nanos) -> String {
+pub(super) fn seconds(nanos: Nanos) -> String {
     format!("{:.3} s", nanos as f64 / 1e9)
 }

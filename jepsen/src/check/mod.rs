@@ -14,6 +14,7 @@
 //! | `watch` | revisions | events that are missing, repeated, too early or wrong |
 //! | `hash` | members | members with different data |
 //! | `users` | the administrator | requests that were granted or refused against the rights of their user |
+//! | `progress` | the nemesis, the members' terms | connected majorities that do not serve, elections without a cause |
 
 mod anomaly;
 pub mod append;
@@ -23,6 +24,7 @@ pub mod hash;
 pub mod lease;
 pub mod linearizable;
 pub mod model;
+pub mod progress;
 pub mod serializable;
 pub mod set;
 pub mod timeline;
@@ -64,6 +66,9 @@ pub fn all(history: &History) -> Verdict {
     run(&|| watch::check(history));
     run(&|| hash::check(history));
     run(&|| users::check(history));
+    if let Some(circumstances) = &history.circumstances {
+        run(&|| progress::check(history, circumstances));
+    }
     Verdict { checks, availability: availability::measure(history) }
 }
 

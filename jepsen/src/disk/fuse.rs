@@ -1,7 +1,8 @@
 //! The FUSE file system: answers the kernel's requests from the [`Tree`].
 //!
 //! One thread serves all requests. While the disk hangs, writes and syncs wait
-//! in a queue, so that the thread can still serve reads.
+//! in a queue, so that the thread can still serve reads. A slow sync waits in a
+//! thread of its own.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -49,14 +50,25 @@ impl Served {
         self.shared.with_tree(action)
     }
 
-    /// Executes a request that writes or syncs: it waits while the disk hangs, and returns an error while it fails.
+    /// Executes a request that writes without a sync.
     fn write<T: 'static>(
         &self,
         change: impl FnOnce(&Shared, &mut Tree) -> Result<T> + Send + 'static,
         answer: impl FnOnce(Result<T>) + Send + 'static,
     ) {
+        self.store(false, change, answer);
+    }
+
+    /// Executes a request that writes or syncs: it waits while the disk hangs, and returns an error while it fails. A
+    /// slow sync takes effect at its end.
+    fn store<T: 'static>(
+        &self,
+        syncs: bool,
+        change: impl FnOnce(&Shared, &mut Tree) -> Result<T> + Send + 'static,
+        answer: impl FnOnce(Result<T>) + Send + 'static,
+    ) {
         let shared = Arc::clone(&self.shared);
-        self.shared.switches.when_not_hanging(move || {
+        let request = move || {
             let result = match shared.switches.is_failing() {
                 true => {
                     shared.switches.refuse();
@@ -65,6 +77,15 @@ impl Served {
                 false => shared.with_tree(|tree| change(&shared, tree)),
             };
             answer(result);
+        };
+        let time = self.shared.switches.sync_time();
+        if !syncs || time.is_zero() {
+            return self.shared.switches.when_not_hanging(request);
+        }
+        let shared = Arc::clone(&self.shared);
+        std::thread::spawn(move || {
+            std::thread::sleep(time);
+            shared.switches.when_not_hanging(request);
         });
     }
 
@@ -335,7 +356,7 @@ impl Filesystem for Served {
             }
             Ok(data.len() as u32)
         };
-        self.write(write, |written| match written {
+        self.store(synced, write, |written| match written {
             Ok(length) => reply.written(length),
             Err(error) => reply.error(error),
         });
@@ -365,7 +386,7 @@ impl Filesystem for Served {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.write(move |_, tree| tree.sync_file(ino.0), |done| answer(done, reply));
+        self.store(true, move |_, tree| tree.sync_file(ino.0), |done| answer(done, reply));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -373,7 +394,7 @@ impl Filesystem for Served {
             tree.sync_directory(ino.0);
             Ok(())
         };
-        self.write(sync, |done| answer(done, reply));
+        self.store(true, sync, |done| answer(done, reply));
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {

@@ -1,7 +1,10 @@
-//! The faults of a disk: it is full, hangs or fails.
+//! The faults of a disk: it is full, is slow, hangs or fails.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use crate::stopwatch::nanos;
 
 type Request = Box<dyn FnOnce() + Send>;
 
@@ -13,6 +16,7 @@ pub struct Switches {
     free_space: AtomicU64,
     failing: AtomicBool,
     refused: AtomicU64,
+    sync_time_ns: AtomicU64,
     hang: Mutex<Hang>,
 }
 
@@ -63,6 +67,18 @@ impl Switches {
         self.failing.store(failing, Ordering::Relaxed);
     }
 
+    pub fn set_sync_time(&self, time: Duration) {
+        self.sync_time_ns.store(nanos(time), Ordering::Relaxed);
+    }
+
+    pub fn sync_time(&self) -> Duration {
+        Duration::from_nanos(self.sync_time_ns.load(Ordering::Relaxed))
+    }
+
+    pub fn is_hanging(&self) -> bool {
+        self.hang().on
+    }
+
     pub fn set_hanging(&self, hanging: bool) {
         let mut hang = self.hang();
         hang.on = hanging;
@@ -78,6 +94,7 @@ impl Switches {
     pub fn clear(&self) {
         self.set_full(false);
         self.set_failing(false);
+        self.set_sync_time(Duration::ZERO);
         self.set_hanging(false);
     }
 

@@ -1,7 +1,6 @@
 //! Tests the list of cells, and a matrix whose cells fail or that is interrupted.
 
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
 use ::tests::Program;
 
@@ -17,6 +16,14 @@ fn every_cell_can_be_run() {
             assert!(nemesis::by_name(&nemesis).is_some(), "{nemesis}");
         }
     }
+}
+
+/// CI runs the short matrix. Beyond this budget, a new cell must replace an old one.
+#[test]
+fn the_short_matrix_stays_short() {
+    let matrix = Matrix::short();
+    let time: Duration = matrix.cells.iter().map(|(workload, _)| matrix.time(workload)).sum();
+    assert!(time <= Duration::from_secs(600), "{time:?}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::filler::fill;
 use super::snapshot::{ENTRY_BYTES, KEPT_MIN, REQUEST_MAX, catches_up, fill_until_snapshot, shorten_logs};
 use super::whom::one_of;
-use super::{Injected, Nemesis};
+use super::{Injected, Nemesis, why_too_few};
 use crate::cluster::{Cluster, Shape};
 use crate::net::Link;
 
@@ -46,7 +46,7 @@ impl Nemesis for Away {
     }
 
     fn unfit(&self, cluster: &Cluster) -> Option<String> {
-        (cluster.len() < 3).then(|| format!("needs at least 3 members, not {}", cluster.len()))
+        why_too_few(cluster, 3)
     }
 
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {

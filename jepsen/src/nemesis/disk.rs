@@ -109,6 +109,10 @@ impl Nemesis for Disk {
         why_no_disks(cluster)
     }
 
+    fn has_known_conditions(&self) -> bool {
+        self.how == How::Hang
+    }
+
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {
         let whom = *one_of(self.whom, rng);
         self.hit = whom.choose(cluster, rng).await?;

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::whom::one_of;
-use super::{Injected, Nemesis};
+use super::{Injected, Nemesis, why_too_few};
 use crate::cluster::Cluster;
 
 /// Removes a member with its data and then adds it again as a new one, or adds another member and then removes it.
@@ -20,7 +20,7 @@ pub struct Member {
 #[async_trait]
 impl Nemesis for Member {
     fn unfit(&self, cluster: &Cluster) -> Option<String> {
-        (cluster.len() < 3).then(|| format!("needs at least 3 members, not {}", cluster.len()))
+        why_too_few(cluster, 3)
     }
 
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {

@@ -1,5 +1,7 @@
 //! Combines several nemeses, and chooses one at random for each fault.
 
+use std::time::Instant;
+
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use rand::RngExt;
@@ -33,6 +35,10 @@ impl Nemesis for Mix {
         reasons.map(|reasons| format!("no nemesis of the mix fits: {}", reasons.join("; ")))
     }
 
+    fn has_known_conditions(&self) -> bool {
+        self.now.is_some_and(|at| self.parts[at].has_known_conditions())
+    }
+
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {
         let fit: Vec<usize> =
             (0..self.parts.len()).filter(|&at| self.parts[at].unfit(cluster).is_none()).collect();
@@ -40,6 +46,10 @@ impl Nemesis for Mix {
         let at = fit[rng.random_range(0..fit.len())];
         self.now = Some(at);
         self.parts[at].begin(cluster, rng).await
+    }
+
+    async fn hold(&mut self, cluster: &mut Cluster, until: Instant) -> Result<()> {
+        self.parts[self.now.context("nothing was begun")?].hold(cluster, until).await
     }
 
     async fn end(&mut self, cluster: &mut Cluster) -> Result<()> {

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use super::whom::{Whom, list, one_of};
-use super::{Injected, Nemesis};
+use super::{Injected, Nemesis, why_too_few};
 use crate::cluster::Cluster;
 use crate::net::Link;
 
@@ -55,7 +55,11 @@ impl Partition {
 #[async_trait]
 impl Nemesis for Partition {
     fn unfit(&self, cluster: &Cluster) -> Option<String> {
-        (cluster.len() < 3).then(|| format!("needs at least 3 members, not {}", cluster.len()))
+        why_too_few(cluster, 3)
+    }
+
+    fn has_known_conditions(&self) -> bool {
+        true
     }
 
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {

@@ -26,6 +26,10 @@ impl Nemesis for Pause {
         None
     }
 
+    fn has_known_conditions(&self) -> bool {
+        true
+    }
+
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {
         let whom = *one_of(self.whom, rng);
         self.paused = whom.choose(cluster, rng).await?;

@@ -5,6 +5,7 @@ use super::away::Away;
 use super::clock::{Clock, Which};
 use super::compact::Compact;
 use super::corrupt::{Corrupt, Files};
+use super::delay::Delay;
 use super::disk::{Disk, How as DiskHow};
 use super::few_descriptors::FewDescriptors;
 use super::full_restart::FullRestart;
@@ -12,9 +13,11 @@ use super::kill::Kill;
 use super::member::Member;
 use super::mix::Mix;
 use super::none::None;
+use super::partial::Partial;
 use super::partition::{Partition, SHAPES, Shape};
 use super::pause::Pause;
 use super::slow::{How, Slow};
+use super::slow_sync::{SlowFailover, SlowSync};
 use super::snapshot::Snapshot;
 use super::stopped_reader::StoppedReader;
 use super::transfer::Transfer;
@@ -41,7 +44,7 @@ pub const NAMES: &[(&str, &str, Make)] = &[
     ("pause-one", "SIGSTOP of any member", || Box::new(Pause::new(&[Whom::One]))),
     ("pause-leader", "SIGSTOP of the leader", || Box::new(Pause::new(&[Whom::Leader]))),
     ("pause-majority", "SIGSTOP of a majority", || Box::new(Pause::new(&[Whom::Majority]))),
-    ("partition", "one of the partitions below", || Box::new(Partition::new(SHAPES))),
+    ("partition", "one of the next five partitions", || Box::new(Partition::new(SHAPES))),
     ("partition-halves", "a majority and a minority cannot reach each other", || {
         Box::new(Partition::new(&[Shape::Halves]))
     }),
@@ -52,6 +55,17 @@ pub const NAMES: &[(&str, &str, Make)] = &[
     }),
     ("partition-one-way", "a member can only send, or only receive", || {
         Box::new(Partition::new(&[Shape::OneWay]))
+    }),
+    ("partition-partial", "five members: three stay connected, and each other link is cut or not", || {
+        Box::new(Partial::default())
+    }),
+    ("delay", "each direction of each link has its own delay, up to five election timeouts", || {
+        Box::new(Delay::new(false))
+    }),
+    ("delay-changing", "such delays change while messages are under way", || Box::new(Delay::new(true))),
+    ("slow-sync", "the syncs of some or all members are slow", || Box::new(SlowSync)),
+    ("slow-failover", "all links and syncs are slow, and the leader is killed", || {
+        Box::new(SlowFailover::default())
     }),
     ("slow", "links with delay and jitter", || Box::new(Slow::new(How::Slow))),
     ("lossy", "links that lose, repeat and reorder packets", || Box::new(Slow::new(How::Lossy))),

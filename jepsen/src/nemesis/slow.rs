@@ -57,6 +57,10 @@ impl Nemesis for Slow {
         (!cluster.has_packets()).then(|| "faults of packets need network namespaces".to_owned())
     }
 
+    fn has_known_conditions(&self) -> bool {
+        true
+    }
+
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {
         let link = self.link(rng);
         let all = cluster.all();

@@ -30,6 +30,16 @@ impl Link {
         reorder: 0.0,
     };
 
+    /// A link that only delays packets.
+    pub fn delayed(delay: Duration) -> Link {
+        Link { delay, ..Link::default() }
+    }
+
+    /// The longest delay of a packet; `None` if packets are lost or overtaken.
+    pub fn delay_max(&self) -> Option<Duration> {
+        (!self.cut && self.loss == 0.0 && self.reorder == 0.0).then_some(self.delay + self.jitter)
+    }
+
     /// Whether a proxy of byte streams can do this too, not only a switch of packets.
     pub fn works_on_streams(&self) -> bool {
         self.jitter.is_zero() && self.loss == 0.0 && self.duplicate == 0.0 && self.reorder == 0.0

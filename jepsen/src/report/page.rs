@@ -1,8 +1,9 @@
 //! Markdown tables of many runs, and their place in a page.
 //!
-//! The tables of a matrix replace the part of the page between
-//! `<!-- results: begin -->` and `<!-- results: end -->`. The table of mutants goes
-//! between the same marks with `mutants`. The rest of the page stays unchanged.
+//! The tables of a matrix go between `<!-- results: begin -->` and
+//! `<!-- results: end -->`. There they replace all tables of the same server,
+//! Quorate or etcd. The table of mutants goes between the same marks with
+//! `mutants`. The rest of the page stays unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -15,15 +16,18 @@ use super::summary::{Cell, Results, cells};
 use super::words::count;
 
 /// Writes the tables of all results below a directory into a page. Without results for a table, the old table stays.
-pub fn update(page: &Path, results: &Path) -> Result<()> {
+///
+/// `origin` is a paragraph about the runs, which follows the heading of each new table.
+pub fn update(page: &Path, results: &Path, origin: Option<&str>) -> Result<()> {
     let mut text = fs::read_to_string(page).with_context(|| format!("cannot read {}", page.display()))?;
     let (broken, whole): (Vec<_>, Vec<_>) =
         read(results)?.into_iter().partition(|results| results.mutant.is_some());
     if !whole.is_empty() {
-        text = replace(&text, "results", &tables(&whole)).with_context(|| page.display().to_string())?;
+        let new = |old: &str| other_servers(old, &whole) + &tables(&whole, origin);
+        text = replace(&text, "results", new).with_context(|| page.display().to_string())?;
     }
     if !broken.is_empty() {
-        text = replace(&text, "mutants", &mutants(&broken)).with_context(|| page.display().to_string())?;
+        text = replace(&text, "mutants", |_| mutants(&broken)).with_context(|| page.display().to_string())?;
     }
     fs::write(page, text).with_context(|| format!("cannot write {}", page.display()))
 }
@@ -49,15 +53,25 @@ pub fn read(dir: &Path) -> Result<Vec<Results>> {
 }
 
 /// The tables of each program: an overview and the details. Runs of mutants are left out.
-pub fn tables(results: &[Results]) -> String {
+pub fn tables(results: &[Results], origin: Option<&str>) -> String {
     let mut text = String::new();
     for (program, cells) in cells(results) {
         writeln!(text, "### {}\n", cell_text(&program)).expect("a String accepts all writes");
+        text.extend(origin.map(|origin| format!("{origin}\n\n")));
         text.push_str(&totals(&cells));
         text.push_str(&grid(&cells));
         text.push_str(&details(&cells));
     }
     text
+}
+
+/// The sections of the old tables whose server has no new results.
+fn other_servers(old: &str, results: &[Results]) -> String {
+    let renewed = |section: &str| {
+        results.iter().any(|it| it.run.program.split(' ').next() == section.split(' ').next())
+    };
+    let kept = old.split("\n### ").skip(1).filter(|section| !renewed(section));
+    kept.map(|section| format!("### {}\n\n", section.trim_end())).collect()
 }
 
 type Cells = BTreeMap<(String, String), Cell>;
@@ -219,11 +233,11 @@ fn marks(name: &str) -> [String; 2] {
     ["begin", "end"].map(|which| format!("<!-- {name}: {which} -->"))
 }
 
-fn replace(page: &str, name: &str, tables: &str) -> Result<String> {
+fn replace(page: &str, name: &str, new: impl FnOnce(&str) -> String) -> Result<String> {
     let [begin, end] = marks(name);
     let (before, rest) = page.split_once(&begin).with_context(|| format!("no line {begin}"))?;
-    let (_, after) = rest.split_once(&end).with_context(|| format!("no line {end} after {begin}"))?;
-    Ok(format!("{before}{begin}\n\n{}\n\n{end}{after}", tables.trim()))
+    let (old, after) = rest.split_once(&end).with_context(|| format!("no line {end} after {begin}"))?;
+    Ok(format!("{before}{begin}\n\n{}\n\n{end}{after}", new(old).trim()))
 }
 
 #[cfg(test)]
@@ -261,7 +275,7 @@ mod tests {
             results("register", "kill", &["stale-read"]),
             results("watch", "pause", &[]),
         ];
-        let text = tables(&all);
+        let text = tables(&all, None);
         assert!(text.starts_with("### quorate 0.1.0, 3 members\n"), "{text}");
         assert!(text.contains("3 runs, 9 minutes, 37,035 operations"), "{text}");
         assert!(text.contains("| nemesis | register | watch |\n|---|---:|---:|\n"), "{text}");
@@ -277,7 +291,7 @@ mod tests {
             results("reg|ister", "kill\nall", &["a|b"]),
             results("watch", "kill", &["watch-gap"]).of_mutant(mutant),
         ];
-        let text = tables(&all) + &mutants(&all);
+        let text = tables(&all, None) + &mutants(&all);
         let columns = |line: &str| line.replace("\\|", "").matches('|').count();
         let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).collect();
         assert!(rows.len() >= 9, "{text}");
@@ -302,7 +316,7 @@ mod tests {
             run(&["hash"]).of_mutant(mutant("skip-fsync")),
             run(&[]).of_mutant(Mutant::none()),
         ];
-        assert_eq!(tables(&all), "");
+        assert_eq!(tables(&all, None), "");
         let text = mutants(&all);
         assert!(text.contains("1 of 2 caught: watch 1."), "{text}");
         assert!(text.contains("1 runs of the same program had 0 anomalies"), "{text}");
@@ -325,13 +339,30 @@ mod tests {
         let text = serde_json::to_string(&results("set", "none", &[])).unwrap();
         fs::write(runs.join("results.json"), text).unwrap();
         for _ in 0..2 {
-            update(&page, &dir.path().join("runs")).unwrap();
+            update(&page, &dir.path().join("runs"), None).unwrap();
             let text = fs::read_to_string(&page).unwrap();
             assert!(text.starts_with(&format!("# Top\n\n{begin}\n\n### quorate")), "{text}");
             assert!(text.ends_with(&format!("</details>\n\n{end}\n\n{kept}")), "{text}");
             assert!(!text.contains("old"), "{text}");
         }
         fs::write(&page, "no place").unwrap();
-        assert!(update(&page, &dir.path().join("runs")).is_err());
+        assert!(update(&page, &dir.path().join("runs"), None).is_err());
+    }
+
+    #[test]
+    fn new_results_replace_only_the_tables_of_their_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let (page, [begin, end]) = (dir.path().join("RESULTS.md"), marks("results"));
+        let kept = format!("{begin}\n\n### etcd 3.7.3, 3 members\n\nkept\n\n");
+        fs::write(&page, format!("{kept}### quorate 0.0.9, 5 members\n\nold\n\n{end}")).unwrap();
+        let text = serde_json::to_string(&results("set", "none", &[])).unwrap();
+        fs::write(dir.path().join("results.json"), text).unwrap();
+        update(&page, dir.path(), Some("A command.")).unwrap();
+        let text = fs::read_to_string(&page).unwrap();
+        assert!(
+            text.starts_with(&format!("{kept}### quorate 0.1.0, 3 members\n\nA command.\n\n1 runs")),
+            "{text}"
+        );
+        assert!(!text.contains("old"), "{text}");
     }
 }

@@ -166,6 +166,7 @@ impl Script for Informer {
                     progress: true,
                     life: Some(life),
                     reconnect,
+                    member: None,
                 })
             }
             Some((key, revision)) => {

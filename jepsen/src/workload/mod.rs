@@ -9,6 +9,7 @@ mod append;
 mod kubernetes;
 mod lease;
 mod lock;
+mod probes;
 mod register;
 mod set;
 mod txn;
@@ -23,14 +24,16 @@ use rand::rngs::StdRng;
 
 use crate::cluster::Shape;
 use crate::history::{
-    Action, Answer, Body, Compare, Delete, Keys, Operand, Operation, Outcome, Pair, Put, Range, Relation,
-    Request, Txn,
+    Action, Answer, Body, Call, Compare, Delete, Keys, Operand, Operation, Outcome, Pair, Put, Range,
+    Relation, Request, Txn,
 };
 use crate::watcher::{Plan, all_keys};
 
+pub use probes::probing_load;
+
 /// All workloads.
-pub const NAMES: [&str; 9] =
-    ["register", "set", "append", "txn", "lease", "lock", "watch", "kubernetes", "users"];
+pub const NAMES: [&str; 11] =
+    ["register", "set", "append", "txn", "lease", "lock", "watch", "kubernetes", "users", "progress", "idle"];
 
 /// Finds a workload by its name.
 pub fn by_name(name: &str) -> Option<Box<dyn Workload>> {
@@ -44,6 +47,8 @@ pub fn by_name(name: &str) -> Option<Box<dyn Workload>> {
         "watch" => Box::new(watch::Watches),
         "kubernetes" => Box::new(kubernetes::Kubernetes),
         "users" => Box::new(users::Users::default()),
+        "progress" => Box::new(probes::Probes { writes: true }),
+        "idle" => Box::new(probes::Probes { writes: false }),
         _ => return None,
     })
 }
@@ -58,6 +63,16 @@ pub trait Workload: Send + Sync {
 
     /// Changes the settings of the cluster as the workload needs it.
     fn prepare(&self, _shape: &mut Shape) {}
+
+    /// The kinds of calls that each member gets all the time. If there are any, the run checks its progress.
+    fn probes(&self) -> &'static [Call] {
+        &[]
+    }
+
+    /// The only member that a client uses; by default it changes to another member after a failure.
+    fn member_of(&self, _client: u32) -> Option<usize> {
+        None
+    }
 
     /// The script of a client; clients are numbered from 0.
     fn script(&self, client: u32) -> Box<dyn Script>;

@@ -1,6 +1,6 @@
 //! Disks that are full, hang, fail, lose data or damage it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use jepsen::cluster::Cluster;
@@ -209,4 +209,31 @@ async fn damage_and_replace(cluster: &mut Cluster, nemesis: &mut dyn Nemesis, se
     );
     has_all(cluster, "k", 300).await?;
     Ok(fault.what)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_syncs_delay_writes() -> Result<()> {
+    let (_turn, mut cluster) = cluster_for("slow-sync").await?;
+    if is_unfit("slow-sync", &cluster) {
+        return Ok(());
+    }
+    let sync_time = Duration::from_millis(150);
+    cluster.slow_down(Duration::ZERO, sync_time)?;
+    let began = Instant::now();
+    put_some(&cluster, "k", 3).await?;
+    ensure!(began.elapsed() >= sync_time * 3, "three writes took only {:?}", began.elapsed());
+    cluster.heal_environments()?;
+    let slow = |cluster: &Cluster| {
+        let is_slow =
+            |&at: &usize| cluster.with_disk(at, |disk| disk.sync_time()).ok() != Some(Some(Duration::ZERO));
+        cluster.all().into_iter().filter(is_slow).count()
+    };
+    let (mut nemesis, fault) = begin("slow-sync", 1, &mut cluster).await?;
+    ensure!(slow(&cluster) > 0, "{fault:?}");
+    nemesis.end(&mut cluster).await?;
+    let (mut nemesis, fault) = begin("slow-failover", 1, &mut cluster).await?;
+    ensure!(cluster.asleep().len() == 1, "{fault:?}");
+    nemesis.end(&mut cluster).await?;
+    ensure!(slow(&cluster) == 0);
+    has_recovered(&mut cluster).await
 }

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use jepsen::cluster::Cluster;
 use jepsen::net::{CLIENTS, Link};
 use tests::skipped;
@@ -144,4 +144,51 @@ fn total(cluster: &Cluster, of: impl Fn(jepsen::net::Counts) -> u64) -> u64 {
     let places: Vec<usize> = cluster.all().into_iter().chain([CLIENTS]).collect();
     let ways = places.iter().flat_map(|&from| places.iter().map(move |&to| (from, to)));
     ways.map(|(from, to)| of(cluster.link_counts(from, to).unwrap_or_default())).sum()
+}
+
+/// The checker of progress trusts the recorded conditions, so they must be the real ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delays_and_partial_partitions_are_as_recorded() -> Result<()> {
+    let (_turn, mut cluster) = cluster(5).await?;
+    if !needs_packets(&cluster) {
+        return Ok(());
+    }
+    for (name, seed) in [("delay", 1), ("partition-partial", 1)] {
+        let (mut nemesis, fault) = begin(name, seed, &mut cluster).await?;
+        cluster.note_conditions();
+        let recorded = cluster.conditions(Instant::now()).pop().context("they were just recorded")?;
+        let mut faulty = 0;
+        for (a, b) in cluster.pairs() {
+            let round_trip = recorded.delays[a][b]
+                .zip(recorded.delays[b][a])
+                .map(|(to, fro)| Duration::from_nanos(to + fro));
+            faulty += usize::from(round_trip != Some(Duration::ZERO));
+            match (round_trip, connect(&cluster, a, b)) {
+                (Some(round_trip), Some(took)) => {
+                    ensure!(took >= round_trip, "{fault:?}: {a}–{b} took {took:?}")
+                }
+                (None, Some(_)) => bail!("{fault:?}: {a}–{b} is not cut"),
+                (Some(Duration::ZERO), None) => {
+                    ensure!(recorded.syncs[b].is_none(), "{fault:?}: {a}–{b} is cut")
+                }
+                (_, None) => {}
+            }
+        }
+        ensure!(faulty > 0, "{fault:?} changes no link");
+        nemesis.end(&mut cluster).await?;
+        has_recovered(&mut cluster).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changing_delays_change_during_the_fault() -> Result<()> {
+    let (_turn, mut cluster) = cluster(3).await?;
+    let (mut nemesis, _) = begin("delay-changing", 1, &mut cluster).await?;
+    let began = Instant::now();
+    nemesis.hold(&mut cluster, began + Duration::from_secs(4)).await?;
+    let recorded = cluster.conditions(began);
+    ensure!(recorded.windows(2).filter(|pair| pair[0].delays != pair[1].delays).count() >= 2, "{recorded:?}");
+    nemesis.end(&mut cluster).await?;
+    has_recovered(&mut cluster).await
 }
