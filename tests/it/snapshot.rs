@@ -130,7 +130,7 @@ impl Content {
 
 /// Watches all keys from revision `from` to revision `to`. Returns the key and the revision of each event, or the
 /// compacted revision if the server cancels the watch.
-async fn watched(client: &Client, from: i64, to: i64) -> Result<Result<Vec<(Bytes, i64)>, i64>> {
+pub async fn watched(client: &Client, from: i64, to: i64) -> Result<Result<Vec<(Bytes, i64)>, i64>> {
     let create = pb::WatchCreateRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
@@ -157,7 +157,7 @@ async fn watched(client: &Client, from: i64, to: i64) -> Result<Result<Vec<(Byte
 }
 
 /// Requests a snapshot, checks the messages of the stream, and returns the file.
-async fn stream(client: &Client) -> Result<Vec<u8>> {
+pub async fn stream(client: &Client) -> Result<Vec<u8>> {
     let mut answers = client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await?.into_inner();
     let mut chunks = Vec::new();
     while let Some(chunk) = answers.message().await? {

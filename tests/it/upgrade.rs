@@ -1,6 +1,9 @@
 //! Clusters with members of two builds, as during an upgrade.
 //!
 //! Builds from before authentication do not know users and roles. `OLDER_ETCD_BIN` names the program of such a build.
+//! The rolling upgrade from the last release is in `cluster/rolling.rs`.
+
+mod stored;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -21,6 +24,9 @@ use tonic::{Code, Status};
 
 use crate::program;
 use crate::script::three_members;
+
+/// The error of a request without credentials while authentication is on.
+const NO_USER: &str = "etcdserver: user name is empty";
 
 /// Simulates the peer port of a build without authentication. It answers probes, and refuses all other calls.
 struct OlderPeer {
@@ -90,7 +96,7 @@ async fn refuses_users(client: &Client, older: &[&str]) -> Result<()> {
 
 /// Repeats a call until it succeeds, because elections interrupt a busy cluster. If an earlier try without an answer
 /// has succeeded, the call fails with the error `done`.
-async fn repeated<T>(done: &str, call: impl AsyncFn() -> Result<T, Status>) -> Result<()> {
+pub async fn repeated<T>(done: &str, call: impl AsyncFn() -> Result<T, Status>) -> Result<()> {
     let attempt = || async {
         match call().await {
             Err(status) if status.message() == done => Ok(()),
@@ -103,20 +109,29 @@ async fn repeated<T>(done: &str, call: impl AsyncFn() -> Result<T, Status>) -> R
     eventually("a call succeeds", attempt).await
 }
 
+/// Adds a user with the role `root` and the password `pw`.
+pub async fn add_root(client: &Client, name: &str) -> Result<()> {
+    repeated("etcdserver: user name already exists", async || add_user(client, name).await).await?;
+    let role = pb::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() };
+    repeated("", async || client.auth.clone().user_grant_role(role.clone()).await).await
+}
+
+/// Enables authentication. The user `root` must exist.
+pub async fn enable_authentication(client: &Client) -> Result<()> {
+    repeated(NO_USER, async || client.auth.clone().auth_enable(pb::AuthEnableRequest {}).await).await
+}
+
 /// Enables authentication, and writes as `root` through each member. Returns `root`.
 async fn use_authentication(cluster: &Cluster) -> Result<Caller> {
     let client = cluster.client(0);
-    repeated("etcdserver: user name already exists", async || add_user(&client, "root").await).await?;
-    let role = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    repeated("", async || client.auth.clone().user_grant_role(role.clone()).await).await?;
-    let no_user = "etcdserver: user name is empty";
-    repeated(no_user, async || client.auth.clone().auth_enable(pb::AuthEnableRequest {}).await).await?;
+    add_root(&client, "root").await?;
+    enable_authentication(&client).await?;
     let root = eventually("a login", || async { Ok(client.log_in("root", "pw").await?) }).await?;
     for client in cluster.clients() {
         let put = pb::PutRequest { key: "by root".into(), ..Default::default() };
         repeated("", async || client.kv.clone().put(root.request(put.clone())).await).await?;
         let refused = client.put("by nobody", "").await.err().context("nobody may write")?;
-        ensure!(refused.message() == no_user, "{refused:?}");
+        ensure!(refused.message() == NO_USER, "{refused:?}");
     }
     Ok(root)
 }

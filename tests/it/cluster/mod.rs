@@ -13,6 +13,7 @@ mod membership;
 mod metrics;
 mod partition;
 mod peers;
+mod rolling;
 mod slow_links;
 mod watcher;
 
@@ -61,7 +62,7 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str
 }
 
 /// Makes a member the leader, and waits until all members know.
-async fn move_leader(cluster: &mut Cluster, to: usize) -> Result<()> {
+pub async fn move_leader(cluster: &mut Cluster, to: usize) -> Result<()> {
     let target_id = cluster.id(to).await?;
     for _ in 0..50 {
         let leader = cluster.leader().await?;

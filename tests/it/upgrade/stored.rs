@@ -1,0 +1,267 @@
+//! Data that released builds have stored opens whole.
+//!
+//! Each file in `testdata/stored` was written by the real server of a release, and contains:
+//!
+//! | path | content |
+//! |---|---|
+//! | `m0`, `m1`, `m2` | the data directories of a killed cluster. The logs are purged, and have entries that the states lack. `m2` has received a state. The last entry of `m0` is not committed |
+//! | `snapshot.db` | a snapshot |
+//! | `archive` | from format 2 on: the continuous archive |
+//! | `data.txt`, `members.txt` | the responses of that release about keys, history, leases and members |
+//!
+//! From format 2 on, the cluster also has a quota and users, so its log has version 3.
+
+use std::fmt::Write;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb as pb;
+use proto::insight::SetQuotaRequest;
+use proto::insight::quota_client::QuotaClient;
+use tests::{Caller, Client, Cluster, Member, Options, Program, Shape, eventually};
+use tokio::time::timeout;
+
+use super::{NO_USER, add_root, disable, enable_authentication};
+use crate::archive::archived;
+use crate::cluster::catch_up::{ENTRIES, fill};
+use crate::cluster::move_leader;
+use crate::program;
+use crate::script::{grant, three_members};
+use crate::snapshot::{stream, watched};
+
+/// The first format with users, a quota of the cluster and the archive.
+const WITH_ARCHIVE: u32 = 2;
+const QUOTA: i64 = 3 << 30;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_format_1_opens_whole() -> Result<()> {
+    opens_whole(1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_format_2_opens_whole() -> Result<()> {
+    opens_whole(2).await
+}
+
+async fn opens_whole(format: u32) -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let (dir, archive) = (dir.path(), dir.path().join("archive"));
+    run(Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(fixture(format)).arg("-C").arg(dir))?;
+    let identity = fs::read_to_string(dir.join("m0/member/quorate-format"))?;
+    ensure!(identity.starts_with(&format!("format {format}\n")), "{identity}");
+    let expected = fs::read_to_string(dir.join("data.txt"))?;
+    let revision: i64 = expected.lines().next().context("the first line is the revision")?.parse()?;
+
+    restores(&dir.join("snapshot.db"), &[], &expected, revision).await.context("the snapshot")?;
+    if format >= WITH_ARCHIVE {
+        let flags = ["--to-revision", &revision.to_string()];
+        restores(&archive, &flags, &expected, revision).await.context("the archive")?;
+    }
+
+    let mut cluster = prepare(program(), format, dir).await?;
+    // The second start reads the files that the first one has converted or continued.
+    for start in 1..=2 {
+        start_all(&mut cluster).await?;
+        if format >= WITH_ARCHIVE && start == 1 {
+            let client = cluster.client(1);
+            let root = eventually("a login", || async { Ok(client.log_in("root", "pw").await?) }).await?;
+            let refused = client.put("by nobody", "").await.err().context("authentication is off")?;
+            ensure!(refused.message() == NO_USER, "{refused:?}");
+            disable(&client, &root).await?;
+        }
+        for (at, client) in cluster.clients().iter().enumerate() {
+            let place = format!("member {at} after start {start}");
+            same(&eventually(&place, || describe(client, revision)).await?, &expected)
+                .context(place.clone())?;
+            same(&members(client).await?, &fs::read_to_string(dir.join("members.txt"))?).context(place)?;
+            let last = eventually("a write", || async { Ok(client.put("new", "").await?.revision) }).await?;
+            if format >= WITH_ARCHIVE {
+                ensure!(client.status().await?.db_size_quota == QUOTA);
+                let branches = archived(&archive, 1, last).await?;
+                ensure!(branches.len() == 1, "the archive does not continue: {branches:?}");
+            }
+        }
+        if start == 1 {
+            kill_all(&mut cluster).await?;
+        }
+    }
+    cluster.finish().await
+}
+
+/// Checks that a member that is restored from a snapshot or an archive has the expected data.
+async fn restores(source: &Path, flags: &[&str], expected: &str, revision: i64) -> Result<()> {
+    let mut member = Member::prepare(Options::new(program()))?;
+    run(member.restore(&Program::etcdutl(), source).args(flags))?;
+    member.start_again().await?;
+    same(&describe(&member.connect().await?, revision).await?, expected)
+}
+
+/// Writes the file of a format. Run it once for each release that stores data in a new way, and commit the file.
+#[ignore = "writes a file in testdata with the server in RELEASED_ETCD_BIN, whose format is in STORED_FORMAT"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_stored_data() -> Result<()> {
+    let released = std::env::var_os("RELEASED_ETCD_BIN").context("RELEASED_ETCD_BIN is not set")?;
+    let format: u32 = std::env::var("STORED_FORMAT").context("STORED_FORMAT")?.parse()?;
+    let dir = tempfile::tempdir()?;
+    let (dir, archive) = (dir.path(), dir.path().join("archive"));
+    if format >= WITH_ARCHIVE {
+        fs::create_dir(&archive)?;
+    }
+    let mut cluster = prepare(Program::at(released.into(), true), format, dir).await?;
+    start_all(&mut cluster).await?;
+    move_leader(&mut cluster, 0).await?;
+    let client = cluster.client(0);
+    let compacted = change_keys(&client, 1).await?;
+    cluster[2].kill().await?;
+    for part in 0..2 {
+        fill(std::slice::from_ref(&client), part * ENTRIES, ENTRIES, 8).await?;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    }
+    cluster[2].start_again().await?;
+    eventually("member 2 catches up", || async { Ok(cluster.client(2).count("fill/").await?) }).await?;
+    ensure!(cluster[0].log().contains("sending database snapshot"), "no state was sent");
+    client.kv.clone().compact(pb::CompactionRequest { revision: compacted, physical: true }).await?;
+    // A member that stops saves its state. So the later entries are only in its log.
+    for at in 0..3 {
+        cluster[at].terminate().await?;
+    }
+    start_all(&mut cluster).await?;
+    move_leader(&mut cluster, 0).await?;
+    let revision = change_keys(&client, 2).await?;
+
+    fs::write(dir.join("data.txt"), describe(&client, revision).await?)?;
+    fs::write(dir.join("members.txt"), members(&client).await?)?;
+    fs::write(dir.join("snapshot.db"), stream(&client).await?)?;
+    let mut caller = Caller::nobody();
+    if format >= WITH_ARCHIVE {
+        QuotaClient::new(client.channel.clone()).set_quota(SetQuotaRequest { bytes: QUOTA }).await?;
+        archived(&archive, 1, revision).await?;
+        add_root(&client, "root").await?;
+        enable_authentication(&client).await?;
+        caller = client.log_in("root", "pw").await?;
+    }
+    cluster[1].kill().await?;
+    cluster[2].kill().await?;
+    let put = caller.request(pb::PutRequest { key: "not committed".into(), ..Default::default() });
+    ensure!(timeout(Duration::from_millis(500), client.kv.clone().put(put)).await.is_err());
+    cluster[0].kill().await?;
+    cluster.hide_logs();
+    let mut tar = Command::new("tar");
+    // The diagnostic output of RocksDB and the reserved space are large, and no part of the data.
+    tar.args(["--exclude=LOG", "--exclude=LOG.old.*", "--exclude=reserve"]);
+    run(tar.args(["--sparse", "--sort=name", "-czf"]).arg(fixture(format)).arg("-C").arg(dir).arg("."))
+}
+
+/// Puts, overwrites and deletes keys, with leases and in a transaction. Returns the last revision.
+async fn change_keys(client: &Client, round: i64) -> Result<i64> {
+    let (kept, revoked) = (round, round + 100);
+    grant(client, &[kept, revoked]).await?;
+    let put = |key: &str, lease| {
+        let value = format!("{key} in round {round}").into();
+        pb::PutRequest { key: format!("{key}/{round}").into(), value, lease, ..Default::default() }
+    };
+    let mut kv = client.kv.clone();
+    for (key, lease) in [("twice", 0), ("twice", 0), ("deleted", 0), ("leased", kept), ("revoked", revoked)] {
+        kv.put(put(key, lease)).await?;
+    }
+    let delete = pb::DeleteRangeRequest { key: format!("deleted/{round}").into(), ..Default::default() };
+    let requests = [
+        pb::request_op::Request::RequestPut(put("txn", 0)),
+        pb::request_op::Request::RequestDeleteRange(delete),
+    ];
+    let success = requests.map(|request| pb::RequestOp { request: Some(request) }).to_vec();
+    kv.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+    client.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id: revoked }).await?;
+    Ok(client.put(b"bytes/\xff\x00".as_slice(), (0..=255).collect::<Vec<u8>>()).await?.revision)
+}
+
+/// The hash, the keys and the history at a revision, and the leases.
+async fn describe(client: &Client, revision: i64) -> Result<String> {
+    let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
+    let pairs = client.kv.clone().range(all).await?.into_inner().kvs;
+    let pb::HashKvResponse { hash, compact_revision, .. } = client.hash_kv(revision).await?;
+    let mut text = format!("{revision}\nhash {hash}, compacted at {compact_revision}\n");
+    for pair in pairs {
+        let numbers = [pair.create_revision, pair.mod_revision, pair.version, pair.lease];
+        writeln!(text, "key {} = {} {numbers:?}", pair.key.escape_ascii(), pair.value.escape_ascii())?;
+    }
+    let events =
+        watched(client, compact_revision + 1, revision).await?.ok().context("the history is compacted")?;
+    for (key, at) in events.iter().filter(|(_, at)| *at <= revision) {
+        writeln!(text, "event {at} {}", key.escape_ascii())?;
+    }
+    let mut leases = client.lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner().leases;
+    leases.sort_by_key(|lease| lease.id);
+    for lease in leases {
+        let request = pb::LeaseTimeToLiveRequest { id: lease.id, keys: true };
+        let lease = client.lease.clone().lease_time_to_live(request).await?.into_inner();
+        writeln!(text, "lease {} of {} s: {:?}", lease.id, lease.granted_ttl, lease.keys)?;
+    }
+    Ok(text)
+}
+
+async fn members(client: &Client) -> Result<String> {
+    let members = eventually("the members", || async { Ok(client.members(true).await?.members) }).await?;
+    let line =
+        |it: &pb::Member| format!("{:x} {} {:?} learner: {}\n", it.id, it.name, it.peer_ur_ls, it.is_learner);
+    Ok(members.iter().map(line).collect())
+}
+
+fn same(found: &str, expected: &str) -> Result<()> {
+    let first = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
+    let counts = [found, expected].map(|text| text.lines().count());
+    ensure!(found == expected, "found and expected: {counts:?} lines, first difference {first:?}");
+    Ok(())
+}
+
+/// Three members on the directories in `dir`. Their peer URLs are part of the stored data, so they are fixed: each format
+/// has its own loopback addresses.
+async fn prepare(program: Program, format: u32, dir: &Path) -> Result<Cluster> {
+    let mut shape =
+        Shape { program, ..three_members() }.arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10");
+    if format >= WITH_ARCHIVE {
+        shape = shape.arg(format!("--archive=file://{}", dir.join("archive").display()));
+        shape = shape.arg("--archive-interval=200ms").arg("--bcrypt-cost=4");
+    }
+    let mut cluster = Cluster::prepare(shape).await?;
+    let url = |at: usize| format!("http://127.77.{format}.{}:11380", at + 1);
+    for at in 0..3 {
+        let options = cluster[at].options_mut();
+        options.data_dir = Some(dir.join(format!("m{at}")));
+        options.peer_url = Some(url(at));
+        options.initial_cluster = Some(format!("m0={},m1={},m2={}", url(0), url(1), url(2)));
+        options.args.push(format!("--listen-peer-urls={}", url(at)));
+    }
+    Ok(cluster)
+}
+
+async fn start_all(cluster: &mut Cluster) -> Result<()> {
+    (0..3).try_for_each(|at| cluster[at].spawn())?;
+    for at in 0..3 {
+        cluster[at].ready().await?;
+    }
+    Ok(())
+}
+
+async fn kill_all(cluster: &mut Cluster) -> Result<()> {
+    for at in 0..3 {
+        cluster[at].kill().await?;
+    }
+    Ok(())
+}
+
+fn fixture(format: u32) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("it/testdata/stored/format-{format}.tar.gz"))
+}
+
+fn run(command: &mut Command) -> Result<()> {
+    let output = command.output()?;
+    ensure!(output.status.success(), "{command:?}: {output:?}");
+    Ok(())
+}
