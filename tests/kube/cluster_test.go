@@ -42,12 +42,6 @@ func TestCluster(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	c := startCluster(t)
-	failed := true
-	defer func() {
-		if failed || t.Failed() {
-			c.printLogs(t)
-		}
-	}()
 	client := kubernetes.NewForConfigOrDie(c.config)
 	before := list(t, ctx, client, metav1.ListOptions{LabelSelector: createdByUs})
 	seen := follow(ctx, client, before.ResourceVersion)
@@ -97,7 +91,6 @@ func TestCluster(t *testing.T) {
 	seen.check(t, ctx, client)
 	t.Logf("%d writes acknowledged, all there; each of %d objects was seen once, over %d watches",
 		load.acknowledged.Load(), len(seen.added), seen.watches)
-	failed = false
 }
 
 func startCluster(t *testing.T) *cluster {
@@ -146,6 +139,11 @@ func startCluster(t *testing.T) *cluster {
 	c.admin = c.dial(t, c.urls)
 	t.Cleanup(func() { c.admin.Close() })
 	c.startAPIServer(t, c.urls, "--etcd-compaction-interval=5m")
+	t.Cleanup(func() {
+		if t.Failed() {
+			c.printLogs(t)
+		}
+	})
 	return c
 }
 

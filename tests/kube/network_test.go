@@ -1,22 +1,25 @@
 package kube
 
 import (
+	"bytes"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 )
 
-// network has a TCP proxy in front of each member's peer port, so that it can isolate members without root. /proc shows
-// which member opened a connection.
+// network has a TCP proxy in front of each member's peer port, so that it can delay and isolate members without root.
+// /proc shows which member opened a connection.
 type network struct {
 	mutex   sync.Mutex
 	changed *sync.Cond
 	alone   int // the isolated member, or -1
 	members []*process
+	delay   atomic.Int64 // of all bytes, in each direction; a time.Duration
 }
 
 func newNetwork() *network {
@@ -32,6 +35,9 @@ func (n *network) isolate(member int) {
 	n.alone = member
 	n.changed.Broadcast()
 }
+
+// moveApart gives all connections between members this round trip from now on.
+func (n *network) moveApart(roundTrip time.Duration) { n.delay.Store(int64(roundTrip / 2)) }
 
 // wait returns when bytes may pass between two members.
 func (n *network) wait(from, to int) {
@@ -64,6 +70,8 @@ func (n *network) carry(inbound net.Conn, to, port int) {
 	defer inbound.Close()
 	from := n.dialler(inbound.RemoteAddr().(*net.TCPAddr).Port, to)
 	n.wait(from, to)
+	// TCP's handshake takes a round trip.
+	time.Sleep(2 * time.Duration(n.delay.Load()))
 	outbound, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 	if err != nil {
 		return
@@ -72,23 +80,41 @@ func (n *network) carry(inbound net.Conn, to, port int) {
 	ended := make(chan struct{}, 2)
 	for _, way := range [][2]net.Conn{{inbound, outbound}, {outbound, inbound}} {
 		go func() {
-			buffer := make([]byte, 64<<10)
-			for {
-				length, err := way[0].Read(buffer)
-				n.wait(from, to)
-				if length > 0 {
-					if _, err := way[1].Write(buffer[:length]); err != nil {
-						break
-					}
-				}
-				if err == io.EOF || err != nil {
-					break
-				}
-			}
+			n.forward(way[0], way[1], from, to)
 			ended <- struct{}{}
 		}()
 	}
 	<-ended
+}
+
+// forward copies the bytes of one direction, each after the delay, until either end fails.
+func (n *network) forward(source, target net.Conn, from, to int) {
+	type chunk struct {
+		bytes []byte // empty at the end of the source
+		due   time.Time
+	}
+	// When this queue is full, the sender waits.
+	transit, done := make(chan chunk, 256), make(chan struct{})
+	defer close(done)
+	go func() {
+		buffer := make([]byte, 64<<10)
+		for length := -1; length != 0; {
+			// A TCP connection returns either bytes or an error.
+			length, _ = source.Read(buffer)
+			select {
+			case transit <- chunk{bytes.Clone(buffer[:length]), time.Now().Add(time.Duration(n.delay.Load()))}:
+			case <-done:
+				return
+			}
+		}
+	}()
+	for next := range transit {
+		time.Sleep(time.Until(next.due))
+		n.wait(from, to)
+		if _, err := target.Write(next.bytes); err != nil || len(next.bytes) == 0 {
+			return
+		}
+	}
 }
 
 // dialler returns the index of the member whose process has the socket with this local port, or `to` if no member has
