@@ -59,19 +59,23 @@ impl Disk {
         Disk { how, whom, hit: Vec::new() }
     }
 
+    /// The number of refused writes of each disk with the fault, since the disk was mounted.
+    fn refused(&self, cluster: &Cluster) -> Result<Vec<u64>> {
+        self.hit.iter().map(|&at| cluster.with_disk(at, |disk| disk.refused())).collect()
+    }
+
     /// Writes large entries until all members with a full disk have ended, or until the cluster has no quorum
     /// and a write has failed on a full disk; describes the result.
-    async fn fill(&self, cluster: &mut Cluster) -> Result<String> {
+    ///
+    /// `before` has the numbers of refused writes before this fault.
+    async fn fill(&self, cluster: &mut Cluster, before: &[u64]) -> Result<String> {
         let began = Instant::now();
         let mut entries = 0;
         loop {
             let awake = cluster.awake();
             let mut up = self.hit.iter().filter(|at| awake.contains(at)).count();
-            let refused: Vec<u64> = self
-                .hit
-                .iter()
-                .map(|&at| cluster.with_disk(at, |disk| disk.refused()))
-                .collect::<Result<_>>()?;
+            let refused: Vec<u64> =
+                self.refused(cluster)?.iter().zip(before).map(|(now, before)| now - before).collect();
             // Without a quorum nothing more is written, so no other disk can get full.
             if awake.len() <= cluster.len() / 2 && refused.iter().any(|times| *times > 0) {
                 up = 0;
@@ -116,6 +120,7 @@ impl Nemesis for Disk {
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {
         let whom = *one_of(self.whom, rng);
         self.hit = whom.choose(cluster, rng).await?;
+        let before = self.refused(cluster)?;
         for &at in &self.hit {
             if self.how != How::Hang {
                 // A member may end when its disk is full or fails.
@@ -129,7 +134,7 @@ impl Nemesis for Disk {
         }
         let mut what = list(&self.hit);
         if self.how == How::Full {
-            what = format!("{what}; {}", self.fill(cluster).await?);
+            what = format!("{what}; {}", self.fill(cluster, &before).await?);
         }
         Ok(Injected::new(format!("disk-{}", self.how.name()), what))
     }
