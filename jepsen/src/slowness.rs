@@ -7,11 +7,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::tests::Program;
 use anyhow::{Context, Result, bail};
 use futures::future::join_all;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tests::Program;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -76,13 +76,13 @@ struct Judge<'a> {
 impl Judge<'_> {
     /// Finds waits beyond the bound at a member of a sound majority. Gives the longest wait.
     fn check_waits(&self, period: &Period, member: usize, check: &mut Check) -> Nanos {
-        let excuses = self.excuses(period, member);
+        let duties = self.duties(period, member);
         let mut longest = 0;
         for &call in &self.circumstances.calls {
             let waits = self.waits(member, call);
-            let owed = excuses
-                .windows(2)
-                .flat_map(|owed| waits.iter().map(|&(from, to)| (from.max(owed[0]), to.min(owed[1]))));
+            let owed = duties
+                .iter()
+                .flat_map(|duty| waits.iter().map(|&(from, to)| (from.max(duty.0), to.min(duty.1))));
             let Some((from, to)) = owed.filter(|(from, to)| from < to).max_by_key(|(from, to)| to - from)
             else {
                 continue;
@@ -161,9 +161,9 @@ impl Judge<'_> {
         (period.from <= since && to < period.to && !stalled).then_some(since)
     }
 
-    /// The moments from which a member has the whole bound again, in order, with both ends of the period: a leader out of
-    /// its reach served a read, or the machine had stalled for an election timeout.
-    fn excuses(&self, period: &Period, member: usize) -> Vec<Nanos> {
+    /// The parts of a period in which a member must serve. A part ends when a leader out of the member's reach serves a
+    /// read, or when the machine stalls for an election timeout.
+    fn duties(&self, period: &Period, member: usize) -> Vec<(Nanos, Nanos)> {
         let led = |leader: usize, at: Nanos| {
             let mut roles = self.circumstances.roles.iter().rev();
             roles.find(|role| role.member == leader && role.at <= at).is_some_and(|role| role.leads)
@@ -173,12 +173,16 @@ impl Judge<'_> {
         let served = reads.filter(|read| succeeded(read) && led(read.member, read.returned));
         let stalls =
             self.circumstances.stalls.iter().filter(|(began, ended)| ended - began >= self.timeouts(1));
-        let mut excuses: Vec<Nanos> = served.map(|read| read.returned).collect();
-        excuses.extend(stalls.flat_map(|&(began, ended)| [began, ended]));
-        excuses.retain(|at| (period.from..period.to).contains(at));
-        excuses.extend([period.from, period.to]);
+        let mut excuses: Vec<_> = served.map(|read| (read.returned, read.returned)).collect();
+        excuses.extend(stalls.copied().chain([(period.to, period.to)]));
         excuses.sort_unstable();
-        excuses
+        let mut from = period.from;
+        let before = |(began, ended): (Nanos, Nanos)| {
+            let duty = (from, began.min(period.to));
+            from = from.max(ended);
+            duty
+        };
+        excuses.into_iter().map(before).filter(|(from, to)| from < to).collect()
     }
 
     /// The periods in which clients of a member waited for the next success of a kind of call.
