@@ -18,6 +18,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use proto::etcdserverpb as pb;
 use proto::insight::SetQuotaRequest;
 use proto::insight::quota_client::QuotaClient;
@@ -119,6 +120,12 @@ async fn write_stored_data() -> Result<()> {
     let client = cluster.client(0);
     let compacted = change_keys(&client, 1).await?;
     cluster[2].kill().await?;
+    // The release of format 1 keeps 10,000 entries in its log. These entries change nothing.
+    for _ in 0..if format == 1 { 100 } else { 0 } {
+        let delete = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+        try_join_all((0..100).map(|_| async { client.kv.clone().delete_range(delete.clone()).await }))
+            .await?;
+    }
     for part in 0..2 {
         fill(std::slice::from_ref(&client), part * ENTRIES, ENTRIES, 8).await?;
         tokio::time::sleep(Duration::from_secs(3)).await;
