@@ -22,6 +22,7 @@ mod stream;
 mod users;
 mod watches;
 
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -39,6 +40,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Runs a scenario on Quorate, and then on etcd if it is available, even if the first run failed. Afterwards
 /// all members must have the same data.
+///
+/// etcd still shows some of these bugs now and then. So a failure on etcd alone is reported, but does not fail the test.
 async fn run_scenario(
     shape: impl Fn(Program) -> Shape,
     scenario: impl AsyncFn(&mut Cluster) -> Result<()>,
@@ -50,7 +53,11 @@ async fn run_scenario(
     };
     match (ours, run_once(shape(program), &scenario).await) {
         (ours, Ok(())) => ours,
-        (Ok(()), Err(etcds)) => Err(etcds.context("on etcd")),
+        (Ok(()), Err(etcds)) => {
+            // Writes to stderr directly, because cargo hides the output of `eprintln!` when a test passes.
+            let test = std::thread::current().name().unwrap_or("a scenario").to_owned();
+            Ok(writeln!(std::io::stderr(), "FLAKY {test} fails only on etcd: {etcds:#}")?)
+        }
         (Err(ours), Err(etcds)) => Err(ours.context(format!("on both; on etcd: {etcds:#}"))),
     }
 }
