@@ -23,39 +23,7 @@ use crate::report::summary::Results;
 use crate::run::{Settings, Unfit, version};
 use crate::{nemesis, say, workload};
 
-/// The nemeses of the full matrix. If a nemesis has variants, this is the one that uses all of them.
-const FULL: [&str; 28] = [
-    "none",
-    "kill",
-    "pause",
-    "partition",
-    "partition-partial",
-    "delay",
-    "delay-changing",
-    "slow-sync",
-    "slow-failover",
-    "slow",
-    "lossy",
-    "clock-wall",
-    "member",
-    "transfer",
-    "compact",
-    "snapshot",
-    "away",
-    "stopped-reader",
-    "few-descriptors",
-    "disk-full",
-    "full-restart",
-    "disk-hang",
-    "disk-fail",
-    "unsynced",
-    "unsynced-all",
-    "corrupt-log",
-    "corrupt-data",
-    "mix",
-];
-/// The nemeses of the full matrix for the workloads that check progress. During the faults of the others, the checker
-/// demands nothing.
+/// The nemeses of the full matrix for all workloads. If a nemesis has variants, this is the one that uses all of them.
 const PROBED: [&str; 11] = [
     "none",
     "kill",
@@ -68,6 +36,26 @@ const PROBED: [&str; 11] = [
     "slow-failover",
     "slow",
     "disk-hang",
+];
+/// Its further nemeses. The workloads that check progress skip them: the checker would demand little during these faults.
+const UNPROBED: [&str; 17] = [
+    "lossy",
+    "clock-wall",
+    "member",
+    "transfer",
+    "compact",
+    "snapshot",
+    "away",
+    "stopped-reader",
+    "few-descriptors",
+    "disk-full",
+    "full-restart",
+    "disk-fail",
+    "unsynced",
+    "unsynced-all",
+    "corrupt-log",
+    "corrupt-data",
+    "mix",
 ];
 /// The shortest time of a cell that checks progress. One lasting fault fits into it, with the longest election timeout.
 const PROBING_TIME_MIN: Duration = Duration::from_secs(32);
@@ -141,8 +129,8 @@ impl Matrix {
     /// Every workload under every kind of nemesis.
     pub fn full(seconds: u64) -> Matrix {
         let cells = workload::NAMES.iter().flat_map(|workload| {
-            let nemeses: &[&str] = if probes(workload) { &PROBED } else { &FULL };
-            nemeses.iter().map(|nemesis| ((*workload).to_owned(), (*nemesis).to_owned()))
+            let further: &[&str] = if probes(workload) { &[] } else { &UNPROBED };
+            PROBED.iter().chain(further).map(|nemesis| ((*workload).to_owned(), (*nemesis).to_owned()))
         });
         Matrix { cells: cells.collect(), seconds }
     }
