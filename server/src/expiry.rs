@@ -89,6 +89,7 @@ async fn revoke_expired(node: &Node, term: u64) -> usize {
     if !leads && (expired.is_empty() || !mutants::on(Mutant::OldLeaderRevokes)) {
         return 0;
     }
+    node.lessor().set_revoking(&expired);
     let ended = &AtomicUsize::new(0);
     futures::stream::iter(expired)
         .for_each_concurrent(REVOKES_IN_FLIGHT, |(id, granted_at)| async move {

@@ -10,6 +10,7 @@
 //!  2. Without a leader, no lease expires.
 //!  3. After its deadline, a lease cannot be kept alive, even if it is not revoked
 //!     yet. Otherwise a client would learn that the lease lives, just before it ends.
+//!  4. That also holds for a leader that loses its quorum and gets it back in the same term.
 
 mod table;
 
@@ -97,7 +98,12 @@ impl Lessor {
         let left = self.0.table.lock().left();
         // Sorts without the lock, because the apply thread needs it too.
         let delays = table::delays(left);
-        self.0.table.lock().promote(Instant::now(), extension, &delays);
+        let mut table = self.0.table.lock();
+        if self.0.term.load(Ordering::Acquire) != term {
+            table.forget_revoking();
+        }
+        table.promote(Instant::now(), extension, &delays);
+        drop(table);
         self.0.term.store(term, Ordering::Release);
         self.0.changed.notify_waiters();
     }
@@ -140,6 +146,14 @@ impl Lessor {
         self.0.table.lock().expired(Instant::now(), max, retry)
     }
 
+    /// Records that the revocations of these leases from [`Lessor::expired`] are proposed.
+    pub(crate) fn set_revoking(&self, leases: &[(i64, u64)]) {
+        let mut table = self.0.table.lock();
+        for (id, granted_at) in leases {
+            table.set_revoking(*id, *granted_at);
+        }
+    }
+
     /// Up to `max` leases whose remaining time must be recorded, as id and remaining seconds.
     pub(crate) fn checkpoints(&self, max: usize) -> Vec<(i64, i64)> {
         self.0.table.lock().checkpoints(Instant::now(), max)
@@ -172,6 +186,21 @@ impl Lessor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A leader proposed a revocation, lost its quorum, got it back, and renewed the lease. Then the revocation was
+    /// committed.
+    #[test]
+    fn a_lease_stays_expired_while_its_revocation_may_be_committed() {
+        let lessor = Lessor::new([Lease { id: 1, ttl: 30, remaining: 0, granted_at: 4 }]);
+        lessor.promote(2, Duration::ZERO);
+        lessor.set_revoking(&[(1, 4)]);
+        lessor.demote();
+        lessor.promote(2, Duration::from_secs(1));
+        assert_eq!(lessor.renew(1, 2), Renewed::Expired);
+        assert_eq!(lessor.expired(10, Duration::from_secs(7)), [(1, 4)]);
+        lessor.promote(3, Duration::from_secs(1));
+        assert_eq!(lessor.renew_now(1, 3), Some(30));
+    }
 
     #[test]
     fn leases_are_sorted_by_remaining_time() {

@@ -17,7 +17,7 @@ use super::TimeToLive;
 const REVOKES_PER_SECOND: usize = 1_000;
 /// The number of leases that a new leader lets expire per second. The rest is for other revocations.
 const DEADLINES_PER_SECOND: usize = REVOKES_PER_SECOND * 3 / 4;
-/// The time between two checkpoints of a lease. Leases with less remaining time get no checkpoints.
+/// The time between two checkpoints of a lease, as in etcd. Leases with less remaining time get no checkpoints.
 pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// The result of a keep-alive.
@@ -49,12 +49,22 @@ struct LeaseTimes {
     /// The time of the lease's entry in the queue. Entries with other times belong to an earlier lease with the same
     /// id.
     queued_at: Option<Instant>,
+    /// True if the log of this term may contain its revocation. That entry can be committed at any time.
+    revoking: bool,
 }
 
 impl LeaseTimes {
     /// The times from the log. There is no deadline yet.
     fn from_log(Lease { ttl, remaining, granted_at, .. }: Lease) -> Self {
-        Self { granted_at, ttl, remaining, deadline: None, checkpoint_at: None, queued_at: None }
+        Self {
+            granted_at,
+            ttl,
+            remaining,
+            deadline: None,
+            checkpoint_at: None,
+            queued_at: None,
+            revoking: false,
+        }
     }
 
     fn left(&self) -> Duration {
@@ -125,9 +135,25 @@ impl Table {
         self.queue.clear();
         for (&id, times) in &mut self.leases {
             let delay = delays.get(&id).copied().unwrap_or_default();
-            let deadline = set_deadline(times, now, times.left() + extension + delay);
+            let deadline = set_deadline(
+                times,
+                now,
+                if times.revoking { Duration::ZERO } else { times.left() + extension + delay },
+            );
             enqueue(&mut self.queue, times, id, deadline);
         }
+    }
+
+    /// Records that the revocation of this grant is proposed. A later [`Table::promote`] does not extend the lease.
+    pub(super) fn set_revoking(&mut self, id: i64, granted_at: u64) {
+        if let Some(times) = self.leases.get_mut(&id).filter(|times| times.granted_at == granted_at) {
+            times.revoking = true;
+        }
+    }
+
+    /// A new term has begun. So each earlier revocation is applied or lost.
+    pub(super) fn forget_revoking(&mut self) {
+        self.leases.values_mut().for_each(|times| times.revoking = false);
     }
 
     pub(super) fn demote(&mut self) {

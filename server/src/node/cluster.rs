@@ -24,7 +24,7 @@ use super::{Failure, Node, Reconfiguration};
 use crate::metrics::METRICS;
 use crate::raft::{Change, Contact};
 
-/// How long a member must have answered to count as healthy.
+/// How long a member must have answered to count as healthy, as in etcd. No answer must arrive within this time.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// The part of the leader's log that a learner must have to be promoted: nine tenths.
 const READY: (u64, u64) = (9, 10);

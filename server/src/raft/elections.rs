@@ -6,6 +6,7 @@
 //! The voters take turns, a measured time apart. So the first one usually wins, and the votes are rarely split.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mutants::Simulated;
@@ -65,7 +66,7 @@ impl Member {
                 if silence < timeouts.election { timeouts.election } else { turn().patience(timeouts) };
             if silence >= patience {
                 (silence, chance) = (Duration::ZERO, random());
-                self.campaign(raft).await;
+                self.campaign(context).await;
                 continue;
             }
             // Only steps count, not the clock. So a process that was suspended first reads the waiting heartbeats.
@@ -81,18 +82,31 @@ impl Member {
                 _ => silence + step,
             };
             if leads && self.status.transfer_has_failed(vote.leader_id.term) {
-                self.step_down(raft, vote.leader_id.term).await;
-                self.campaign(raft).await;
+                // Otherwise openraft would accept no proposal until another member wins an election.
+                tracing::warn!("the leadership transfer did not finish in time: this member steps down");
+                self.vote_for_nobody(raft, vote.leader_id.term + 1).await;
+                self.campaign(context).await;
             }
         }
     }
 
     /// Starts an election, unless this member would be a bad leader.
-    pub(super) async fn campaign(&self, raft: &Inner) {
+    pub(super) async fn campaign(&self, context: &Context) {
+        let raft = &context.core;
         // Without pre-votes, a member with a short log would raise the term again and again.
         let skips_turn = self.status.take_log_is_behind();
-        if skips_turn || self.status.fingerprints.diverged() || self.status.disk_hangs() {
+        if skips_turn
+            || self.status.fingerprints.diverged()
+            || self.status.disk_hangs()
+            || !context.reaches_quorum()
+        {
             return;
+        }
+        // openraft ignores the term of a candidate with a shorter log. This member would run for a term in which that
+        // candidate has voted already.
+        let term_asked = self.status.term_asked.load(Ordering::Relaxed);
+        if term_asked > self.status.vote().leader_id.term && !self.config.pre_vote {
+            self.vote_for_nobody(raft, term_asked).await;
         }
         // openraft asks for no votes while it thinks that its leader is alive. It stops thinking so when the leader hands over.
         let released =
@@ -102,14 +116,12 @@ impl Member {
         }
     }
 
-    /// Ends this member's leadership in `term`. After a failed transfer, openraft would accept no proposal until another
-    /// member wins an election. It has no call for this, so this member votes for nobody in the next term.
-    async fn step_down(&self, raft: &Inner, term: u64) {
-        let mut request = VoteRequest::new(Vote::new(term + 1, NOBODY), last_log_id(&self.log));
+    /// Moves on to a later term, as a follower. openraft has no other call for this.
+    async fn vote_for_nobody(&self, raft: &Inner, term: u64) {
+        let mut request = VoteRequest::new(Vote::new(term, NOBODY), last_log_id(&self.log));
         request.leadership_transfer = true;
-        if raft.vote(request).await.is_ok_and(|answer| answer.vote_granted) {
-            tracing::warn!("the leadership transfer did not finish in time: this member steps down");
-        }
+        // If this member has voted in that term meanwhile, it is there already. If openraft has ended, `supervise` reports it.
+        raft.vote(request).await.ok();
     }
 
     /// The number of voters whose turn comes before this member's. A lost leader comes last. Without a leader, the order

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use super::Context;
 use super::peers::Peers;
 use super::start::Member;
 use super::timeouts::Timeouts;
-use super::{Context, Inner};
 
 /// With this many active peers, the member would hear from an existing leader.
 const PEERS_ENOUGH: usize = 2;
@@ -27,7 +27,7 @@ impl Member {
             self.elect_when_due(context).await
         } else if self.config.advance_first_election {
             tracing::info!(election_timeout_ms, "starting initial election tick advance");
-            tokio::join!(self.elect_early(&context.core), self.elect_when_due(context)).1
+            tokio::join!(self.elect_early(context), self.elect_when_due(context)).1
         } else {
             tracing::info!(election_timeout_ms, "skipping initial election tick advance");
             tokio::time::sleep(random(election)).await;
@@ -36,7 +36,7 @@ impl Member {
     }
 
     /// Starts an election soon after the peers answer, unless there is a leader.
-    async fn elect_early(&self, raft: &Inner) {
+    async fn elect_early(&self, context: &Context) {
         let Timeouts { heartbeat, election } = self.config.timeouts;
         wait_for_peers(&self.peers).await;
         let term = || self.status.vote().leader_id.term;
@@ -50,7 +50,7 @@ impl Member {
         let heard = self.status.heard_from_leader_within(election);
         // A new term shows that an election is under way.
         if !heard && self.status.leader().0 == 0 && term() == first_term {
-            self.campaign(raft).await;
+            self.campaign(context).await;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use openraft::storage::Snapshot;
@@ -14,7 +14,7 @@ use prost::Message;
 use proto::peer as pb;
 use proto::peer::lead_request::Request;
 use proto::peer::lead_response::Response;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -29,6 +29,8 @@ use crate::threads;
 
 /// Responses that may wait until the peer reads them.
 const ANSWERS_MAX: usize = 4096;
+/// Heartbeats that may wait for openraft while a disk is slow. Further ones are only answered.
+const HEARTBEATS_WAITING_MAX: usize = 64;
 
 impl Raft {
     /// Accepts entries and heartbeats from a leader. `from` is the leader's name in metrics. Responses come in the
@@ -87,15 +89,19 @@ impl Raft {
     ) -> impl Stream<Item = Result<pb::AppendResponse, Status>> + Send + 'static {
         let received = METRICS.network.peer_received_bytes.with_label_values(&[from]);
         let sent = METRICS.network.peer_sent_bytes.with_label_values(&[from]);
-        let raft = self.clone();
+        let (raft, room) = (self.clone(), Arc::new(Semaphore::new(HEARTBEATS_WAITING_MAX)));
         let answers = requests.and_then(move |request| {
             received.inc_by(request.encoded_len() as u64);
-            raft.clone().on_heartbeat(request)
+            raft.clone().on_heartbeat(request, Arc::clone(&room))
         });
         answers.inspect_ok(move |response| sent.inc_by(response.encoded_len() as u64))
     }
 
-    async fn on_heartbeat(self, mut request: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
+    async fn on_heartbeat(
+        self,
+        mut request: pb::AppendRequest,
+        room: Arc<Semaphore>,
+    ) -> Result<pb::AppendResponse, Status> {
         let Context { core, status, peers, .. } = &self.shared.context;
         let fingerprints = std::mem::take(&mut request.fingerprints);
         let request = wire::to_append_request(request)?;
@@ -110,10 +116,9 @@ impl Raft {
             status.heard_from_leader();
             // openraft must learn of a new leader, of a leader that is back, and of new commits.
             let committed = request.leader_commit.map_or(0, |committed| state_index(committed.index));
-            if (request.vote != own || was_silent || committed > status.status().committed)
-                && !status.disk_hangs()
-            {
-                tokio::spawn(append_one(core.clone(), request));
+            let is_news = request.vote != own || was_silent || committed > status.status().committed;
+            if is_news && let Ok(permit) = room.try_acquire_owned() {
+                tokio::spawn(append_one(core.clone(), request).map(move |_answer| drop(permit)));
             }
             Ok(None)
         };

@@ -3,13 +3,16 @@
 //! No read or renewal relies on these decisions, so they may use the clock.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use mutants::Simulated;
+use openraft::async_runtime::WatchReceiver;
 use tokio::task::JoinHandle;
 
 use super::Context;
 use super::fitness::{Condition, Verdict, verdict};
+use super::probes::Probed;
 use super::types::{Membership, is_quorum};
 
 /// The state of these decisions between two checks.
@@ -75,6 +78,18 @@ impl Leading {
     }
 }
 
+impl Context {
+    /// Whether a quorum is near enough for this member to lead it. A voter that is not probed yet may be.
+    pub(super) fn reaches_quorum(&self) -> bool {
+        let (probed, reach) = (self.peers.probed(), self.peers.timeouts().reach());
+        let is_near = |probed: &Probed| {
+            probed.active_since.and(probed.last).is_some_and(|last| last.round_trip < reach)
+        };
+        let members = Arc::clone(&self.core.metrics().borrow_watched().membership_config);
+        is_quorum(members.membership(), |id| probed.get(&id).is_none_or(is_near))
+    }
+}
+
 /// The condition of this member, and of the peers that answer. `asked`: when their newest accepted heartbeats were sent.
 fn conditions(context: &Context, mut asked: BTreeMap<u64, Instant>) -> BTreeMap<u64, Condition> {
     let timeouts = context.peers.timeouts();
@@ -82,9 +97,7 @@ fn conditions(context: &Context, mut asked: BTreeMap<u64, Instant>) -> BTreeMap<
     for (id, answer) in &answers {
         asked.entry(*id).and_modify(|at| *at = answer.asked.max(*at)).or_insert(answer.asked);
     }
-    // A quiet leader needs newer answers. Otherwise a link near the limit would switch it on and off, and the followers
-    // would never finish waiting.
-    let age_max = if context.heartbeats.is_quiet() { timeouts.silence() * 3 / 4 } else { timeouts.silence() };
+    let age_max = if context.heartbeats.is_quiet() { timeouts.reach() } else { timeouts.silence() };
     let of_peer = |id| match answers.get(&id).map(|answer| answer.log_write) {
         Some(time) if time > timeouts.hang() => Condition::Hanging,
         Some(time) if time > timeouts.election => Condition::Slow,

@@ -38,9 +38,10 @@ use crate::threads;
 const CHUNK: usize = 1 << 20;
 /// Bytes sent per second. More would disturb the leader's other work.
 const RATE: f64 = (256 << 20) as f64;
-/// A transfer without progress for this time has ended. The next one begins with a new checkpoint.
+/// A transfer without progress for this time has ended. The next one begins with a new checkpoint. The
+/// connection buffers 8 MiB, so a link must carry 70 kB per second. Round trips and syncs are far shorter.
 const STALL_MAX: Duration = Duration::from_secs(120);
-/// The time that the receiver has to install the state.
+/// The time that the receiver has to install the state. That takes one round trip and a few syncs.
 const INSTALL_MAX: Duration = Duration::from_secs(600);
 /// How long the log is kept for a member that has received a state, and now needs the entries after it (etcd 3.7:
 /// `releaseDelayAfterSnapshot`).

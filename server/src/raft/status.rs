@@ -72,6 +72,8 @@ pub(crate) struct Shared {
     transfer: Mutex<Option<(u64, Instant)>>,
     /// True if a voter with a longer log has refused this member its vote.
     log_is_behind: AtomicBool,
+    /// The highest term in which a candidate has asked for this member's vote.
+    pub term_asked: AtomicU64,
     /// Notified when the leader or the membership may have changed.
     pub check_again: Notify,
     pub fingerprints: Fingerprints,
@@ -108,6 +110,7 @@ impl Shared {
             storing_vote: AtomicBool::new(false),
             transfer: Mutex::new(None),
             log_is_behind: AtomicBool::new(false),
+            term_asked: AtomicU64::new(0),
             check_again: Notify::new(),
             fingerprints: Fingerprints::default(),
             log_writes: Delays::default(),

@@ -43,6 +43,12 @@ impl Timeouts {
         2 * self.election
     }
 
+    /// A member begins to lead only a quorum that answers within this time. It is shorter than [`Self::silence`], so that a
+    /// link near the limit does not switch the leader on and off.
+    pub(super) fn reach(self) -> Duration {
+        self.silence() * 3 / 4
+    }
+
     /// A disk that takes longer for one write counts as hanging. Even a good disk pauses for a second now and then, so a
     /// short election timeout does not lower this.
     pub(super) fn hang(self) -> Duration {

@@ -5,6 +5,8 @@
 //!
 //! openraft has the same rule, but ties its time to the timeout of a request for a vote. So this module replaces it.
 
+use std::sync::atomic::Ordering;
+
 use openraft::raft::{VoteRequest, VoteResponse};
 use proto::peer as pb;
 use tonic::Status;
@@ -23,6 +25,7 @@ impl Raft {
         if self.stays_with_leader(&request) {
             return Ok(self.answer(false));
         }
+        self.shared.context.status.term_asked.fetch_max(request.vote.leader_id.term, Ordering::Relaxed);
         // This turns openraft's own rule off.
         request.leadership_transfer = true;
         let answer = self.shared.context.core.vote(request).await;

@@ -208,7 +208,12 @@ async fn report(node: &Node, listed: &pb::Member) -> (Member, Option<Health>) {
 }
 
 async fn ask<A: Message + Default>(node: &Node, member: u64, method: Method) -> Result<A, String> {
-    match timeout(TIMEOUT, node.raft().call(member, method, Bytes::new())).await {
+    match timeout(
+        TIMEOUT.max(node.settings().timeouts.election),
+        node.raft().call(member, method, Bytes::new()),
+    )
+    .await
+    {
         Ok(Ok(answer)) => A::decode(answer).map_err(|error| error.to_string()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_elapsed) => Err(Unavailable::TimedOut.to_string()),
