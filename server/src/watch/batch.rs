@@ -1,42 +1,53 @@
 //! Responses for watchers that catch up and accept fragments.
 //!
 //! As in etcd, such a response has up to 1,000 revisions, however big they are. While a sweep reads the history, it
-//! only collects the numbers of these revisions. Their events are read again when the client takes the response, one
+//! only collects the positions of the watcher's records. They are read again when the client takes the response, one
 //! fragment at a time.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::ControlFlow;
 
 use bytes::BytesMut;
-use state::{Fault, KeyRange};
+use state::{Fault, Revision};
 
-use super::catch_up::REVISIONS_PER_RESPONSE_MAX;
-use super::matcher::Form;
 use super::slab::Key;
 use super::slice::{Slice, key_of};
 use super::store::{Record, Store, View};
+use super::sweep::REVISIONS_PER_RESPONSE_MAX;
 
-/// Revisions that the unfinished batches of all watchers may have together. At this limit, batches end early.
-const UNFINISHED_REVISIONS_MAX: usize = if cfg!(test) { 30 } else { 1 << 20 };
-/// A read stops after the revision in which it reaches this many bytes.
+/// Runs that the unfinished batches of all watchers may have together. At this limit, batches end early.
+const UNFINISHED_RUNS_MAX: usize = if cfg!(test) { 30 } else { 1 << 20 };
+/// The usual size of the events of one read, in bytes.
 const READ_BYTES: usize = if cfg!(test) { 300 } else { 256 << 10 };
 
 /// A response whose events are read when the client takes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
     watcher: Key,
-    range: KeyRange,
-    form: Form,
-    /// The revisions that still have to be read.
-    revisions: VecDeque<i64>,
+    prev_kv: bool,
+    /// The records that still have to be read.
+    runs: VecDeque<Run>,
     events: u32,
     event_bytes: usize,
 }
 
+/// Records of one revision that follow each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Run {
+    first: Revision,
+    last_sub: i64,
+}
+
+impl Run {
+    fn contains(self, record: Revision) -> bool {
+        record.main == self.first.main && (self.first.sub..=self.last_sub).contains(&record.sub)
+    }
+}
+
 impl Batch {
-    pub(super) fn new(watcher: Key, range: KeyRange, form: Form, batch: UnfinishedBatch) -> Self {
-        let UnfinishedBatch { revisions, events, event_bytes, .. } = batch;
-        Self { watcher, range, form, revisions, events, event_bytes }
+    pub(super) fn new(watcher: Key, prev_kv: bool, batch: UnfinishedBatch) -> Self {
+        let UnfinishedBatch { runs, events, event_bytes, .. } = batch;
+        Self { watcher, prev_kv, runs, events, event_bytes }
     }
 
     pub(super) fn watcher(&self) -> Key {
@@ -50,12 +61,12 @@ impl Batch {
 
     /// The memory that the batch needs, in bytes, including the events of one read.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.revisions.capacity() * size_of::<i64>() + self.event_bytes.min(READ_BYTES)
+        size_of::<Self>() + self.runs.capacity() * size_of::<Run>() + self.event_bytes.min(READ_BYTES)
     }
 
     /// True if all events have been read.
     pub fn is_read(&self) -> bool {
-        self.revisions.is_empty()
+        self.runs.is_empty()
     }
 
     /// Appends events until `events` has this many bytes or the batch is read. Returns the compact revision if some of
@@ -69,54 +80,47 @@ impl Batch {
         events: &mut BytesMut,
         bytes: usize,
     ) -> Result<Option<i64>, Fault> {
-        let Some(&first) = self.revisions.front() else { return Ok(None) };
+        let Some(first) = self.runs.front().map(|run| run.first.main) else { return Ok(None) };
         let view = store.view();
-        while events.len() < bytes && !self.revisions.is_empty() {
-            let mut slice = self.scan(&*view)?;
-            for at in 0..slice.len() {
-                events.extend_from_slice(slice.encoded(at, self.form.prev_kv, &*view)?);
-            }
+        while events.len() < bytes && !self.is_read() {
+            self.scan(&*view, events, bytes)?;
         }
         // Checked after the read, because a compaction also deletes records that older views show.
         let compacted = store.view().compacted();
         Ok((compacted > first).then_some(compacted))
     }
 
-    /// Reads the next revision of the batch. Continues while the store's next revision also belongs to the batch, up to
-    /// [`READ_BYTES`].
-    fn scan(&mut self, view: &dyn View) -> Result<Slice, Fault> {
-        let Self { range, form, revisions, .. } = self;
-        let mut slice = Slice::default();
-        let mut fault = None;
-        let Some(first) = revisions.pop_front() else { return Ok(slice) };
-        let mut current = first;
+    /// Appends the events of the next run, and of further runs that follow it in the store without a gap. Stops when
+    /// `events` has this many bytes.
+    fn scan(&mut self, view: &dyn View, events: &mut BytesMut, bytes: usize) -> Result<(), Fault> {
+        let Self { prev_kv, runs, .. } = self;
+        let Some(mut run) = runs.pop_front() else { return Ok(()) };
+        let (from, mut slice, mut result) = (run.first, Slice::default(), Ok(()));
         let mut visit = |record: Record| {
-            let revision = record.revision.main;
-            if revision != current {
-                if slice.bytes() >= READ_BYTES || revisions.front() != Some(&revision) {
+            if !run.contains(record.revision) {
+                let Some(next) = runs.front().filter(|next| next.contains(record.revision)) else {
                     return ControlFlow::Break(());
-                }
-                revisions.pop_front();
-                current = revision;
+                };
+                run = *next;
+                runs.pop_front();
             }
-            match key_of(&record.kv) {
-                Ok(key) if range.contains(&key) && form.wants(record.tombstone) => {
-                    slice.push_record(key, record);
-                }
-                Ok(_) => {}
-                Err(corrupt) => {
-                    fault = Some(corrupt);
-                    return ControlFlow::Break(());
-                }
+            if events.len() >= bytes {
+                runs.push_front(Run { first: record.revision, ..run });
+                return ControlFlow::Break(());
             }
-            ControlFlow::Continue(())
+            slice.clear();
+            result = key_of(&record.kv).and_then(|key| {
+                slice.push_record(key, record);
+                slice.encoded(0, *prev_kv, view).map(|event| events.extend_from_slice(event))
+            });
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        view.scan(first, &mut visit)?;
-        fault.map_or(Ok(slice), Err)
+        view.scan(from, &mut visit)?;
+        result
     }
 }
 
-/// The unfinished batch of one watcher: the revisions that a sweep has found so far.
+/// The unfinished batch of one watcher: the records that a sweep has found so far.
 #[derive(Default)]
 pub(super) struct UnfinishedBatch {
     /// The number of revisions with changes in the watcher's range. As in etcd, revisions count even if the filters of
@@ -124,8 +128,8 @@ pub(super) struct UnfinishedBatch {
     counted: usize,
     /// The last counted revision.
     last: i64,
-    /// The revisions with changes that the watcher wants.
-    revisions: VecDeque<i64>,
+    /// The changes that the watcher wants.
+    runs: VecDeque<Run>,
     events: u32,
     event_bytes: usize,
 }
@@ -133,7 +137,7 @@ pub(super) struct UnfinishedBatch {
 impl UnfinishedBatch {
     /// The first revision with changes that the watcher wants.
     pub(super) fn first(&self) -> i64 {
-        *self.revisions.front().expect("a batch without revisions is dropped")
+        self.runs.front().expect("a batch without changes is dropped").first.main
     }
 }
 
@@ -141,7 +145,7 @@ impl UnfinishedBatch {
 #[derive(Default)]
 pub(super) struct UnfinishedBatches {
     batches: HashMap<Key, UnfinishedBatch>,
-    revisions: usize,
+    runs: usize,
 }
 
 impl UnfinishedBatches {
@@ -158,36 +162,40 @@ impl UnfinishedBatches {
     pub(super) fn add(
         &mut self,
         watcher: Key,
-        changes: impl Iterator<Item = (i64, Option<usize>)>,
+        changes: impl Iterator<Item = (Revision, Option<usize>)>,
     ) -> Option<i64> {
         let batch = self.batches.entry(watcher).or_default();
         for (revision, wanted) in changes {
-            if revision > batch.last {
-                if batch.counted >= REVISIONS_PER_RESPONSE_MAX || self.revisions >= UNFINISHED_REVISIONS_MAX {
-                    if !batch.revisions.is_empty() {
-                        return Some(revision);
+            if revision.main > batch.last {
+                if batch.counted >= REVISIONS_PER_RESPONSE_MAX || self.runs >= UNFINISHED_RUNS_MAX {
+                    if !batch.runs.is_empty() {
+                        return Some(revision.main);
                     }
                     batch.counted = 0;
                 }
                 batch.counted += 1;
-                batch.last = revision;
+                batch.last = revision.main;
             }
-            if let Some(bytes) = wanted {
-                batch.events += 1;
-                batch.event_bytes += bytes;
-                if batch.revisions.back() != Some(&revision) {
-                    batch.revisions.push_back(revision);
-                    self.revisions += 1;
+            let Some(bytes) = wanted else { continue };
+            batch.events += 1;
+            batch.event_bytes += bytes;
+            match batch.runs.back_mut() {
+                Some(run) if run.contains(Revision { sub: revision.sub - 1, ..revision }) => {
+                    run.last_sub += 1
+                }
+                _ => {
+                    batch.runs.push_back(Run { first: revision, last_sub: revision.sub });
+                    self.runs += 1;
                 }
             }
         }
         None
     }
 
-    /// Removes a watcher's batch and returns it; none if it has no revisions.
+    /// Removes a watcher's batch and returns it; none if it has no changes.
     pub(super) fn take(&mut self, watcher: Key) -> Option<UnfinishedBatch> {
         let batch = self.batches.remove(&watcher)?;
-        self.revisions -= batch.revisions.len();
-        Some(batch).filter(|batch| !batch.revisions.is_empty())
+        self.runs -= batch.runs.len();
+        Some(batch).filter(|batch| !batch.runs.is_empty())
     }
 }

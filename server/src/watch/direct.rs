@@ -1,8 +1,8 @@
 //! Gives a few changes to the watchers on the apply thread, without the thread `watch`.
 //!
 //! So the events of a quiet cluster are queued before the response to their put, and one thread less wakes up. The apply
-//! thread must not wait. So it leaves the changes to the dispatcher if the table is locked, if many watchers match, or if
-//! a watcher needs a previous record, which may be on disk.
+//! thread must not wait. So it leaves the changes to the dispatcher if the table is locked, if requests are deferred, if
+//! many watchers match, or if a watcher needs a previous record, which may be on disk.
 
 use state::{Block, Fault};
 
@@ -24,7 +24,7 @@ pub(super) fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(
     let changes = || blocks.iter().flat_map(|block| &block.events);
     let is_small = changes().nth(CHANGES_MAX).is_none()
         && changes().map(|change| change.kv.len()).sum::<usize>() <= BYTES_MAX;
-    if !is_small || shared.queued.is_full() {
+    if !is_small || shared.queued.is_full() || shared.inbox.has_unserved_requests() {
         return Ok(());
     }
     let Some(mut table) = shared.table.try_lock() else { return Ok(()) };

@@ -1,11 +1,14 @@
-//! The thread `watch`: gives applied changes to the watchers that are up to date.
+//! The thread `watch`: gives applied changes to the watchers that are up to date. It also serves the deferred requests of
+//! streams, before all changes that were published after them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use state::{Block, Fault};
 use tokio::sync::Notify;
 
+use super::request::Deferred;
 use super::slice::Slice;
 use super::{Shared, queue};
 use crate::shutdown::fatal;
@@ -16,15 +19,21 @@ use crate::threads;
 const SLICE_BYTES_MAX: usize = 64 << 10;
 const SLICE_REVISIONS_MAX: i64 = 256;
 
-/// Applied changes that wait for the dispatcher.
+/// Applied changes and deferred requests that wait for the dispatcher.
 pub(super) struct Inbox {
     inner: Mutex<Inner>,
     filled: Notify,
+    /// The number of deferred requests that are not served yet, even if the dispatcher has taken them.
+    unserved: AtomicUsize,
 }
 
 struct Inner {
     blocks: Vec<Block>,
     bytes: usize,
+    /// The bytes of the largest group of blocks that were put together.
+    largest: usize,
+    /// Each stream limits the number of its requests.
+    requests: Vec<Deferred>,
     /// The last revision that was put into the inbox.
     head: i64,
     /// Blocks up to this revision were dropped. Watchers have to read them from the store.
@@ -38,6 +47,7 @@ struct Inner {
 
 /// The content of the inbox, as the dispatcher takes it.
 struct Taken {
+    requests: Vec<Deferred>,
     skipped: i64,
     blocks: Vec<Block>,
 }
@@ -47,16 +57,21 @@ impl Inbox {
         let inner = Inner {
             blocks: Vec::new(),
             bytes: 0,
+            largest: 0,
+            requests: Vec::new(),
             head,
             skipped: head,
             streams: 0,
             idle: false,
             ended: false,
         };
-        Self { inner: Mutex::new(inner), filled: Notify::new() }
+        Self { inner: Mutex::new(inner), filled: Notify::new(), unserved: AtomicUsize::new(0) }
     }
 
     /// Adds blocks. Drops all blocks if they are too big together, or if no stream is open.
+    ///
+    /// The largest group of blocks does not count. It says nothing about the speed of the dispatcher, its memory is in use
+    /// already, and dropping it would make all watchers catch up.
     pub(super) fn put(&self, mut blocks: Vec<Block>, bytes_max: usize) {
         let Some(last) = blocks.last() else { return };
         let mut inner = self.inner.lock();
@@ -65,14 +80,35 @@ impl Inbox {
             inner.skip();
             return;
         }
-        inner.bytes +=
-            blocks.iter().flat_map(|block| &block.events).map(|e| e.key.len() + e.kv.len()).sum::<usize>();
-        if inner.bytes > bytes_max {
+        let bytes = blocks.iter().flat_map(|block| &block.events).map(|e| e.key.len() + e.kv.len()).sum();
+        inner.largest = inner.largest.max(bytes);
+        inner.bytes += bytes;
+        if inner.bytes - inner.largest > bytes_max {
             inner.skip();
         } else {
             inner.blocks.append(&mut blocks);
         }
         self.notify(&mut inner);
+    }
+
+    /// Adds a request. False if the hub has ended: then nobody serves it.
+    pub(super) fn defer(&self, request: Deferred) -> bool {
+        let mut inner = self.inner.lock();
+        if inner.ended {
+            return false;
+        }
+        self.unserved.fetch_add(1, Ordering::Relaxed);
+        inner.requests.push(request);
+        self.notify(&mut inner);
+        true
+    }
+
+    pub(super) fn has_unserved_requests(&self) -> bool {
+        self.unserved.load(Ordering::Acquire) > 0
+    }
+
+    pub(super) fn take_requests(&self) -> Vec<Deferred> {
+        std::mem::take(&mut self.inner.lock().requests)
     }
 
     /// The store was replaced and is now at revision `head`. The missing changes are only in the new store, so the
@@ -121,7 +157,7 @@ impl Inbox {
         self.inner.lock().take()
     }
 
-    /// Waits for revisions above `dispatched`. None when the hub ends.
+    /// Waits for requests, or for revisions above `dispatched`. None when the hub ends.
     async fn wait(&self, dispatched: i64) -> Option<Taken> {
         loop {
             {
@@ -129,7 +165,7 @@ impl Inbox {
                 if inner.ended {
                     return None;
                 }
-                if inner.head > dispatched && inner.streams > 0 {
+                if inner.head > dispatched && inner.streams > 0 || !inner.requests.is_empty() {
                     return Some(inner.take());
                 }
                 inner.idle = true;
@@ -142,13 +178,14 @@ impl Inbox {
 impl Inner {
     fn skip(&mut self) {
         self.blocks = Vec::new();
-        self.bytes = 0;
+        (self.bytes, self.largest) = (0, 0);
         self.skipped = self.head;
     }
 
     fn take(&mut self) -> Taken {
-        self.bytes = 0;
-        Taken { skipped: self.skipped, blocks: std::mem::take(&mut self.blocks) }
+        (self.bytes, self.largest) = (0, 0);
+        let requests = std::mem::take(&mut self.requests);
+        Taken { requests, skipped: self.skipped, blocks: std::mem::take(&mut self.blocks) }
     }
 }
 
@@ -182,6 +219,7 @@ impl Dispatcher {
     }
 
     fn dispatch(&mut self, taken: Taken) -> Result<(), Fault> {
+        serve(&self.shared, taken.requests);
         // The apply thread may have dispatched revisions itself.
         self.dispatched = self.shared.table.lock().dispatched();
         if taken.skipped > self.dispatched {
@@ -202,6 +240,7 @@ impl Dispatcher {
             revisions += 1;
             if slice.bytes() >= SLICE_BYTES_MAX || revisions >= SLICE_REVISIONS_MAX {
                 self.flush(&mut slice, &mut revisions)?;
+                serve(&self.shared, self.shared.inbox.take_requests());
             }
         }
         self.flush(&mut slice, &mut revisions)
@@ -238,6 +277,25 @@ impl Dispatcher {
         self.shared.behind.notify_one();
         queue::wake(&mut to_wake);
     }
+}
+
+/// Serves deferred requests, and wakes their streams.
+pub(super) fn serve(shared: &Shared, requests: Vec<Deferred>) {
+    if requests.is_empty() {
+        return;
+    }
+    let mut to_wake = Vec::with_capacity(requests.len());
+    let mut table = shared.table.lock();
+    for Deferred { origin, request } in requests {
+        request.serve(&origin, shared, &mut table);
+        origin.queue.deferred_served();
+        to_wake.push(origin.queue.clone());
+    }
+    let served = to_wake.len();
+    table.take_queues_to_wake(&mut to_wake);
+    shared.inbox.unserved.fetch_sub(served, Ordering::Release);
+    drop(table);
+    queue::wake(&mut to_wake);
 }
 
 #[cfg(test)]

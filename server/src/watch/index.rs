@@ -1,6 +1,6 @@
 //! Finds the ranges that contain a key.
 //!
-//! Single keys are in a hash map. Other ranges are in a treap, ordered by (start, end). Each node knows the farthest
+//! Single keys are in a hash map, and in a list that gives one of them without a search. Other ranges are in a treap, ordered by (start, end). Each node knows the farthest
 //! end in its subtree, so that a search skips subtrees without a result. It costs O(log n) for each range that it
 //! finds.
 
@@ -20,6 +20,8 @@ pub(super) struct Index<T> {
     nodes: Vec<Node<T>>,
     free: Vec<Slot>,
     singles: HashMap<Bytes, Slot>,
+    /// The newest single key. `left` and `right` of such a node are the next newer and the next older one.
+    newest_single: Slot,
     root: Slot,
     random: u64,
 }
@@ -40,6 +42,7 @@ impl<T: Default> Index<T> {
             nodes: Vec::new(),
             free: Vec::new(),
             singles: HashMap::new(),
+            newest_single: NONE,
             root: NONE,
             random: 0x9e37_79b9_7f4a_7c15,
         }
@@ -67,6 +70,8 @@ impl<T: Default> Index<T> {
             }
             let slot = self.allocate(range);
             self.singles.insert(key.clone(), slot);
+            self.link_singles(slot, self.newest_single);
+            self.link_singles(NONE, slot);
             return slot;
         }
         let mut at = self.root;
@@ -90,6 +95,7 @@ impl<T: Default> Index<T> {
         match &range {
             KeyRange::Single(key) => {
                 self.singles.remove(&key[..]);
+                self.link_singles(self.node(slot).left, self.node(slot).right);
             }
             _ => self.root = self.unlink(self.root, &range),
         }
@@ -109,7 +115,18 @@ impl<T: Default> Index<T> {
 
     /// Any used slot.
     pub(super) fn any(&self) -> Option<Slot> {
-        if self.root != NONE { Some(self.root) } else { self.singles.values().next().copied() }
+        [self.root, self.newest_single].into_iter().find(|slot| *slot != NONE)
+    }
+
+    /// Makes two single keys neighbours in their list.
+    fn link_singles(&mut self, newer: Slot, older: Slot) {
+        match newer {
+            NONE => self.newest_single = older,
+            _ => self.nodes[newer as usize].right = older,
+        }
+        if older != NONE {
+            self.nodes[older as usize].left = newer;
+        }
     }
 
     fn descend(&self, at: Slot, key: &[u8], max: usize, found: &mut Vec<Slot>) {
@@ -259,6 +276,22 @@ mod tests {
         }
     }
 
+    /// Regression: `any` searched the hash map from its beginning. Emptying an index needed quadratic time.
+    #[test]
+    fn single_keys_are_taken_from_their_list() {
+        let mut index = Index::<u32>::new();
+        let mut slots: Vec<Slot> =
+            (0..100).map(|number| index.entry(&KeyRange::Single(number.to_string().into()))).collect();
+        for at in [99, 50, 0] {
+            index.remove(slots.remove(at));
+        }
+        while let Some(slot) = index.any() {
+            assert_eq!(Some(slot), slots.pop());
+            index.remove(slot);
+        }
+        assert!(slots.is_empty());
+    }
+
     #[test]
     fn finds_the_same_ranges_as_a_list() {
         for seed in 0..200 {
@@ -279,7 +312,7 @@ mod tests {
                     list.remove(&slot);
                 }
                 assert_eq!(index.len(), list.len());
-                assert_eq!(index.any().is_some(), !list.is_empty());
+                assert!(index.any().map_or(list.is_empty(), |slot| list.contains_key(&slot)));
                 let key = some_key(&mut rng);
                 let mut found = Vec::new();
                 index.find_containing(&key, usize::MAX, &mut found);

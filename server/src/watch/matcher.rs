@@ -4,7 +4,7 @@
 //! want the same form of the events share the same encoded bytes.
 
 use bytes::{Bytes, BytesMut};
-use state::{Fault, KeyRange};
+use state::{Fault, KeyRange, Revision};
 
 use super::index::{Index, Slot};
 use super::slab::Key;
@@ -40,6 +40,13 @@ impl Form {
 pub(super) struct Seat {
     slot: Slot,
     at: u32,
+}
+
+/// A watcher among those of all matched ranges.
+#[derive(Default)]
+pub(super) struct Cursor {
+    pub(super) matched: usize,
+    pub(super) watcher: usize,
 }
 
 /// The events of one response.
@@ -181,6 +188,24 @@ impl Matcher {
         Ok(body.insert(compose(hits, form, slice, view)?).clone())
     }
 
+    /// True if [`Matcher::body`] would return a response that it has made before.
+    pub(super) fn has_body(&self, matched: usize, form: Form, next: i64, slice: &Slice) -> bool {
+        let Matched { hits, bodies, .. } = &self.matched[matched];
+        bodies[form.number()].is_some() && slice.change(hits[0] as usize).revision >= next
+    }
+
+    /// Frees the responses of a matched range, and their encoded events. They are made again if they are needed.
+    pub(super) fn forget_bodies(&mut self, matched: usize, slice: &mut Slice) {
+        let Matched { hits, bodies, .. } = &mut self.matched[matched];
+        *bodies = Default::default();
+        hits.iter().for_each(|at| slice.forget_encoded(*at as usize));
+    }
+
+    /// The memory for the matches of the slice, in bytes.
+    pub(super) fn memory_of_changes(&self) -> usize {
+        self.matched.iter().map(|matched| size_of::<Matched>() + size_of_val(&matched.hits[..])).sum()
+    }
+
     /// The changes for a watcher of a matched range that has all revisions below `next`: the revision of each change,
     /// and its bytes if the watcher wants it.
     pub(super) fn changes(
@@ -189,11 +214,14 @@ impl Matcher {
         form: Form,
         next: i64,
         slice: &Slice,
-    ) -> impl Iterator<Item = (i64, Option<usize>)> {
-        let changes = self.matched[matched].hits.iter().map(|at| slice.change(*at as usize));
-        changes
-            .skip_while(move |change| change.revision < next)
-            .map(move |change| (change.revision, form.wants(change.delete).then(|| change.bytes())))
+    ) -> impl Iterator<Item = (Revision, Option<usize>)> {
+        let hits = &self.matched[matched].hits;
+        let seen = hits.partition_point(|at| slice.change(*at as usize).revision < next);
+        hits[seen..].iter().map(move |at| {
+            let change = slice.change(*at as usize);
+            let revision = Revision { main: change.revision, sub: change.sub };
+            (revision, form.wants(change.delete).then(|| change.bytes()))
+        })
     }
 
     /// Removes all changes of the slice.

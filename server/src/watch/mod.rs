@@ -4,7 +4,7 @@
 //! are up to date. The thread `watch-catchup` reads the history for the others. Both only put responses into the queues
 //! of the streams. When the queue of a stream is full, its watchers lag and catch up later. So nothing waits for a slow
 //! client, and a slow client costs no more memory than its queue. If there is little to do, the apply thread does the
-//! work of the thread `watch` itself (`direct`).
+//! work of the thread `watch` itself (`direct`). The threads that serve clients never wait for the table (`request`).
 //!
 //! ```text
 //!   apply ─ publish ─► inbox ─► watch ──────────┐      ┌─► queue ─► a gRPC stream
@@ -20,10 +20,12 @@ mod index;
 mod lane;
 mod matcher;
 mod queue;
+mod request;
 mod slab;
 mod slice;
 pub mod store;
 mod stream;
+mod sweep;
 mod table;
 #[cfg(test)]
 pub(crate) mod test_store;
@@ -67,7 +69,8 @@ pub struct Options {
     pub queue_bytes_max: usize,
     /// When the queues of all streams together have this many bytes, each one may only use a small share.
     pub queues_bytes_max: usize,
-    /// Bytes of changes that may wait for the dispatcher. Above it, they are dropped and the watchers read the store.
+    /// Bytes of changes that may wait for the dispatcher, beside the largest group. Above it, they are dropped and the
+    /// watchers read the store.
     pub inbox_bytes_max: usize,
 }
 
@@ -96,7 +99,9 @@ struct Shared {
     options: Options,
     inbox: Inbox,
     queued: Arc<Total>,
+    /// Only the threads of the hub wait for this mutex.
     table: Mutex<Table>,
+    counts: Arc<Mutex<Counts>>,
     /// When clients that read nothing were last searched.
     stuck_checked: Mutex<Instant>,
     /// Wakes the thread `watch-catchup` when a watcher has to catch up.
@@ -143,7 +148,7 @@ impl Hub {
 
     /// The current number of streams and watchers.
     pub fn counts(&self) -> Counts {
-        self.shared.table.lock().counts()
+        *self.shared.counts.lock()
     }
 
     /// How often watches with `progress_notify` report their revision while they have no events.
@@ -155,12 +160,14 @@ impl Hub {
 impl Shared {
     fn new(store: Arc<dyn Store>, options: Options) -> Self {
         let revision = store.view().revision();
+        let counts = Arc::<Mutex<Counts>>::default();
         Self {
             store,
             options,
             inbox: Inbox::new(revision),
             queued: Total::new(options.queues_bytes_max),
-            table: Mutex::new(Table::new(revision)),
+            table: Mutex::new(Table::new(revision, counts.clone())),
+            counts,
             stuck_checked: Mutex::new(Instant::now()),
             behind: Notify::new(),
             ended: AtomicBool::new(false),
@@ -186,13 +193,10 @@ impl Shared {
         self.ended.store(true, Ordering::Release);
         self.inbox.end();
         self.behind.notify_one();
+        dispatch::serve(self, self.inbox.take_requests());
         let mut queues = self.table.lock().queues();
         queues.iter().for_each(|queue| queue.close());
         queue::wake(&mut queues);
-    }
-
-    fn closed(&self) {
-        self.inbox.close();
     }
 
     /// Counts events that were put into queues. If the queues are full, ends the streams whose clients read nothing.
@@ -213,8 +217,7 @@ impl Shared {
             }
             *stuck_checked = now;
         }
-        let queues = self.table.lock().queues();
-        let streams = queues.iter().filter(|queue| queue.give_up_if_stuck(now)).count();
+        let streams = self.table.lock().give_up_stuck_streams(now);
         if streams > 0 {
             tracing::warn!(
                 streams,

@@ -3,7 +3,7 @@
 //! A queue accepts events only while it is below its limit. So it has at most its limit and one response. When all
 //! queues together reach their common limit, each queue may only use a small share, until the streams whose clients
 //! read nothing are ended. Responses to the client's own requests are small and always accepted. The API reads no
-//! further requests while the queue is full.
+//! further requests while the queue is full, or while many of its requests are deferred.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -111,20 +111,38 @@ const SHARE_BYTES: usize = 16 << 10;
 /// another stream, and continues after the last revision that it received.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 
+/// The API reads no further requests of a stream while this many wait for the table.
+pub(super) const DEFERRED_MAX: usize = 256;
+
 /// The size of all queues of a hub together.
 pub(super) struct Total {
     bytes: AtomicUsize,
+    /// The part of `bytes` that is [`Reserved`].
+    reserved: AtomicUsize,
     bytes_max: usize,
 }
 
 impl Total {
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes: AtomicUsize::new(0), bytes_max })
+        Arc::new(Self { bytes: AtomicUsize::new(0), reserved: AtomicUsize::new(0), bytes_max })
     }
 
     /// True if all queues together are full, so that each one may only use its share.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) >= self.bytes_max
+    }
+}
+
+/// Memory outside of a queue that counts for the [`Total`] until this value is dropped.
+pub(super) struct Reserved {
+    total: Arc<Total>,
+    bytes: usize,
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.total.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.total.reserved.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -143,6 +161,10 @@ struct Inner {
     waits_since: Instant,
     /// Watchers wait until the queue has space again.
     watchers_wait: bool,
+    /// The number of the stream's requests that wait for the table.
+    deferred: usize,
+    /// The stream may read requests again. Its task must run, even if there is no item.
+    may_read: bool,
     closed: bool,
     /// Items were dropped, so that no later item may be sent.
     given_up: bool,
@@ -164,6 +186,8 @@ impl Queue {
             bytes: 0,
             waits_since: Instant::now(),
             watchers_wait: false,
+            deferred: 0,
+            may_read: false,
             closed: false,
             given_up: false,
             waker: None,
@@ -196,6 +220,39 @@ impl Queue {
         self.inner.lock().bytes < self.limit()
     }
 
+    /// True if the queue has space for the responses to further requests, and few requests are deferred.
+    pub(super) fn accepts_requests(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.bytes < self.limit() && inner.deferred < DEFERRED_MAX
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        self.inner.lock().deferred > 0
+    }
+
+    pub(super) fn request_deferred(&self) {
+        self.inner.lock().deferred += 1;
+    }
+
+    /// A deferred request was served. The caller must wake the reader.
+    pub(super) fn deferred_served(&self) {
+        let mut inner = self.inner.lock();
+        inner.may_read |= inner.deferred == DEFERRED_MAX;
+        inner.deferred -= 1;
+    }
+
+    /// False if the reserved memory of all streams alone reaches the limit for all queues.
+    pub(super) fn may_reserve(&self) -> bool {
+        self.total.reserved.load(Ordering::Relaxed) < self.total.bytes_max
+    }
+
+    /// Counts memory that the stream needs for its next responses.
+    pub(super) fn reserve(&self, bytes: usize) -> Reserved {
+        self.total.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.total.reserved.fetch_add(bytes, Ordering::Relaxed);
+        Reserved { total: self.total.clone(), bytes }
+    }
+
     pub(super) fn poll_pop(&self, context: &mut Context<'_>) -> Poll<Popped> {
         let mut inner = self.inner.lock();
         if let Some(item) = inner.items.pop_front() {
@@ -210,8 +267,11 @@ impl Queue {
             inner.watchers_wait &= !resume;
             return Poll::Ready(Popped::Item { item, resume });
         }
-        if inner.closed {
+        if inner.closed && inner.deferred == 0 {
             return Poll::Ready(Popped::Closed);
+        }
+        if std::mem::take(&mut inner.may_read) {
+            context.waker().wake_by_ref();
         }
         match &mut inner.waker {
             Some(waker) => waker.clone_from(context.waker()),
@@ -225,7 +285,7 @@ impl Queue {
         self.inner.lock().waits_since = Instant::now();
     }
 
-    /// Ends the queue after its last item.
+    /// Ends the queue after its last item, and after the responses to its deferred requests.
     pub(super) fn close(&self) {
         self.inner.lock().closed = true;
     }

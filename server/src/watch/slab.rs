@@ -58,13 +58,8 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// All keys in use.
-    pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
-        let key = |(at, cell): (usize, &Cell<T>)| {
-            let at = u32::try_from(at).expect("keys are 32 bits");
-            cell.value.is_some().then_some(Key { at, generation: cell.generation })
-        };
-        self.cells.iter().enumerate().filter_map(key)
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.cells.iter_mut().filter_map(|cell| cell.value.as_mut())
     }
 
     fn cell(&self, key: Key) -> Option<&Cell<T>> {

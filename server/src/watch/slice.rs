@@ -31,6 +31,8 @@ pub(super) struct Slice {
 /// One change of one key.
 pub(super) struct Change {
     pub(super) revision: i64,
+    /// Its number among the changes of the revision.
+    pub(super) sub: i64,
     pub(super) delete: bool,
     pub(super) key: Bytes,
     kv: Bytes,
@@ -68,6 +70,11 @@ impl Slice {
         self.bytes
     }
 
+    /// The memory of the slice without its encoded events, in bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.bytes + self.changes.capacity() * size_of::<Change>()
+    }
+
     pub(super) fn clear(&mut self) {
         self.changes.clear();
         self.bytes = 0;
@@ -79,7 +86,7 @@ impl Slice {
 
     /// Adds the changes of a revision that was just applied.
     pub(super) fn push_block(&mut self, block: Block) {
-        for event in block.events {
+        for (sub, event) in (0..).zip(block.events) {
             let previous = match event.previous {
                 None => Previous::None,
                 Some(at) if at.main < block.revision => Previous::At(at),
@@ -87,7 +94,7 @@ impl Slice {
                 Some(_) if created_at(&event.kv) == Some(block.revision) => Previous::None,
                 Some(_) => Previous::Search,
             };
-            self.push(block.revision, event.delete, event.key, event.kv, previous);
+            self.push(Revision { main: block.revision, sub }, event.delete, event.key, event.kv, previous);
         }
     }
 
@@ -97,12 +104,19 @@ impl Slice {
         let kv = if record.tombstone { deleted(&key, revision) } else { record.kv };
         let created = created_at(&kv) == Some(revision);
         let previous = if created { Previous::None } else { Previous::Search };
-        self.push(revision, record.tombstone, key, kv, previous);
+        self.push(record.revision, record.tombstone, key, kv, previous);
     }
 
-    fn push(&mut self, revision: i64, delete: bool, key: Bytes, kv: Bytes, previous: Previous) {
+    fn push(&mut self, at: Revision, delete: bool, key: Bytes, kv: Bytes, previous: Previous) {
         self.bytes += key.len() + kv.len();
-        self.changes.push(Change { revision, delete, key, kv, previous, plain: None, full: None });
+        let Revision { main: revision, sub } = at;
+        self.changes.push(Change { revision, sub, delete, key, kv, previous, plain: None, full: None });
+    }
+
+    /// Frees the encoded events of one change.
+    pub(super) fn forget_encoded(&mut self, at: usize) {
+        let change = &mut self.changes[at];
+        (change.plain, change.full) = (None, None);
     }
 
     /// The encoded event of one change, as part of a response.

@@ -22,11 +22,11 @@ pub trait View: Send {
     /// Records below this revision may be gone; -1 when nothing was ever compacted.
     fn compacted(&self) -> i64;
 
-    /// Visits all records from main revision `from` on, ascending, until `visit` breaks.
+    /// Visits all records from the revision `from` on, ascending, until `visit` breaks.
     ///
     /// # Errors
     /// When the store cannot be read.
-    fn scan(&self, from: i64, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault>;
+    fn scan(&self, from: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault>;
 
     /// The encoded `mvccpb.KeyValue` that was written at a revision; none if it is compacted.
     ///
@@ -67,8 +67,8 @@ impl View for mvcc::View {
         self.compacted()
     }
 
-    fn scan(&self, from: i64, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault> {
-        for record in self.scan_revisions(from) {
+    fn scan(&self, from: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault> {
+        for record in self.scan_records(from) {
             let (revision, tombstone, kv) = record?;
             if visit(Record { revision, tombstone, kv }).is_break() {
                 break;

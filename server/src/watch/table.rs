@@ -12,7 +12,7 @@
 //! ```
 //!
 //! A watcher that accepts fragments also waits while its client takes a [`Batch`](super::batch::Batch). Then it catches
-//! up again.
+//! up again. A watcher in its stream's own sweep does not lag when the queue is full: the sweep pauses.
 //!
 //! Invariants
 //! 1. `dispatched` is the last revision that was offered to the synced watchers. A synced watcher has all changes of
@@ -24,13 +24,15 @@
 //!    events before the progress that covers them.
 
 mod offer;
+mod sweeps;
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use mutants::Mutant;
+use parking_lot::Mutex;
 use state::{Fault, KeyRange};
+use tokio::time::Instant;
 
 use crate::metrics::METRICS;
 
@@ -40,8 +42,8 @@ use super::queue::{Item, Queue};
 use super::slab::{Key, Slab};
 use super::slice::Slice;
 use super::store::View;
-use super::watcher::{Create, State, Stream, Watcher};
-use offer::{Offer, Swept};
+use super::watcher::{Create, State, Stream, Sweeping, Watcher};
+use offer::Offer;
 
 /// The watch id in responses about all watches of a stream, and about refused watches.
 pub(super) const NO_WATCH: i64 = -1;
@@ -53,16 +55,20 @@ pub(super) struct Table {
     synced: Matcher,
     /// The watchers that catch up and do not belong to a sweep yet, by position.
     waiting: BTreeMap<i64, Vec<Key>>,
+    /// The streams whose own sweeps are due for a step, in turn.
+    own_sweeps: VecDeque<Key>,
     /// The unfinished batches of watchers that belong to a sweep.
     unfinished: UnfinishedBatches,
     dispatched: i64,
-    /// Streams whose progress requests wait for the dispatcher.
-    progress_requests: Vec<Key>,
+    /// Streams whose progress requests wait for the dispatcher, by the revision that they need.
+    progress_requests: BTreeMap<i64, Vec<Key>>,
     /// Streams whose readers must be woken, because their queues have new responses.
     to_wake: Vec<Key>,
     slow: usize,
     /// The counts that are included in the metrics.
     reported: Counts,
+    /// A copy of them, for readers that must not wait for the table.
+    published: Arc<Mutex<Counts>>,
 }
 
 /// The number of streams and watchers.
@@ -77,18 +83,20 @@ pub struct Counts {
 }
 
 impl Table {
-    pub(super) fn new(dispatched: i64) -> Self {
+    pub(super) fn new(dispatched: i64, published: Arc<Mutex<Counts>>) -> Self {
         Self {
             watchers: Slab::new(),
             streams: Slab::new(),
             synced: Matcher::new(),
             waiting: BTreeMap::new(),
+            own_sweeps: VecDeque::new(),
             unfinished: UnfinishedBatches::default(),
             dispatched,
-            progress_requests: Vec::new(),
+            progress_requests: BTreeMap::new(),
             to_wake: Vec::new(),
             slow: 0,
             reported: Counts::default(),
+            published,
         }
     }
 
@@ -108,6 +116,7 @@ impl Table {
         metrics.watchers.add(differ(counts.watchers, reported.watchers));
         metrics.slow_watchers.add(differ(counts.slow, reported.slow));
         self.reported = counts;
+        *self.published.lock() = counts;
     }
 
     pub(super) fn dispatched(&self) -> i64 {
@@ -143,8 +152,10 @@ impl Table {
     }
 
     /// Creates a watch or refuses it. True if the watch has to catch up.
-    pub(super) fn create(&mut self, stream: Key, create: &Create, view: &dyn View) -> bool {
-        let now = view.revision();
+    ///
+    /// The watch begins at the store's revision `asked_at`, unless later changes are dispatched already.
+    pub(super) fn create(&mut self, stream: Key, create: Create, asked_at: i64) -> bool {
+        let now = asked_at.max(self.dispatched);
         let Some(open) = self.streams.get_mut(stream) else { return false };
         let empty = match &create.range {
             KeyRange::Span { start, end } => start >= end,
@@ -173,7 +184,7 @@ impl Table {
         let watcher = Watcher {
             stream,
             id,
-            range: create.range.clone(),
+            range: create.range,
             form: Form { no_put: create.no_put, no_delete: create.no_delete, prev_kv: create.prev_kv },
             fragment: create.fragment,
             quiet: true,
@@ -201,26 +212,25 @@ impl Table {
     }
 
     /// Ends a watch because its client cancels it. There is no response if the watch does not exist.
-    pub(super) fn cancel(&mut self, stream: Key, id: i64, view: &dyn View) {
+    pub(super) fn cancel(&mut self, stream: Key, id: i64, now: i64) {
         if self.remove(stream, id)
             && let Some(open) = self.streams.get(stream)
         {
-            open.queue.push(Item::Canceled { id, revision: view.revision() });
+            open.queue.push(Item::Canceled { id, revision: now });
         }
         self.update_metrics();
     }
 
     /// Reports the progress of all watches of a stream together. There is no response unless all of them are synced and
     /// started.
-    pub(super) fn ask_progress(&mut self, stream: Key, view: &dyn View) {
-        let now = view.revision();
+    pub(super) fn ask_progress(&mut self, stream: Key, now: i64) {
         let Some(open) = self.streams.get_mut(stream) else { return };
         let started = open.floors.last_key_value().is_none_or(|(floor, _)| *floor <= now);
         if open.ids.is_empty() || open.unsynced > 0 || !started {
             return;
         }
         if open.progress_requests.is_none() {
-            self.progress_requests.push(stream);
+            self.progress_requests.entry(now).or_default().push(stream);
         }
         let times = open.progress_requests.map_or(0, |(times, _)| times) + 1;
         open.progress_requests = Some((times, now));
@@ -240,21 +250,6 @@ impl Table {
             watcher.quiet = true;
             true
         });
-    }
-
-    /// Lets the lagging watchers of a stream catch up. True if there are any.
-    pub(super) fn resume(&mut self, stream: Key) -> bool {
-        let Some(open) = self.streams.get_mut(stream) else { return false };
-        let lagging = std::mem::take(&mut open.lagging);
-        let mut any = false;
-        for key in lagging {
-            if let Some(watcher) = self.watchers.get_mut(key) {
-                watcher.state = State::CatchingUp;
-                self.waiting.entry(watcher.next).or_default().push(key);
-                any = true;
-            }
-        }
-        any
     }
 
     fn remove(&mut self, stream: Key, id: i64) -> bool {
@@ -331,93 +326,11 @@ impl Table {
         self.answer_progress();
     }
 
-    // Catching up.
-
-    /// Moves the watchers that wait at positions in [from, to) to a sweep.
-    pub(super) fn add_waiting(&mut self, from: i64, to: i64, sweep: &mut Matcher) {
-        let positions: Vec<i64> = self.waiting.range(from..to).map(|(position, _)| *position).collect();
-        for key in positions.iter().flat_map(|position| self.waiting.remove(position)).flatten() {
-            if let Some(watcher) = self.watchers.get(key) {
-                sweep.join(&watcher.range, key);
-            }
-        }
-    }
-
-    /// The lowest and the highest position of the waiting watchers.
-    pub(super) fn waiting(&self) -> Option<(i64, i64)> {
-        Some((*self.waiting.first_key_value()?.0, *self.waiting.last_key_value()?.0))
-    }
-
-    /// Offers the changes of these revisions to the watchers of a sweep. No watcher has a position below the first
-    /// revision.
-    pub(super) fn offer_history(
-        &mut self,
-        sweep: &mut Matcher,
-        slice: &mut Slice,
-        revisions: Range<i64>,
-        view: &dyn View,
-    ) -> Result<u64, Fault> {
-        let head = view.revision();
-        let swept = Some(Swept { head, all: revisions.end > head });
-        let result = self.offer(sweep, Offer { slice, position: revisions.start, swept, view, events: 0 });
-        sweep.reset();
-        result
-    }
-
-    /// Ends a sweep. Its watchers end if they need revisions below `compacted`, and wait for another sweep otherwise.
-    pub(super) fn end_sweep(&mut self, sweep: &mut Matcher, position: i64, compacted: i64) {
-        sweep.reset();
-        while let Some(watchers) = sweep.take_some() {
-            for key in watchers {
-                let Some(watcher) = self.watchers.get_mut(key) else { continue };
-                let position = self.unfinished.take(key).map_or(position, |batch| batch.first());
-                watcher.next = watcher.next.max(position);
-                if watcher.next >= compacted {
-                    self.waiting.entry(watcher.next).or_default().push(key);
-                    continue;
-                }
-                watcher.state = State::Compacted;
-                let (stream, id) = (watcher.stream, watcher.id);
-                let open = self.streams.get(stream).expect("a stream with watchers exists");
-                open.queue.push(Item::Compacted { id, compact_revision: compacted });
-                self.wake_later(stream);
-            }
-        }
-    }
-
-    /// Makes about `max` watchers of a sweep synced, if the sweep has read everything up to `dispatched`. The sweep has
-    /// read all revisions below `position`, and `head` is the revision in the headers of its last responses. Watchers
-    /// with an unfinished batch get it first, when everything up to `head` is read. Returns the number of queued
-    /// events.
-    pub(super) fn join(&mut self, sweep: &mut Matcher, position: i64, head: i64, max: usize) -> u64 {
-        let (mut joined, mut events) = (0, 0);
-        let reached = position > self.dispatched && (position > head || self.unfinished.is_empty());
-        while joined < max && reached {
-            let Some(watchers) = sweep.take_some() else { break };
-            joined += watchers.len();
-            for key in watchers {
-                let Some(watcher) = self.watchers.get(key) else { continue };
-                let (next, floor) = (watcher.next.max(position), watcher.floor.max(head));
-                match self.unfinished.take(key) {
-                    Some(batch) => events += self.queue_batch(key, batch, next, head),
-                    None => self.sync(key, next, floor),
-                }
-            }
-        }
-        events
-    }
+    // Batches.
 
     /// True if the watcher exists. False if its client has cancelled it.
     pub(super) fn has(&self, key: Key) -> bool {
         self.watchers.get(key).is_some()
-    }
-
-    /// The client of a watcher has taken its batch. False if the watcher does not exist any more.
-    pub(super) fn sent(&mut self, key: Key) -> bool {
-        let Some(watcher) = self.watchers.get_mut(key) else { return false };
-        watcher.state = State::CatchingUp;
-        self.waiting.entry(watcher.next).or_default().push(key);
-        true
     }
 
     /// The client of a watcher learned that the rest of its batch is compacted.
@@ -439,9 +352,19 @@ impl Table {
     }
 
     /// The queues of all streams.
-    pub(super) fn queues(&self) -> Vec<Arc<Queue>> {
-        let queue = |key| self.streams.get(key).map(|open| open.queue.clone());
-        self.streams.keys().filter_map(queue).collect()
+    pub(super) fn queues(&mut self) -> Vec<Arc<Queue>> {
+        self.streams.values_mut().map(|open| open.queue.clone()).collect()
+    }
+
+    /// Drops the responses of the streams whose clients read nothing. Returns the number of these streams.
+    pub(super) fn give_up_stuck_streams(&mut self, now: Instant) -> usize {
+        let mut stuck = 0;
+        for open in self.streams.values_mut().filter(|open| open.queue.give_up_if_stuck(now)) {
+            // A paused sweep has memory, too.
+            open.sweeping = Sweeping::No;
+            stuck += 1;
+        }
+        stuck
     }
 
     /// Makes a watcher synced.
@@ -483,12 +406,21 @@ impl Table {
 
     /// Answers the progress requests whose revisions are dispatched now.
     fn answer_progress(&mut self) {
-        let progress_requests = std::mem::take(&mut self.progress_requests);
-        for stream in progress_requests {
+        while let Some(first) = self.progress_requests.first_entry()
+            && *first.key() <= self.dispatched
+        {
+            let streams = first.remove();
+            self.answer_progress_of(streams);
+        }
+    }
+
+    fn answer_progress_of(&mut self, streams: Vec<Key>) {
+        for stream in streams {
             let Some(open) = self.streams.get_mut(stream) else { continue };
             let Some((times, revision)) = open.progress_requests else { continue };
             if revision > self.dispatched {
-                self.progress_requests.push(stream);
+                // The stream has asked again.
+                self.progress_requests.entry(revision).or_default().push(stream);
                 continue;
             }
             open.progress_requests = None;

@@ -23,6 +23,8 @@ pub(super) struct History {
     rows: BTreeMap<Revision, (bool, KeyValue)>,
     /// All changes since the start. Compactions do not remove them.
     pub(super) changes: Vec<PastEvent>,
+    /// The number of records that views have read.
+    pub(super) reads: usize,
 }
 
 #[derive(Clone)]
@@ -61,8 +63,7 @@ impl View for TestStoreView {
         self.compacted
     }
 
-    fn scan(&self, from: i64, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault> {
-        let from = Revision { main: from, sub: 0 };
+    fn scan(&self, from: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault> {
         let rows: Vec<_> = {
             let history = self.store.0.lock();
             history.rows.range(from..).map(|(revision, row)| (*revision, row.clone())).collect()
@@ -71,6 +72,7 @@ impl View for TestStoreView {
             if revision.main > self.revision {
                 break;
             }
+            self.store.0.lock().reads += 1;
             let kv = if tombstone { KeyValue { key: kv.key, ..Default::default() } } else { kv };
             if visit(Record { revision, tombstone, kv: kv.encode_to_vec().into() }).is_break() {
                 break;
@@ -80,12 +82,14 @@ impl View for TestStoreView {
     }
 
     fn row(&self, revision: Revision) -> Result<Option<Bytes>, Fault> {
-        let history = self.store.0.lock();
+        let mut history = self.store.0.lock();
+        history.reads += 1;
         Ok(history.rows.get(&revision).map(|(_, kv)| kv.encode_to_vec().into()))
     }
 
     fn previous(&self, key: &[u8], before: i64) -> Result<Option<Bytes>, Fault> {
-        let history = self.store.0.lock();
+        let mut history = self.store.0.lock();
+        history.reads += 1;
         let before = Revision { main: before, sub: 0 };
         let last = history.rows.range(..before).rev().find(|(_, (_, kv))| kv.key == key);
         Ok(last.filter(|(_, (tombstone, _))| !tombstone).map(|(_, (_, kv))| kv.encode_to_vec().into()))

@@ -1,6 +1,8 @@
 //! Runs the hub on a simple store, step by step and with its threads. Compares the responses of each watcher with the
 //! history.
 
+mod cost;
+
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
@@ -256,7 +258,10 @@ fn random_history(seed: u64, steps: usize) {
     for _ in 0..steps {
         let one = rng.random_range(0..clients.len().max(1));
         let now = store.0.lock().revision;
-        match rng.random_range(0..100) {
+        let action = rng.random_range(0..100);
+        // The calls of a client sometimes find the table locked.
+        let _locked = (action >= 65 && rng.random_bool(0.3)).then(|| shared.table.lock());
+        match action {
             0..45 if replaced => {
                 shared.replaced();
                 replaced = false;
@@ -310,7 +315,14 @@ fn random_history(seed: u64, steps: usize) {
     let counts = Counts { streams: clients.len(), watchers, slow: compacted };
     assert_eq!(shared.table.lock().counts(), counts);
     drop(clients);
+    serve_deferred(&shared, &mut dispatcher);
     assert_eq!(shared.table.lock().counts(), Counts { streams: 0, watchers: 0, slow: 0 });
+}
+
+fn serve_deferred(shared: &Shared, dispatcher: &mut Dispatcher) {
+    while shared.inbox.has_unserved_requests() {
+        dispatcher.step().unwrap();
+    }
 }
 
 /// Runs the hub and reads responses until nothing changes. Then checks that each watch has all its events.
@@ -327,6 +339,7 @@ fn settle(
     while moving {
         moving = false;
         dispatcher.step().unwrap();
+        serve_deferred(shared, dispatcher);
         for client in &mut *clients {
             while let Some(item) = client.next() {
                 client.check(store, item);
@@ -801,6 +814,7 @@ fn a_hundred_thousand_watches_on_a_stream() {
     assert!(matches!(client.next(), Some(Item::Events { id: 77, .. })));
     assert_eq!(client.next(), None);
     drop(client);
+    serve_deferred(&bench.shared, &mut bench.dispatcher);
     assert_eq!(bench.shared.table.lock().counts().watchers, 0);
 }
 
@@ -874,6 +888,9 @@ fn threads_deliver_everything() {
     hub.publish(store.apply(&put("end", "")).into_iter().collect());
     for reader in readers {
         reader.join().unwrap();
+    }
+    while hub.shared.inbox.has_unserved_requests() {
+        thread::yield_now();
     }
     assert_eq!(hub.counts(), Counts { streams: 0, watchers: 0, slow: 0 });
 }

@@ -1,6 +1,5 @@
 //! The state of a watch and of a stream, as the table stores it.
 
-use std::collections::HashMap;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
@@ -9,6 +8,7 @@ use state::KeyRange;
 use super::matcher::{Form, Seat};
 use super::queue::Queue;
 use super::slab::Key;
+use super::sweep::OwnSweep;
 
 /// A client's request to create a watch.
 #[derive(Debug, Clone)]
@@ -68,9 +68,10 @@ pub(super) enum State {
 /// One gRPC stream.
 pub(super) struct Stream {
     pub(super) queue: Arc<Queue>,
-    pub(super) ids: HashMap<i64, Key>,
+    pub(super) ids: BTreeMap<i64, Key>,
     pub(super) next_id: i64,
     pub(super) lagging: Vec<Key>,
+    pub(super) sweeping: Sweeping,
     /// The number of watchers that are not synced.
     pub(super) unsynced: usize,
     /// The floors above `Table::dispatched`, with the number of synced watchers for each. Floors that dispatch has
@@ -83,14 +84,26 @@ pub(super) struct Stream {
     pub(super) to_be_woken: bool,
 }
 
+/// The state of a stream's own sweep.
+pub(super) enum Sweeping {
+    No,
+    /// The stream is in `Table::own_sweeps`. `None`: the sweep begins with the lagging watchers.
+    Due(Option<Box<OwnSweep>>),
+    /// The thread `watch-catchup` has the sweep.
+    Running,
+    /// The sweep waits until the queue has space.
+    Paused(Box<OwnSweep>),
+}
+
 impl Stream {
     /// A stream without watches.
     pub(super) fn new(queue: Arc<Queue>) -> Self {
         Self {
             queue,
-            ids: HashMap::new(),
+            ids: BTreeMap::new(),
             next_id: 0,
             lagging: Vec::new(),
+            sweeping: Sweeping::No,
             unsynced: 0,
             floors: BTreeMap::new(),
             notified: Vec::new(),

@@ -4,11 +4,12 @@ use state::Fault;
 
 use super::Table;
 use crate::watch::batch::{Batch, UnfinishedBatch};
-use crate::watch::matcher::{Body, Matcher};
+use crate::watch::matcher::{Body, Cursor, Matcher};
 use crate::watch::queue::Item;
 use crate::watch::slab::Key;
 use crate::watch::slice::Slice;
 use crate::watch::store::View;
+use crate::watch::sweep::{Found, OwnSweep, Rest, Sweep};
 use crate::watch::watcher::State;
 
 /// Changes that are offered to the watchers of a matcher.
@@ -23,6 +24,15 @@ pub(super) struct Offer<'a> {
     pub(super) events: u64,
 }
 
+impl<'a> Offer<'a> {
+    /// The headers of the responses have the view's revision. It becomes the head of the sweep.
+    fn of_sweep(sweep: &mut Sweep, found: &'a mut Found, view: &'a dyn View) -> Self {
+        sweep.head = view.revision();
+        let swept = Some(Swept { head: sweep.head, all: found.position > sweep.head });
+        Self { slice: &mut found.slice, position: sweep.position, swept, view, events: 0 }
+    }
+}
+
 /// The progress of a sweep.
 #[derive(Clone, Copy)]
 pub(super) struct Swept {
@@ -33,6 +43,54 @@ pub(super) struct Swept {
 }
 
 impl Table {
+    /// Offers the changes that a shared sweep has read to its watchers. Returns the number of queued events.
+    pub(in crate::watch) fn offer_history(
+        &mut self,
+        sweep: &mut Sweep,
+        mut found: Found,
+        view: &dyn View,
+    ) -> Result<u64, Fault> {
+        let offer = Offer::of_sweep(sweep, &mut found, view);
+        let events = self.offer(&mut sweep.watchers, offer)?;
+        sweep.watchers.reset();
+        sweep.position = found.position;
+        Ok(events)
+    }
+
+    /// Offers the changes that a stream's own sweep has read to its watchers. If the queue is full, the sweep keeps the
+    /// rest. Returns the number of queued events.
+    pub(in crate::watch) fn offer_until_full(
+        &mut self,
+        own: &mut OwnSweep,
+        mut rest: Rest,
+        view: &dyn View,
+    ) -> Result<u64, Fault> {
+        let mut offer = Offer::of_sweep(&mut own.sweep, &mut rest.found, view);
+        let (matcher, cursor) = (&mut own.sweep.watchers, &mut rest.cursor);
+        let mut has_space = true;
+        while has_space && cursor.matched < matcher.matched() {
+            while has_space && cursor.watcher < matcher.watchers(cursor.matched) {
+                let (key, _) = matcher.watcher(cursor.matched, cursor.watcher);
+                has_space = !self.has(key) || self.queue_events(key, matcher, cursor.matched, &mut offer)?;
+                cursor.watcher += usize::from(has_space);
+            }
+            // Otherwise the sweep would keep all responses of the slice until the client has taken the last one.
+            matcher.forget_bodies(cursor.matched, offer.slice);
+            if has_space {
+                *cursor = Cursor { matched: cursor.matched + 1, watcher: 0 };
+            }
+        }
+        let events = offer.events;
+        own.events += events;
+        if has_space {
+            matcher.reset();
+            own.sweep.position = rest.found.position;
+        } else {
+            own.rest = Some(rest);
+        }
+        Ok(events)
+    }
+
     /// Offers the slice to all watchers whose ranges match a change. If the queue of a watcher is full, the watcher
     /// lags and leaves the matcher. Returns the number of queued events.
     pub(super) fn offer(&mut self, matcher: &mut Matcher, mut offer: Offer<'_>) -> Result<u64, Fault> {
@@ -49,7 +107,11 @@ impl Table {
                     Some(swept) if self.needs_batch(key, matcher, matched, &mut offer)? => {
                         self.add_to_batch(key, matcher, matched, &mut offer, swept.head)
                     }
-                    _ => self.queue_events(key, matcher, matched, &mut offer)?,
+                    _ if self.queue_events(key, matcher, matched, &mut offer)? => true,
+                    _ => {
+                        self.lag(key, offer.position);
+                        false
+                    }
                 };
                 if !still_joined
                     && let Some(moved) = matcher.leave(seat)
@@ -73,6 +135,10 @@ impl Table {
         let watcher = self.watchers.get(key).expect("the caller checked that the watcher exists");
         if !watcher.fragment || self.unfinished.has(key) || !offer.swept.is_some_and(|swept| swept.all) {
             return Ok(watcher.fragment);
+        }
+        let open = self.streams.get(watcher.stream).expect("a stream with watchers exists");
+        if !open.queue.accepts_events() {
+            return Ok(false);
         }
         let body = matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view)?;
         Ok(body.is_some_and(|body| body.more))
@@ -111,7 +177,7 @@ impl Table {
             self.lag(key, first);
             return 0;
         }
-        let batch = Box::new(Batch::new(key, watcher.range.clone(), watcher.form, unfinished));
+        let batch = Box::new(Batch::new(key, watcher.form.prev_kv, unfinished));
         let events = u64::from(batch.events());
         open.queue.push(Item::Batch { id, revision: head, batch });
         watcher.quiet = false;
@@ -122,7 +188,7 @@ impl Table {
         events
     }
 
-    /// Queues the changes for a watcher. False if the queue is full: then the watcher lags.
+    /// Queues the changes for a watcher. False if the queue is full before the watcher has all of them.
     fn queue_events(
         &mut self,
         key: Key,
@@ -135,6 +201,13 @@ impl Table {
         let open = self.streams.get(stream).expect("a stream with watchers exists");
         let given_before = offer.events;
         let has_space = loop {
+            // A response is made only if the queue has space for it.
+            if !matcher.has_body(matched, watcher.form, watcher.next, offer.slice)
+                && !open.queue.accepts_events()
+            {
+                let mut changes = matcher.changes(matched, watcher.form, watcher.next, offer.slice);
+                break changes.all(|(_, wanted)| wanted.is_none());
+            }
             let body = matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view)?;
             let Some(Body { events, count, revision: last, more }) = body else { break true };
             let revision = offer.swept.map_or(last, |swept| swept.head);
@@ -142,27 +215,20 @@ impl Table {
                 break false;
             }
             watcher.quiet = false;
+            watcher.next = last + 1;
             offer.events += u64::from(count);
             if !more {
                 break true;
-            }
-            watcher.next = last + 1;
-            // The next response is made only if the queue has space for it.
-            if !open.queue.accepts_events() {
-                break false;
             }
         };
         if offer.events > given_before {
             self.wake_later(stream);
         }
-        if !has_space {
-            self.lag(key, offer.position);
-        }
         Ok(has_space)
     }
 
     /// Lets a watcher wait until the queue of its stream has space. All changes below `position` were offered to it.
-    fn lag(&mut self, key: Key, position: i64) {
+    pub(super) fn lag(&mut self, key: Key, position: i64) {
         let watcher = self.watchers.get_mut(key).expect("the caller checked that the watcher exists");
         let open = self.streams.get_mut(watcher.stream).expect("a stream with watchers exists");
         watcher.next = watcher.next.max(position);

@@ -142,7 +142,15 @@ impl View {
     /// All records from the main revision `from` on, in order: the revision, whether it is a delete, and the encoded
     /// `mvccpb.KeyValue`. For a delete this contains only the key.
     pub fn scan_revisions(&self, from: i64) -> impl Iterator<Item = Result<(Revision, bool, Bytes), Fault>> {
-        let from = Revision { main: from.max(0), sub: 0 }.to_key(false);
+        self.scan_records(Revision { main: from.max(0), sub: 0 })
+    }
+
+    /// Like [`View::scan_revisions`], but may begin within a main revision.
+    pub fn scan_records(
+        &self,
+        from: Revision,
+    ) -> impl Iterator<Item = Result<(Revision, bool, Bytes), Fault>> {
+        let from = from.to_key(false);
         let to = Revision { main: self.revision() + 1, sub: 0 }.to_key(false);
         let (from, to) = (from.as_ref(), Some(to.as_ref()));
         let rows = self.snapshot.epoch.read(
@@ -154,6 +162,11 @@ impl View {
             let (revision, tombstone) = Revision::from_key(&key)?;
             Ok((revision, tombstone, value))
         })
+    }
+
+    /// The bytes of records and keys that are still needed.
+    pub fn bytes_in_use(&self) -> i64 {
+        self.snapshot.in_use
     }
 
     /// The number of live keys.
