@@ -25,6 +25,7 @@ mod http;
 mod insight;
 mod lease;
 mod lock;
+mod long_answer;
 mod packaging;
 mod profiles;
 mod proxy;

@@ -8,15 +8,15 @@ use prost::Message;
 use proto::command::Caller;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
-use state::auth::{Users, check_read_only};
-use state::{Response, txn, validate};
+use state::auth::{Users, check_reads};
+use state::{Response, answer, txn, validate};
 use std::time::Duration;
 
 use super::body::reply_with;
 use super::interceptor::{Answer, Call};
 use super::message::framed;
 use super::status::ANSWER_BYTES_MAX;
-use super::{cost, decode, range, range_stream, timing, trace};
+use super::{cost, decode, long_answer, range, range_stream, timing, trace};
 use crate::node::admission::Class;
 use crate::node::{Encoded, Failure, Field, Invalid, Node, Permit, read_failure};
 use crate::spans;
@@ -51,15 +51,17 @@ pub async fn put(call: &Call<'_>, message: Bytes) -> Answer {
 
 /// Deletes the keys of a range.
 pub async fn delete_range(call: &Call<'_>, message: Bytes) -> Answer {
-    let (command, op) = Encoded::wrap(Field::DeleteRange, &message)?;
+    let (mut command, op) = Encoded::wrap(Field::DeleteRange, &message)?;
     let Op::DeleteRange(request) = op else { return Err(wrong_command()) };
     let node = call.admit()?.node;
     validate::delete_range(&request).map_err(Invalid::Request)?;
-    let memory = match request.prev_kv && !request.range_end.is_empty() {
-        true => cost::of_rows(node, &request.key, &request.range_end, 0)?,
-        false => 0,
-    };
-    let memory = node.take_memory(Class::Read, memory).await?;
+    let mut memory = None;
+    if request.prev_kv && !request.range_end.is_empty() {
+        memory =
+            node.take_memory(Class::Read, cost::of_rows(node, &request.key, &request.range_end, 0)?).await?;
+        let as_txn = answer::txn_of_delete(&request);
+        command = Box::pin(long_answer::guarded(node, command, &as_txn)).await?;
+    }
     let part = spans::part("delete_range");
     let _part = part.text("range_begin", &request.key).text("range_end", &request.range_end);
     let timed = timing::DELETE_RANGE.start();
@@ -75,7 +77,7 @@ pub async fn delete_range(call: &Call<'_>, message: Bytes) -> Answer {
 
 /// Runs a transaction: evaluates the compares, then runs one of the two lists of operations.
 pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
-    let (command, op) = Encoded::wrap(Field::Txn, &message)?;
+    let (mut command, op) = Encoded::wrap(Field::Txn, &message)?;
     drop(message);
     let Op::Txn(request) = op else { return Err(wrong_command()) };
     let node = call.admit()?.node;
@@ -94,6 +96,9 @@ pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
         };
         return answer(&response, memory);
     }
+    if long_answer::is_possible(&request) {
+        command = Box::pin(long_answer::guarded(node, command, &request)).await?;
+    }
     drop(request);
     let timed = timing::TXN.start();
     let applied = timed.end(node.propose(command).await)?;
@@ -108,7 +113,7 @@ pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
 
 /// Runs a read-only transaction, which needs no log entry.
 async fn read_only(node: &Node, request: pb::TxnRequest) -> Result<pb::TxnResponse, Failure> {
-    let allowed = |users: &Users, caller: &Caller| check_read_only(users, caller, &request);
+    let allowed = |users: &Users, caller: &Caller| check_reads(users, caller, &request);
     let view = node.view(txn::is_serializable(&request), allowed).await?;
     let revision = view.revision();
     let mut operations = request.success.iter().chain(&request.failure);

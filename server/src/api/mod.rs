@@ -15,6 +15,7 @@ mod interceptor;
 mod kv;
 mod lease;
 mod lock;
+mod long_answer;
 mod maintenance;
 mod message;
 mod method;

@@ -14,7 +14,7 @@ use crate::error::Unavailable;
 use crate::node::{DowngradeError, Failure, Invalid, LockOrElectionError, Reconfiguration};
 
 /// The largest message that a Go server can send with gRPC, in bytes. Clients do not expect a larger one.
-pub const ANSWER_BYTES_MAX: u64 = i32::MAX as u64;
+pub const ANSWER_BYTES_MAX: u64 = state::answer::BYTES_MAX as u64;
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {

@@ -70,6 +70,13 @@ impl Encoded {
         Self { bytes: bytes.freeze(), ..self }
     }
 
+    /// Lets the state machine refuse the command if its whole answer would be too long.
+    #[must_use]
+    pub fn checking_whole_answer(self) -> Self {
+        let field = Command { checks_whole_answer: true, ..Command::default() }.encode_to_vec();
+        Self { bytes: [&self.bytes[..], &field].concat().into(), ..self }
+    }
+
     /// Marks a command of the member itself, which needs no rights.
     #[must_use]
     pub fn of_member(self) -> Self {

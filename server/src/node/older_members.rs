@@ -3,6 +3,7 @@
 //! A member stops at a command that it does not know. So this member does not propose a command while another member
 //! reports an older version of the log. Members report the version in their answers to probes.
 
+use futures::FutureExt;
 use futures::future::join_all;
 use state::log_version::WITH_AUTH;
 
@@ -35,5 +36,12 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// True if all other members reported at least this version of the log in their last answers. Does not wait for a
+    /// member that has not answered yet.
+    pub fn all_members_know(&self, version: u32) -> bool {
+        let mut others = self.reader().members().into_iter().filter(|member| member.id != self.member_id());
+        others.all(|member| self.raft().log_version(member.id, 0).now_or_never().flatten() >= Some(version))
     }
 }

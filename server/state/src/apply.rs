@@ -219,13 +219,13 @@ impl State {
                 let unknown = |detail| Fault::Corrupt { what: "log entry", detail };
                 let command = Command::decode(command)
                     .map_err(|e| unknown(format!("entry {} does not decode: {e}", log_id.index)))?;
-                let Command { op, lease_granted_at, caller } = command;
+                let Command { op, lease_granted_at, caller, checks_whole_answer } = command;
                 let op = op.ok_or_else(|| {
                     unknown(format!("entry {} holds a command of a newer version", log_id.index))
                 })?;
                 self.alarms.check(&op)?;
                 self.check_caller(&caller.unwrap_or_default(), &op)?;
-                self.command(log_id.index, op, lease_granted_at, changes)
+                self.command(log_id.index, op, lease_granted_at, checks_whole_answer, changes)
             }
         }
     }
@@ -247,13 +247,16 @@ impl State {
         index: u64,
         op: Op,
         lease_granted_at: u64,
+        whole_answer: bool,
         changes: &mut Changes<'_>,
     ) -> Result<Response, Stop> {
         let mvcc = &mut self.mvcc;
         Ok(match op {
             Op::Put(request) => Response::Put(txn::put(mvcc, &self.leases, request)?),
-            Op::DeleteRange(request) => Response::DeleteRange(txn::delete_range(mvcc, request)?),
-            Op::Txn(request) => Response::Txn(txn::txn(mvcc, &self.leases, request)?),
+            Op::DeleteRange(request) => {
+                Response::DeleteRange(txn::delete_range(mvcc, request, whole_answer)?)
+            }
+            Op::Txn(request) => Response::Txn(txn::txn(mvcc, &self.leases, request, whole_answer)?),
             Op::Compaction(request) => {
                 mvcc.compact(request.revision)?;
                 Response::Compaction

@@ -18,6 +18,7 @@
 //! such a file.
 
 mod alarm;
+pub mod answer;
 pub mod apply;
 mod archived;
 pub mod auth;

@@ -6,13 +6,15 @@
 use proto::command::command::Op;
 
 /// The newest version of the log that this build knows.
-pub const LOG_VERSION: u32 = WITH_QUOTA;
+pub const LOG_VERSION: u32 = WITH_WHOLE_ANSWER;
 /// The first version with users, roles and logins.
 pub const WITH_AUTH: u32 = 1;
 /// The first version with the progress of the archive.
 pub const WITH_ARCHIVE: u32 = 2;
 /// The first version with a storage quota of the cluster.
 pub const WITH_QUOTA: u32 = 3;
+/// The first version that follows `Command.checks_whole_answer`. Older versions ignore the field.
+pub const WITH_WHOLE_ANSWER: u32 = 4;
 
 /// The first version of the log that has this command. A new command gets a new version.
 pub fn log_version(op: &Op) -> u32 {

@@ -18,6 +18,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb;
 
+use crate::answer::{self, Budget};
 use crate::error::Stop;
 use crate::mvcc::{Mvcc, Query, Record, View};
 use crate::wanted::is_wanted;
@@ -25,9 +26,6 @@ use crate::{Fault, KeyRange, Refusal, lease};
 
 /// The bytes that etcd's quota counts for a record in addition to its key and value.
 const RECORD_OVERHEAD: usize = 256;
-
-/// The largest message that a Go gRPC server can send. Clients are not prepared for larger ones.
-pub const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The bytes that a put counts against the storage quota.
 pub fn put_cost(request: &pb::PutRequest) -> usize {
@@ -84,7 +82,7 @@ pub fn read(view: &View, request: &pb::TxnRequest) -> Result<Result<pb::TxnRespo
             return Ok(Err(refusal));
         }
     }
-    let (mut responses, mut budget) = (Vec::with_capacity(operations.len()), AnswerBudget::new());
+    let (mut responses, mut budget) = (Vec::with_capacity(operations.len()), Budget::new());
     for request in ranges {
         let mut query = query(request)?;
         if responses.is_empty() && operations.len() > 1 && mutants::sometimes(Mutant::TornRead, 10) {
@@ -126,8 +124,14 @@ pub(crate) fn put(
 pub(crate) fn delete_range(
     mvcc: &mut Mvcc,
     request: pb::DeleteRangeRequest,
+    checks_whole_answer: bool,
 ) -> Result<pb::DeleteRangeResponse, Stop> {
-    AnswerBudget::of(mvcc, 1).check_delete(mvcc, &request)?;
+    if request.prev_kv {
+        Budget::of(mvcc, 1).check(mvcc, &Request::RequestDeleteRange(request.clone()))?;
+    }
+    if checks_whole_answer {
+        answer::check_whole(mvcc, &answer::txn_of_delete(&request), &[true])?;
+    }
     Ok(execute_delete(mvcc, request)?)
 }
 
@@ -175,21 +179,29 @@ pub(crate) fn txn(
     mvcc: &mut Mvcc,
     leases: &lease::Table,
     request: pb::TxnRequest,
+    checks_whole_answer: bool,
 ) -> Result<pb::TxnResponse, Stop> {
     let mut path = Vec::new();
-    choose_branches(mvcc, &request, &mut path)?;
-    let mut budget = AnswerBudget::of(mvcc, operations(&request));
+    let ignores = mutants::on(Mutant::IgnoreCompare) && mvcc.revision() % 16 == 0;
+    choose_branches(&request, &mut path, &mut |compare| Ok(ignores || compare_staged(mvcc, compare)?))?;
+    let mut budget = Budget::of(mvcc, operations(&request));
     check(mvcc, leases, &request, &mut path.iter().copied(), &mut budget)?;
+    if checks_whole_answer {
+        answer::check_whole(mvcc, &request, &path)?;
+    }
     Ok(execute(mvcc, request, &mut path.into_iter())?)
 }
 
 /// Evaluates the compares. Adds to `path` whether each transaction takes its success branch: the outermost first, then
 /// the nested ones in that branch, in order.
-fn choose_branches(mvcc: &mut Mvcc, request: &pb::TxnRequest, path: &mut Vec<bool>) -> Result<(), Fault> {
+pub(crate) fn choose_branches(
+    request: &pb::TxnRequest,
+    path: &mut Vec<bool>,
+    holds: &mut impl FnMut(&pb::Compare) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
     let mut succeeded = true;
-    let ignores = mutants::on(Mutant::IgnoreCompare) && mvcc.revision() % 16 == 0;
     for compare in &request.compare {
-        if !ignores && !compare_staged(mvcc, compare)? {
+        if !holds(compare)? {
             succeeded = false;
             break;
         }
@@ -197,7 +209,7 @@ fn choose_branches(mvcc: &mut Mvcc, request: &pb::TxnRequest, path: &mut Vec<boo
     path.push(succeeded);
     for operation in if succeeded { &request.success } else { &request.failure } {
         if let Some(Request::RequestTxn(nested)) = &operation.request {
-            choose_branches(mvcc, nested, path)?;
+            choose_branches(nested, path, holds)?;
         }
     }
     Ok(())
@@ -217,70 +229,21 @@ fn check(
     leases: &lease::Table,
     request: &pb::TxnRequest,
     path: &mut impl Iterator<Item = bool>,
-    budget: &mut AnswerBudget,
+    budget: &mut Budget,
 ) -> Result<(), Stop> {
-    let succeeded = next_branch(path);
-    for operation in if succeeded { &request.success } else { &request.failure } {
-        match &operation.request {
-            Some(Request::RequestRange(request)) => {
-                check_revision(request.revision, mvcc.revision(), mvcc.compacted())?;
-                budget.check(mvcc, &query(request)?)?;
+    let operations = if next_branch(path) { &request.success } else { &request.failure };
+    for operation in operations.iter().filter_map(|operation| operation.request.as_ref()) {
+        match operation {
+            Request::RequestRange(range) => {
+                check_revision(range.revision, mvcc.revision(), mvcc.compacted())?
             }
-            Some(Request::RequestPut(request)) => {
-                check_put(mvcc, leases, request)?;
-                if request.prev_kv {
-                    budget.check(mvcc, &Query::all(KeyRange::Single(request.key.clone())))?;
-                }
-            }
-            Some(Request::RequestTxn(request)) => check(mvcc, leases, request, path, budget)?,
-            Some(Request::RequestDeleteRange(request)) => budget.check_delete(mvcc, request)?,
-            None => {}
+            Request::RequestPut(put) => check_put(mvcc, leases, put)?,
+            Request::RequestTxn(nested) => check(mvcc, leases, nested, path, budget)?,
+            Request::RequestDeleteRange(_) => {}
         }
+        budget.check(mvcc, operation)?;
     }
     Ok(())
-}
-
-/// The number of bytes by which the answer may still grow. The bytes are counted before rows are read and before the
-/// command writes. So every member refuses a command whose answer would be too long. Values that the command itself
-/// writes can also be in the answer. They are not counted, because a request is small.
-struct AnswerBudget {
-    left: usize,
-    /// False: the answer cannot be too long, so nothing is counted.
-    counts: bool,
-}
-
-impl AnswerBudget {
-    fn new() -> Self {
-        Self { left: ANSWER_BYTES_MAX, counts: true }
-    }
-
-    /// The budget for an answer to this many operations. The answer to one operation has no more bytes than all records
-    /// together. `bytes_in_use` may differ between members, but they still decide alike: a member skips the count only
-    /// where the count would accept the command.
-    fn of(mvcc: &mut Mvcc, operations: usize) -> Self {
-        let longest = (operations as i64).saturating_mul(mvcc.bytes_in_use());
-        Self { counts: longest > ANSWER_BYTES_MAX as i64, ..Self::new() }
-    }
-
-    fn take(&mut self, len: usize) -> Result<(), Refusal> {
-        self.left = self.left.checked_sub(len).ok_or(Refusal::AnswerTooLong)?;
-        Ok(())
-    }
-
-    fn check(&mut self, mvcc: &mut Mvcc, query: &Query) -> Result<(), Stop> {
-        if !self.counts {
-            return Ok(());
-        }
-        let len = mvcc.answer_len(query, self.left)?;
-        Ok(self.take(len)?)
-    }
-
-    fn check_delete(&mut self, mvcc: &mut Mvcc, request: &pb::DeleteRangeRequest) -> Result<(), Stop> {
-        if !request.prev_kv {
-            return Ok(());
-        }
-        self.check(mvcc, &Query::all(KeyRange::parse(request.key.clone(), request.range_end.clone())))
-    }
 }
 
 fn check_put(mvcc: &mut Mvcc, leases: &lease::Table, request: &pb::PutRequest) -> Result<(), Stop> {
@@ -294,7 +257,7 @@ fn check_put(mvcc: &mut Mvcc, leases: &lease::Table, request: &pb::PutRequest) -
 }
 
 /// As in etcd 3.7, only 0 means the current revision in a transaction. A negative one counts as an old revision.
-fn check_revision(asked: i64, current: i64, compacted: i64) -> Result<(), Refusal> {
+pub(crate) fn check_revision(asked: i64, current: i64, compacted: i64) -> Result<(), Refusal> {
     if asked > current {
         return Err(Refusal::FutureRevision);
     }
@@ -405,7 +368,7 @@ fn holds(mvcc: &Mvcc, compare: &pb::Compare, record: &Record) -> Result<bool, Fa
     Ok(subject.meets(compare))
 }
 
-fn compare_view(view: &View, compare: &pb::Compare) -> Result<bool, Fault> {
+pub(crate) fn compare_view(view: &View, compare: &pb::Compare) -> Result<bool, Fault> {
     let range = KeyRange::parse(compare.key.clone(), compare.range_end.clone());
     let Ok(mut rows) = view.range(&Query::all(range))? else { return Ok(false) };
     if rows.count == 0 {
@@ -476,11 +439,11 @@ impl Subject {
     }
 }
 
-fn next_branch(path: &mut impl Iterator<Item = bool>) -> bool {
+pub(crate) fn next_branch(path: &mut impl Iterator<Item = bool>) -> bool {
     path.next().expect("the path names a branch for each transaction on it")
 }
 
-fn query(request: &pb::RangeRequest) -> Result<Query, Fault> {
+pub(crate) fn query(request: &pb::RangeRequest) -> Result<Query, Fault> {
     Query::from_request(request).map_err(|invalid| Fault::Corrupt {
         what: "transaction",
         detail: format!("a range that was not checked: {invalid}"),

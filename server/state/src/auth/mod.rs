@@ -425,18 +425,24 @@ impl Rights<'_> {
     }
 }
 
-/// Checks the rights for a transaction that only reads.
+/// Checks the rights for the reads of a transaction, in both branches.
 ///
 /// # Errors
-/// When the caller may not read all its keys.
-pub fn check_read_only(users: &Users, caller: &Caller, request: &pb::TxnRequest) -> Result<(), AuthError> {
+/// When the caller may not read all keys that the transaction compares or returns.
+pub fn check_reads(users: &Users, caller: &Caller, request: &pb::TxnRequest) -> Result<(), AuthError> {
     let read = |key: &Bytes, end: &Bytes| {
         users.check_keys(caller, Access::Read, &KeyRange::parse(key.clone(), end.clone()))
     };
     request.compare.iter().try_for_each(|compare| read(&compare.key, &compare.range_end))?;
     for operation in request.success.iter().chain(&request.failure) {
-        if let Some(Request::RequestRange(range)) = &operation.request {
-            read(&range.key, &range.range_end)?;
+        match &operation.request {
+            Some(Request::RequestRange(range)) => read(&range.key, &range.range_end)?,
+            Some(Request::RequestPut(put)) if put.prev_kv => read(&put.key, &Bytes::new())?,
+            Some(Request::RequestDeleteRange(delete)) if delete.prev_kv => {
+                read(&delete.key, &delete.range_end)?
+            }
+            Some(Request::RequestTxn(nested)) => check_reads(users, caller, nested)?,
+            _ => {}
         }
     }
     Ok(())

@@ -26,6 +26,7 @@ mod choice;
 mod compaction;
 mod entry;
 mod epoch;
+mod forecast;
 mod history;
 mod index;
 mod lookup;
@@ -37,6 +38,7 @@ mod table;
 mod view;
 mod writer;
 
+pub(crate) use forecast::Forecast;
 pub use query::{Order, Query, Selection, Sort, Target};
 pub use rows::Rows;
 pub(crate) use state_row::{FIRST_REVISION, Progress, applied, persisted_applied};

@@ -22,7 +22,7 @@ use super::history;
 use super::index::{Change, Index};
 use super::lookup::Lookup;
 use super::query::{Query, Selection};
-use super::rows::{Form, Hit};
+use super::rows::Hit;
 use super::state_row::{StateRow, finished};
 use super::table::{Place, Table};
 use super::view::{Shared, Snapshot, Views, check_revision};
@@ -474,32 +474,6 @@ impl Mvcc {
         self.stage().core.in_use
     }
 
-    /// The bytes that the rows of a range would take in the field `kvs` of a `RangeResponse`. If they exceed `max`, the
-    /// result is any number greater than `max`. Only reads rows that the answer needs anyway.
-    pub fn answer_len(&mut self, query: &Query, max: usize) -> Result<usize, Fault> {
-        let revision = if query.revision > 0 { query.revision } else { self.pending_revision() };
-        let form = Form::of(query);
-        self.stage();
-        if query.count_only {
-            return Ok(0);
-        }
-        if query.is_sorted() {
-            let choice = self.choose(query, revision)?;
-            return Ok(choice.hits.iter().map(|hit| form.field_len(hit)).sum());
-        }
-        let limit = query.limit().unwrap_or(usize::MAX);
-        let (mut rows, mut len) = (0, 0);
-        self.walk(&query.range, revision, &mut |hit| {
-            if !query.matches(&hit) {
-                return Ok(true);
-            }
-            rows += 1;
-            len += form.field_len(&hit);
-            Ok(rows < limit && len <= max)
-        })?;
-        Ok(len)
-    }
-
     /// Ends a command. If it changed a key, this increments the revision and returns the command's events.
     pub fn end_command(&mut self) -> Option<Block> {
         if self.events.is_empty() {
@@ -615,7 +589,7 @@ impl Mvcc {
     }
 
     /// Calls [`Staged::walk`]. The caller must have called [`Mvcc::stage`].
-    fn walk(
+    pub(super) fn walk(
         &self,
         range: &KeyRange,
         revision: i64,

@@ -145,7 +145,8 @@ impl Generator {
             _ => Op::Login(self.login()),
         };
         let caller = Some(self.caller(&model.users));
-        EntryBody::Command(Command { op: Some(op), lease_granted_at, caller }.encode_to_vec().into())
+        let command = Command { op: Some(op), lease_granted_at, caller, ..Default::default() };
+        EntryBody::Command(command.encode_to_vec().into())
     }
 
     fn membership(&mut self) -> EntryBody {

@@ -96,7 +96,7 @@ impl Naive {
             }
             EntryBody::Command(bytes) => {
                 let command = Command::decode(&bytes[..]).expect("a generated command");
-                let Command { op, lease_granted_at, caller } = command;
+                let Command { op, lease_granted_at, caller, .. } = command;
                 let (op, caller) = (op.expect("a generated command"), caller.unwrap_or_default());
                 self.command(log_id.index, op, lease_granted_at, &caller)
             }

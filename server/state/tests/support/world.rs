@@ -11,7 +11,7 @@ use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use rand::RngExt;
-use state::auth::{Access, check_read_only};
+use state::auth::{Access, check_reads};
 use state::{Entry, EntryBody, Fingerprint, KeyRange, LogId, Options, Query, Reader, State, View};
 use tempfile::TempDir;
 
@@ -273,7 +273,7 @@ impl World {
         let caller = generator.caller(&model.users);
         let request = generator.read_txn(model.revision);
         let expected = model.users.check_keys(&caller, &needed(&Op::Txn(request.clone()), &|_| vec![]));
-        assert_eq!(check_read_only(&users, &caller, &request), expected, "{caller:?} {request:?}");
+        assert_eq!(check_reads(&users, &caller, &request), expected, "{caller:?} {request:?}");
         let (key, end) = generator.span();
         let keys = KeyRange::parse(key.clone(), end.clone());
         for access in [Access::Read, Access::Write] {
