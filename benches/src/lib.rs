@@ -12,6 +12,7 @@ pub mod backup;
 pub mod cases;
 pub mod cluster;
 pub mod compaction;
+pub mod growth;
 pub mod load;
 pub mod logins;
 pub mod plot;

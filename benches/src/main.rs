@@ -9,6 +9,7 @@ use benches::backup::{Side as Tools, backup, options};
 use benches::cases::{Case, Data, load};
 use benches::cluster::{failover, join, soak};
 use benches::compaction::compaction;
+use benches::growth::{self, Growth};
 use benches::load::connect;
 use benches::logins::{Storm, logins};
 use benches::process::{Usage, pid, reset_peak, usage};
@@ -63,6 +64,10 @@ struct Args {
     /// Instead of the cases: puts on our server with and without an archive, and restores of the loaded data from it.
     #[arg(long)]
     archive: bool,
+    /// Instead of the cases: runs each operation on our server at its usual size and at ten times that size. Reports
+    /// the operations whose CPU time or memory grows faster than their result.
+    #[arg(long)]
+    growth: bool,
     /// Instead of the cases: puts and reads with and without authentication, on each server.
     #[arg(long)]
     auth: bool,
@@ -343,6 +348,20 @@ async fn archives(data: Data, args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// Measures how the cost of each operation grows.
+async fn growths(args: &Args) -> Result<()> {
+    println!("{}", Growth::HEAD);
+    let (mut all, mut too_fast) = (0, 0);
+    for operation in growth::operations().filter(|operation| args.selects(operation.name)) {
+        let growth = Growth::measure(&Program::ours(), operation).await?;
+        println!("{growth}");
+        all += 1;
+        too_fast += usize::from(growth.is_too_fast());
+    }
+    println!("\n{too_fast} of {all} operations grow faster than their result");
+    Ok(())
+}
+
 /// Runs a soak test on our server.
 async fn soaks(members: usize, minutes: u64) -> Result<()> {
     let shape = shape(Program::ours(), members)
@@ -380,6 +399,9 @@ async fn main() -> Result<()> {
     }
     if let Some(minutes) = args.soak {
         return soaks(args.members, minutes).await;
+    }
+    if args.growth {
+        return growths(&args).await;
     }
     let data = Data { keys: args.keys, value: args.value, shuffled: args.shuffled };
     if args.archive {
