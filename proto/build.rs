@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "etcd/v3electionpb.proto",
         "etcd/leasepb.proto",
         "quorate/command.proto",
+        "quorate/data_check.proto",
         "quorate/insight.proto",
         "quorate/peer.proto",
         "quorate/quota.proto",

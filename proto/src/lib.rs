@@ -63,6 +63,11 @@ pub mod peer {
     pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 }
 
+/// The messages of the background check of the stored data.
+pub mod data_check {
+    tonic::include_proto!("data_check");
+}
+
 /// The gRPC health service.
 pub mod health {
     tonic::include_proto!("grpc.health.v1");

@@ -5,7 +5,7 @@
 //!                                       │ stages rows
 //!            after a number of entries: ▼
 //!                             Mvcc::commit ─► one batch, with the id of the last entry and
-//!                                             the fingerprint up to it
+//!                                             the hash of the entries up to it
 //! ```
 //!
 //! Invariants
@@ -15,6 +15,7 @@
 
 use bytes::Bytes;
 use mutants::Mutant;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::command::{AuthChange, Caller, Command, command::Op};
 use proto::etcdserverpb as pb;
@@ -27,7 +28,9 @@ use crate::lease::{self, LeaseChange};
 use crate::mvcc::Mvcc;
 use crate::reader::{self, Reader, Source};
 use crate::storage::Storage;
-use crate::{Block, Entry, EntryBody, Fault, Fingerprint, LogId, Options, Refusal, Reply, Response};
+use crate::{
+    Block, Entry, EntryBody, EntryHash, Fault, Fingerprint, LogId, Options, Refusal, Reply, Response, RowSum,
+};
 use crate::{alarm, archived, members, quota, txn};
 
 /// A batch is written after this many entries …
@@ -50,7 +53,11 @@ pub struct State {
     /// The last applied entry. During a call, it may be newer than the last entry written to the database.
     pub(crate) applied: LogId,
     /// The hash of all entries up to `applied` and of their results.
-    pub(crate) fingerprint: Fingerprint,
+    pub(crate) entry_hash: EntryHash,
+    /// The sum over the rows that entries wrote since the state was opened.
+    row_sum: RowSum,
+    /// Whether the current entry is a [marker](crate::Moment::marker).
+    at_marker: bool,
 }
 
 /// The results of one call of [`State::apply`].
@@ -107,9 +114,10 @@ impl State {
             members.set_storage_version(mvcc.batch(), version);
             // Committed at once: staged changes hold a lock that compactions need, and the next entry may come much
             // later.
-            mvcc.commit(mvcc.applied(), mvcc.fingerprint())?;
+            mvcc.commit(mvcc.applied(), mvcc.entry_hash())?;
         }
-        let (applied, fingerprint) = (mvcc.applied(), mvcc.fingerprint());
+        let (applied, entry_hash) = (mvcc.applied(), mvcc.entry_hash());
+        let row_sum = RowSum { since: applied.index, value: 0 };
         let reader = Reader::new(Source {
             storage: storage.clone(),
             views,
@@ -117,8 +125,22 @@ impl State {
             alarms: alarms.published(),
             cluster: members.published(),
             users: auth.published(),
+            marked: Mutex::default(),
         });
-        Ok(Self { directories, reader, storage, mvcc, leases, alarms, members, auth, applied, fingerprint })
+        Ok(Self {
+            directories,
+            reader,
+            storage,
+            mvcc,
+            leases,
+            alarms,
+            members,
+            auth,
+            applied,
+            entry_hash,
+            row_sum,
+            at_marker: false,
+        })
     }
 
     /// Applies entries, which must be in log order. When the call returns, readers see all of them.
@@ -164,22 +186,26 @@ impl State {
             let reply = Reply { revision: self.mvcc.revision(), result };
             reply_bytes += reply.bytes();
             self.applied = log_id;
-            self.fingerprint = self.fingerprint.with(digest, &reply);
+            self.entry_hash = self.entry_hash.with(digest, &reply);
+            self.row_sum = self.row_sum.with(log_id.index, self.mvcc.take_row_hashes());
             if log_id.index.is_multiple_of(FINGERPRINT_INTERVAL) {
-                done.fingerprints.push((log_id.index, self.fingerprint));
+                done.fingerprints.push((log_id.index, self.fingerprint()));
             }
             done.replies.push(reply);
-            if staged >= ENTRIES_MAX || bytes >= BYTES_MAX {
-                self.mvcc.commit(self.applied, self.fingerprint)?;
+            if staged >= ENTRIES_MAX || bytes >= BYTES_MAX || self.at_marker {
+                self.mvcc.commit(self.applied, self.entry_hash)?;
                 (staged, bytes) = (0, 0);
+            }
+            if std::mem::take(&mut self.at_marker) {
+                self.reader.mark()?;
             }
         }
         if staged > 0 {
-            self.mvcc.commit(self.applied, self.fingerprint)?;
+            self.mvcc.commit(self.applied, self.entry_hash)?;
         }
         // Also if all entries were skipped: the caller always learns the current fingerprint.
         if done.fingerprints.last().is_none_or(|(index, _)| *index != self.applied.index) {
-            done.fingerprints.push((self.applied.index, self.fingerprint));
+            done.fingerprints.push((self.applied.index, self.fingerprint()));
         }
         Ok(done)
     }
@@ -189,9 +215,14 @@ impl State {
         self.applied
     }
 
-    /// The hash of all applied entries and their results. Members with the same `applied` can compare it.
+    /// The hash of all applied entries and their results. It is stored with the state.
+    pub fn entry_hash(&self) -> EntryHash {
+        self.entry_hash
+    }
+
+    /// The hashes that members with the same `applied` can compare.
     pub fn fingerprint(&self) -> Fingerprint {
-        self.fingerprint
+        Fingerprint { entries: self.entry_hash, rows: Some(self.row_sum) }
     }
 
     /// The last applied membership entry: its position in the log, and the membership as the consensus library encodes
@@ -232,11 +263,11 @@ impl State {
 
     /// Checks whether the client may execute the command. All members decide alike, from the same entry on.
     fn check_caller(&mut self, caller: &Caller, op: &Op) -> Result<(), Stop> {
-        let Self { auth, mvcc, storage, applied, fingerprint, .. } = self;
+        let Self { auth, mvcc, storage, applied, entry_hash, .. } = self;
         auth.check(caller, op, &mut |lease, from| {
             if mvcc.has_staged_keys_of(lease) {
                 // Keys that earlier commands attached or detached may only be staged. The scan reads committed rows.
-                mvcc.commit(*applied, *fingerprint)?;
+                mvcc.commit(*applied, *entry_hash)?;
             }
             lease::first_attached(storage, lease, from)
         })
@@ -268,6 +299,7 @@ impl State {
             }
             Op::LeaseRevoke(request) => self.revoke(request.id, lease_granted_at, changes.leases)?,
             Op::LeaseCheckpoint(request) => {
+                self.at_marker = request.checkpoints.is_empty();
                 for pb::LeaseCheckpoint { id, remaining_ttl: remaining } in request.checkpoints {
                     if self.leases.checkpoint(mvcc.batch(), id, remaining) {
                         changes.leases.push(LeaseChange::Checkpointed { id, remaining });
@@ -321,7 +353,7 @@ impl State {
         }
         // Keys that earlier commands attached or detached may only be staged. The scan reads committed rows.
         if self.mvcc.has_staged_keys_of(id) {
-            self.mvcc.commit(self.applied, self.fingerprint)?;
+            self.mvcc.commit(self.applied, self.entry_hash)?;
         }
         for key in lease::attached(&self.storage, id)? {
             if mutants::on(Mutant::LeaseLeavesKeys) {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::log_version::WITH_AUTH;
 use crate::storage::Storage;
-use crate::{Fault, Fingerprint, LogId, auth, members, mvcc};
+use crate::{EntryHash, Fault, LogId, auth, members, mvcc};
 
 /// Describes the files of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Checkpoint {
     /// The last entry applied.
     pub applied: LogId,
     /// The hash of all entries up to `applied` and of their results.
-    pub fingerprint: Fingerprint,
+    pub entry_hash: EntryHash,
     /// The last membership entry: its position in the log, and the membership as the consensus library encodes it.
     pub membership: Option<(LogId, Bytes)>,
     /// The lowest version of the log that a member must know to continue from this state. A member with a version below
@@ -40,8 +40,8 @@ impl Checkpoint {
     /// If the files are damaged or do not belong to a state.
     pub fn read(dir: &Path) -> Result<Self, Fault> {
         let storage = Storage::open_read_only(dir)?;
-        let (applied, fingerprint) = mvcc::applied(&storage)?;
+        let (applied, entry_hash) = mvcc::applied(&storage)?;
         let log_version = if auth::is_enabled(&storage)? { WITH_AUTH } else { 0 };
-        Ok(Self { applied, fingerprint, membership: members::membership(&storage)?, log_version })
+        Ok(Self { applied, entry_hash, membership: members::membership(&storage)?, log_version })
     }
 }

@@ -85,6 +85,16 @@ pub enum Fault {
     },
 }
 
+impl Fault {
+    /// Whether stored bytes are wrong. Other faults may pass, such as a lack of file descriptors.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Storage { source, .. } => source.kind() == rocksdb::ErrorKind::Corruption,
+            other => matches!(other, Self::Corrupt { .. }),
+        }
+    }
+}
+
 /// The reason why a command ended early.
 pub(crate) enum Stop {
     Refused(Refusal),

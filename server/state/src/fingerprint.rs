@@ -1,15 +1,20 @@
-//! A hash of all applied entries and their results. Members compare it to find
-//! out whether their states differ.
+//! A hash of the applied entries, their results and the rows that they wrote. Members compare it to find out whether
+//! their states differ.
 //!
 //! ```text
 //!   entry n: log id, command              ─┐
-//!   its result: revision, refused or not   ├─► fingerprint n ─► written in the same batch as `applied`
-//!   fingerprint n - 1                     ─┘
+//!   its result: revision, refused or not   ├─► entry hash n ─► written in the same batch as `applied`
+//!   entry hash n - 1                      ─┘
+//!
+//!   the rows that entry n wrote           ─┬─► row sum n ─► only in memory
+//!   row sum n - 1                         ─┘
 //! ```
 //!
-//! For the same entry and result, different fingerprints stay different: each
-//! step is a bijection of the fingerprint before. So once two members differ,
-//! applying the same entries never makes them equal again.
+//! Invariants
+//!  1. For the same entry and result, each step is a bijection of the value before. So once two members differ,
+//!     applying the same entries never makes them equal again.
+//!  2. An entry adds the same number to the row sum of every member, however the member groups entries and whenever it
+//!     started. So two sums that began at different entries keep a constant distance.
 
 use crate::{EntryBody, LogId, Reply};
 
@@ -17,9 +22,51 @@ use crate::{EntryBody, LogId, Reply};
 /// distributed.
 const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
+/// The hashes that members compare for one entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fingerprint {
+    /// The hash of the entries and their results.
+    pub entries: EntryHash,
+    /// The sum over the written rows. `None`: the member runs a release without it.
+    pub rows: Option<RowSum>,
+}
+
+impl Fingerprint {
+    /// Whether two members have different states, given their fingerprints for the same entry. Parts that begin at
+    /// different entries are not compared.
+    pub fn differs(self, other: Self) -> bool {
+        let rows = self.rows.zip(other.rows);
+        self.entries.differs(other.entries)
+            || rows.is_some_and(|(own, other)| own.since == other.since && own.value != other.value)
+    }
+}
+
+/// The sum of the hashes of the rows that entries wrote: records, leases, users and roles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RowSum {
+    /// The index of the last entry before the sum begins.
+    pub since: u64,
+    /// The sum for all entries after `since`. It wraps around.
+    pub value: u64,
+}
+
+impl RowSum {
+    /// The sum after one more entry. `rows` is the sum of [`row_hash`] for its rows.
+    pub(crate) fn with(self, index: u64, rows: u64) -> Self {
+        Self { value: self.value.wrapping_add(mix(index, rows)), ..self }
+    }
+}
+
+/// The hash of a row. Members send values that depend on it, so the formula must not change.
+pub(crate) fn row_hash(key: &[u8], value: &[u8]) -> u64 {
+    // For long values, this crate needs less than half the time of `crc32c`.
+    let checksums = u64::from(crc32fast::hash(key)) << 32 | u64::from(crc32fast::hash(value));
+    mix(mix(key.len() as u64, checksums), value.len() as u64)
+}
+
 /// The hash of the applied entries in 64 bits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub struct Fingerprint {
+pub struct EntryHash {
     /// The index of the last entry before the hash begins. It is 0, unless the state was restored from a snapshot or
     /// comes from a release without fingerprints.
     pub since: u64,
@@ -28,19 +75,19 @@ pub struct Fingerprint {
     pub value: u64,
 }
 
-impl Fingerprint {
-    /// A new fingerprint that begins after the entry at `index`.
+impl EntryHash {
+    /// A new hash that begins after the entry at `index`.
     pub(crate) fn starting_after(index: u64) -> Self {
         Self { since: index, value: 0 }
     }
 
-    /// Whether two members have different states, given their fingerprints for the same entry. Fingerprints with
+    /// Whether two members have different states, given their hashes for the same entry. Hashes with
     /// different `since` cannot be compared: the result is false.
     pub fn differs(self, other: Self) -> bool {
         self.since == other.since && self.value != other.value
     }
 
-    /// The fingerprint after one more entry.
+    /// The hash after one more entry.
     pub(crate) fn with(self, entry: Digest, reply: &Reply) -> Self {
         let Digest { log_id, kind, len, crc } = entry;
         let body = (u64::from(kind) << 62) | ((len as u64) << 32) | u64::from(crc);
@@ -70,7 +117,8 @@ impl Digest {
     }
 }
 
-fn mix(before: u64, word: u64) -> u64 {
+/// Extends a hash by one word.
+pub(crate) fn mix(before: u64, word: u64) -> u64 {
     let mixed = (before ^ word).wrapping_mul(FACTOR);
     mixed ^ (mixed >> 32)
 }
@@ -82,13 +130,7 @@ mod tests {
 
     const AT: LogId = LogId { term: 3, index: 7 };
 
-    fn with(
-        before: Fingerprint,
-        log_id: LogId,
-        body: &EntryBody,
-        revision: i64,
-        refused: bool,
-    ) -> Fingerprint {
+    fn with(before: EntryHash, log_id: LogId, body: &EntryBody, revision: i64, refused: bool) -> EntryHash {
         let result = if refused { Err(Refusal::NoSpace) } else { Ok(Response::Done) };
         before.with(Digest::of(log_id, body), &Reply { revision, result })
     }
@@ -97,21 +139,25 @@ mod tests {
     /// fingerprints, with another `since`.
     #[test]
     fn the_formula_does_not_change() {
-        let mut fingerprint = Fingerprint::default();
+        let mut fingerprint = EntryHash::default();
         for (index, body) in [EntryBody::Blank, EntryBody::Command("put".into())].iter().enumerate() {
             fingerprint = with(fingerprint, LogId { term: 1, index: index as u64 + 1 }, body, 5, false);
         }
         assert_eq!(fingerprint.value, 2_462_128_345_192_509_887);
+        assert_eq!(
+            RowSum { since: 0, value: 1 }.with(2, row_hash(b"key", b"value")).value,
+            18_310_248_567_524_708_806
+        );
     }
 
     #[test]
     fn every_difference_changes_the_value() {
-        let before = Fingerprint { since: 0, value: 42 };
+        let before = EntryHash { since: 0, value: 42 };
         let command = EntryBody::Command("put".into());
         let opaque = EntryBody::Membership { opaque: "put".into(), nodes: vec![] };
         let all = [
             with(before, AT, &command, 5, false),
-            with(Fingerprint { since: 0, value: 43 }, AT, &command, 5, false),
+            with(EntryHash { since: 0, value: 43 }, AT, &command, 5, false),
             with(before, LogId { term: 4, ..AT }, &command, 5, false),
             with(before, LogId { index: 8, ..AT }, &command, 5, false),
             with(before, AT, &EntryBody::Command("pus".into()), 5, false),
@@ -125,7 +171,7 @@ mod tests {
         for (at, one) in all.iter().enumerate() {
             assert!(all[..at].iter().all(|other| one.differs(*other)), "{at}");
             assert!(!one.differs(*one));
-            assert!(!one.differs(Fingerprint { since: 9, ..all[0] }));
+            assert!(!one.differs(EntryHash { since: 9, ..all[0] }));
         }
     }
 }

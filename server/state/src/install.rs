@@ -40,7 +40,7 @@ impl State {
             return Err(Fault::Corrupt { what: "state received", detail });
         }
         if mutants::on(Mutant::InstallNothing) {
-            (self.applied, self.fingerprint) = (next.applied(), next.fingerprint());
+            (self.applied, self.entry_hash) = (next.applied(), next.entry_hash());
             next.retire();
             return Ok(());
         }

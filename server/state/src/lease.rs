@@ -17,6 +17,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
 
+use crate::fingerprint::row_hash;
 use crate::storage::{Batch, Column, Read, Storage};
 use crate::wanted::is_wanted;
 use crate::{Fault, Refusal};
@@ -94,6 +95,13 @@ struct Record {
     granted_at: u64,
 }
 
+impl Record {
+    /// The encoded fields that all members have. Some members lack the index of the grant.
+    fn compared(&self) -> Vec<u8> {
+        Self { granted_at: 0, ..*self }.encode_to_vec()
+    }
+}
+
 impl Terms {
     fn of(self, id: i64) -> Lease {
         let Self { ttl, remaining, granted_at } = self;
@@ -157,7 +165,7 @@ impl Table {
     fn store(&self, batch: &mut Batch, Lease { id, ttl, remaining, granted_at }: Lease) {
         self.leases.write().insert(id, Terms { ttl, remaining, granted_at });
         let record = Record { id, ttl, remaining, granted_at };
-        batch.put(Column::Lease, &record_key(id), &record.encode_to_vec());
+        batch.put_compared_as(Column::Lease, &record_key(id), &record.encode_to_vec(), &record.compared());
     }
 }
 
@@ -219,6 +227,21 @@ pub(crate) fn put_record(batch: &mut Batch, id: i64, record: &[u8]) {
     batch.put(Column::Lease, &record_key(id), record);
 }
 
+/// The hash of a row of the lease column, without the parts in which members may differ.
+pub(crate) fn compared_hash(key: &[u8], value: &[u8]) -> u64 {
+    match Record::decode(value) {
+        Ok(record) if key.first() == Some(&RECORD) => row_hash(key, &record.compared()),
+        _ => row_hash(key, value),
+    }
+}
+
+/// Describes a row of the lease column for an operator.
+pub(crate) fn describe(row: &[u8]) -> Option<String> {
+    let (id, key) = row.get(1..)?.split_first_chunk()?;
+    let lease = format!("lease {:016x}", u64::from_be_bytes(*id));
+    Some(if key.is_empty() { lease } else { format!("key \"{}\" of {lease}", key.escape_ascii()) })
+}
+
 /// Counts the keys that are attached to leases that do not exist.
 pub(crate) fn count_keys_without_lease(
     storage: &Storage,
@@ -278,9 +301,11 @@ mod tests {
             let lease = Lease { id: 7, ttl: 60, remaining: 0, granted_at: if older_release { 0 } else { 1 } };
             assert_eq!(reader.leases(), [lease]);
             let revoke = Op::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 });
-            state.apply(vec![entry(3, revoke, 1)]).expect("applied");
+            let checkpoints = vec![pb::LeaseCheckpoint { id: 7, remaining_ttl: 30 }];
+            let checkpoint = Op::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
+            state.apply(vec![entry(3, checkpoint, 0), entry(4, revoke, 1)]).expect("applied");
             assert_eq!((reader.leases().len(), reader.view().keys()), (0, 0));
-            // The fingerprint also covers the reply.
+            // The fingerprint also covers the reply and the rows.
             state.fingerprint()
         });
         assert_eq!(fingerprints[0], fingerprints[1]);

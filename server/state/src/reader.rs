@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::command::Archived;
 use proto::etcdserverpb as pb;
 
@@ -15,7 +16,7 @@ use crate::lease::{self, Lease};
 use crate::mvcc::{self, View, Views};
 use crate::snapshot::Image;
 use crate::storage::{Column, Storage};
-use crate::{Checkpoint, Fault, LogId, Refusal, alarm, archived, members, quota};
+use crate::{Checkpoint, Fault, LogId, Moment, Refusal, alarm, archived, members, quota};
 
 /// A flush is repeated up to this many times, with a pause of [`FLUSH_RETRY`] after each: ten seconds in total.
 const FLUSH_ATTEMPTS_MAX: u32 = 10_000;
@@ -41,6 +42,8 @@ pub(crate) struct Source {
     pub alarms: alarm::Published,
     pub cluster: members::Published,
     pub users: auth::Published,
+    /// The state at the last [marker](Moment::marker), until somebody takes it.
+    pub marked: Mutex<Option<Moment>>,
 }
 
 /// The size of the state, in bytes.
@@ -215,6 +218,27 @@ impl Reader {
     ) -> Result<R, Fault> {
         let source = self.source.load_full();
         Ok(take(&Image::of(&source.storage, wanted)?))
+    }
+
+    /// The stored rows as they are now.
+    ///
+    /// # Errors
+    /// If RocksDB cannot read.
+    pub fn moment(&self) -> Result<Moment, Fault> {
+        let source = self.source.load_full();
+        source.views.between_commits(|| Moment::of(&source.storage))
+    }
+
+    /// Takes the stored rows as they were at the last [marker](Moment::marker). Only one caller gets them. A member must
+    /// call this regularly, because they keep old files and write buffers.
+    pub fn take_marked(&self) -> Option<Moment> {
+        self.source.load().marked.lock().take()
+    }
+
+    /// Keeps the stored rows as they are now for [`Reader::take_marked`].
+    pub(crate) fn mark(&self) -> Result<(), Fault> {
+        *self.source.load().marked.lock() = Some(self.moment()?);
+        Ok(())
     }
 
     /// The users and roles.

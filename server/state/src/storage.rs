@@ -20,6 +20,7 @@ use rocksdb::{
     properties::{self, PropName},
 };
 
+use crate::fingerprint::row_hash;
 use crate::{Activity, Fault, Options, directories, preemption};
 
 /// Read-ahead in bytes, for scans over a whole column.
@@ -218,10 +219,19 @@ impl Storage {
         Scan { rows: self.db().iterator_cf_opt(self.handle(column), options_up_to(to), mode), storage: self }
     }
 
+    /// A cursor over a whole column, which may live for some seconds. The rows are not added to the block cache.
+    pub(crate) fn cursor_over(&self, column: Column) -> Cursor<'_> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        // The cursor may be the last user of a file. The thread that drops it must not wait for the disk.
+        options.set_background_purge_on_iterator_cleanup(true);
+        self.cursor_with(column, options)
+    }
+
     /// An empty batch.
     pub(crate) fn batch(&self) -> Batch {
         let reserved = self.inner.batch_len.load(Ordering::Relaxed);
-        Batch { storage: self.clone(), writes: WriteBatch::with_capacity_bytes(reserved) }
+        Batch { storage: self.clone(), writes: WriteBatch::with_capacity_bytes(reserved), row_hashes: 0 }
     }
 
     /// Writes the whole batch or nothing. The changes survive a crash only after the next flush.
@@ -490,15 +500,34 @@ fn options_between(from: &[u8], to: &[u8]) -> ReadOptions {
 pub(crate) struct Batch {
     storage: Storage,
     writes: WriteBatch,
+    /// The sum of the hashes of the changes that all members make alike. The rows of the index depend on how a member
+    /// groups entries, and each member deletes old records at its own pace.
+    row_hashes: u64,
 }
 
 impl Batch {
     pub(crate) fn put(&mut self, column: Column, key: &[u8], value: &[u8]) {
+        self.put_compared_as(column, key, value, value);
+    }
+
+    /// Writes a row of which only the part `compared` is the same on all members.
+    pub(crate) fn put_compared_as(&mut self, column: Column, key: &[u8], value: &[u8], compared: &[u8]) {
+        if matches!(column, Column::Rev | Column::Lease | Column::Auth) {
+            self.row_hashes = self.row_hashes.wrapping_add(row_hash(key, compared));
+        }
         self.writes.put_cf(self.storage.handle(column), key, value);
     }
 
     pub(crate) fn delete(&mut self, column: Column, key: &[u8]) {
+        if matches!(column, Column::Lease | Column::Auth) {
+            self.row_hashes = self.row_hashes.wrapping_sub(row_hash(key, &[]));
+        }
         self.writes.delete_cf(self.storage.handle(column), key);
+    }
+
+    /// The sum of the hashes of the changes since the last call, for the fingerprint.
+    pub(crate) fn take_row_hashes(&mut self) -> u64 {
+        std::mem::take(&mut self.row_hashes)
     }
 }
 
@@ -537,6 +566,12 @@ impl Cursor<'_> {
     /// The last row whose key is ≤ `key`.
     pub(crate) fn at_or_before(&mut self, key: &[u8]) -> Result<Option<Row<'_>>, Fault> {
         self.rows.seek_for_prev(key);
+        self.found()
+    }
+
+    /// The last row.
+    pub(crate) fn last(&mut self) -> Result<Option<Row<'_>>, Fault> {
+        self.rows.seek_to_last();
         self.found()
     }
 

@@ -4,7 +4,7 @@ mod support;
 
 use rand::RngExt;
 use state::apply::FINGERPRINT_INTERVAL;
-use state::{Entry, EntryBody, LogId, Options, State};
+use state::{Entry, EntryBody, LogId, Options, RowSum, State};
 use support::digest::Digest;
 use support::generate::Generator;
 use support::naive::Naive;
@@ -52,6 +52,29 @@ fn same_log_same_state() {
             let mut world = replay(&log, 256 << 10, 30, ends, &mut generator);
             assert_eq!(Digest::of(&mut world), expected);
             world.check_all(&mut generator);
+        }
+    });
+}
+
+/// Members start at different entries, so their sums over the rows begin at different entries.
+#[test]
+fn row_sums_keep_their_distance() {
+    seeds::run(6, &[], |seed| {
+        let mut generator = Generator::new(seed);
+        let (mut first, mut second) = (World::new(8 << 20), World::new(256 << 10));
+        let mut sums = vec![0u64];
+        for _ in 0..400 {
+            let body = generator.entry(&first.model);
+            first.append(vec![body]);
+            sums.push(first.state().fingerprint().rows.expect("a sum").value);
+        }
+        for group in first.log.chunks(generator.rng.random_range(2..30)) {
+            second.append(group.iter().map(|entry| entry.body.clone()).collect());
+            if generator.chance(20) {
+                second.reopen(End::Crash, &mut generator);
+            }
+            let RowSum { since, value } = second.state().fingerprint().rows.expect("a sum");
+            assert_eq!(value, sums[second.log.len()].wrapping_sub(sums[since as usize]));
         }
     });
 }

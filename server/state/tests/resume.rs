@@ -76,7 +76,7 @@ fn a_restore_continues_after_a_kill() {
     let hashes = ["whole", "killed"].map(|name| {
         let (state, reader) = State::open(Options::new(dir.path().join(name))).expect("open");
         let hash = reader.hash_kv(0).expect("read").expect("the newest").hash;
-        (state.applied(), state.fingerprint(), reader.view().keys(), hash)
+        (state.applied(), state.entry_hash(), reader.view().keys(), hash)
     });
     assert_eq!(hashes[0], hashes[1]);
 }

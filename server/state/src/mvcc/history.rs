@@ -4,7 +4,7 @@
 //! first distance is relative to the newest main revision in the block's key.
 
 use super::entry::{Entry, Mark, Marks, encode_marks};
-use crate::storage::{Batch, Column, Read};
+use crate::storage::{Batch, Column, Cursor, Read};
 use crate::{Fault, Revision};
 
 /// The most older marks in an index row …
@@ -43,8 +43,14 @@ fn split(marks: &[Mark], len: usize) -> (&[Mark], &[Mark]) {
 pub(super) fn find(from: &impl Read, key: &[u8], main: i64) -> Result<Option<Mark>, Fault> {
     // One cursor for both lookups, so that they see the same blocks.
     let mut blocks = from.cursor(Column::History, &block_key(key, 0), &block_key(key, i64::MAX));
+    find_with(&mut blocks, key, main)
+}
+
+/// Like [`find`], with a cursor that may include the blocks of other keys.
+pub(super) fn find_with(blocks: &mut Cursor<'_>, key: &[u8], main: i64) -> Result<Option<Mark>, Fault> {
     // The first block whose newest mark is later than `main` may contain it …
-    if let Some((block, marks)) = blocks.at_or_after(&block_key(key, main + 1))? {
+    let later = blocks.at_or_after(&block_key(key, main + 1))?;
+    if let Some((block, marks)) = later.filter(|(block, _)| is_of(block, key)) {
         for mark in read_block(block, marks)? {
             if mark.revision.main <= main {
                 return Ok(Some(mark));
@@ -52,10 +58,26 @@ pub(super) fn find(from: &impl Read, key: &[u8], main: i64) -> Result<Option<Mar
         }
     }
     // … otherwise it is the newest mark of the block before.
-    match blocks.at_or_before(&block_key(key, main))? {
+    match blocks.at_or_before(&block_key(key, main))?.filter(|(block, _)| is_of(block, key)) {
         Some((block, marks)) => Ok(read_block(block, marks)?.first().copied()),
         None => Ok(None),
     }
+}
+
+/// Visits the marks with a main revision > `main` in the blocks, in no fixed order. Returns the bytes that it read.
+pub(super) fn visit_after(
+    blocks: &mut Cursor<'_>,
+    key: &[u8],
+    main: i64,
+    visit: &mut impl FnMut(Mark),
+) -> Result<usize, Fault> {
+    let (mut next, mut bytes) = (blocks.at_or_after(&block_key(key, main + 1))?, 0);
+    while let Some((block, marks)) = next.filter(|(block, _)| is_of(block, key)) {
+        bytes += block.len() + marks.len();
+        read_block(block, marks)?.into_iter().filter(|mark| mark.revision.main > main).for_each(&mut *visit);
+        next = blocks.next()?;
+    }
+    Ok(bytes)
 }
 
 /// The marks that [`remove_before`] removed from the history of a key.
@@ -102,6 +124,11 @@ fn block_key(key: &[u8], newest: i64) -> Vec<u8> {
     out.extend_from_slice(key);
     out.extend_from_slice(&newest.to_be_bytes());
     out
+}
+
+/// Whether a block belongs to a key.
+fn is_of(block: &[u8], key: &[u8]) -> bool {
+    block.get(size_of::<u32>()..block.len().saturating_sub(size_of::<i64>())) == Some(key)
 }
 
 fn read_block(key: &[u8], marks: &[u8]) -> Result<Vec<Mark>, Fault> {

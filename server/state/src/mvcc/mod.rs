@@ -24,6 +24,7 @@ mod bounds;
 mod cache;
 mod choice;
 mod compaction;
+pub(crate) mod compared;
 mod entry;
 mod epoch;
 mod forecast;

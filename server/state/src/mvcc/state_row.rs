@@ -2,7 +2,7 @@
 //! entry. Every batch writes it.
 
 use crate::storage::{Batch, Column, Read, Storage};
-use crate::{Fault, Fingerprint, LogId};
+use crate::{EntryHash, Fault, LogId};
 
 const KEY: &[u8] = b"state";
 /// The key of the row that contains the progress of the background compaction.
@@ -22,7 +22,7 @@ pub(super) struct StateRow {
     pub applied: LogId,
     /// The bytes of records and keys that are still needed.
     pub in_use: i64,
-    pub fingerprint: Fingerprint,
+    pub entry_hash: EntryHash,
 }
 
 impl Default for StateRow {
@@ -33,7 +33,7 @@ impl Default for StateRow {
             compacted: NEVER_COMPACTED,
             applied: LogId::default(),
             in_use: 0,
-            fingerprint: Fingerprint::default(),
+            entry_hash: EntryHash::default(),
         }
     }
 }
@@ -55,8 +55,8 @@ impl StateRow {
             self.applied.term,
             self.applied.index,
             self.in_use as u64,
-            self.fingerprint.since,
-            self.fingerprint.value,
+            self.entry_hash.since,
+            self.entry_hash.value,
         ];
         let mut row = [0; LEN];
         for (number, place) in numbers.iter().zip(row.chunks_exact_mut(8)) {
@@ -73,16 +73,16 @@ impl StateRow {
         let (numbers, _) = row.as_chunks();
         let number = |at: usize| u64::from_be_bytes(numbers[at]);
         let applied = LogId { term: number(2), index: number(3) };
-        let fingerprint = match row.len() {
-            LEN => Fingerprint { since: number(5), value: number(6) },
-            _ => Fingerprint::starting_after(applied.index),
+        let entry_hash = match row.len() {
+            LEN => EntryHash { since: number(5), value: number(6) },
+            _ => EntryHash::starting_after(applied.index),
         };
         Ok(Self {
             revision: number(0) as i64,
             compacted: number(1) as i64,
             applied,
             in_use: number(4) as i64,
-            fingerprint,
+            entry_hash,
         })
     }
 }
@@ -116,10 +116,10 @@ pub(super) fn put_finished(batch: &mut Batch, revision: i64) {
     batch.put(Column::Meta, FINISHED, &revision.to_be_bytes());
 }
 
-/// The last log entry in a database, and the fingerprint after it.
-pub(crate) fn applied(storage: &Storage) -> Result<(LogId, Fingerprint), Fault> {
+/// The last log entry in a database, and the hash of the entries up to it.
+pub(crate) fn applied(storage: &Storage) -> Result<(LogId, EntryHash), Fault> {
     let row = StateRow::read(storage)?;
-    Ok((row.applied, row.fingerprint))
+    Ok((row.applied, row.entry_hash))
 }
 
 /// The last log entry whose changes are on disk: it would survive a crash now.
@@ -148,10 +148,10 @@ mod tests {
         drop((state, reader));
         let (mut state, _reader) = State::open(options).expect("open");
         assert_eq!(state.applied().index, 9);
-        assert_eq!(state.fingerprint(), Fingerprint { since: 9, value: 0 });
+        assert_eq!(state.entry_hash(), EntryHash { since: 9, value: 0 });
         state.apply(vec![entry(10)]).expect("apply");
-        assert_eq!(state.fingerprint().since, 9);
-        assert_ne!(state.fingerprint().value, 0);
+        assert_eq!(state.entry_hash().since, 9);
+        assert_ne!(state.entry_hash().value, 0);
     }
 
     #[test]
@@ -161,11 +161,11 @@ mod tests {
             compacted: -1,
             applied: LogId { term: 3, index: 40 },
             in_use: 99,
-            fingerprint: Fingerprint { since: 5, value: 77 },
+            entry_hash: EntryHash { since: 5, value: 77 },
         };
         let encoded = row.encode();
         assert_eq!(StateRow::decode(&encoded).expect("whole"), row);
-        let old = StateRow { fingerprint: Fingerprint { since: 40, value: 0 }, ..row };
+        let old = StateRow { entry_hash: EntryHash { since: 40, value: 0 }, ..row };
         assert_eq!(StateRow::decode(&encoded[..LEN_BEFORE]).expect("whole"), old);
         assert!(StateRow::decode(&encoded[..48]).is_err());
     }

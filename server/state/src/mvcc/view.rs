@@ -19,7 +19,7 @@ use super::writer::{Core, key_cost};
 use crate::revision::KEY_LEN;
 use crate::storage::{Column, Read, Storage};
 use crate::wanted::is_wanted;
-use crate::{Fault, Fingerprint, KeyRange, LogId, Refusal, Revision};
+use crate::{EntryHash, Fault, KeyRange, LogId, Refusal, Revision};
 
 /// The data that the writer, the readers and the compaction worker share.
 pub(super) struct Shared {
@@ -40,7 +40,7 @@ pub(super) struct Snapshot {
     pub revision: i64,
     pub compacted: i64,
     pub applied: LogId,
-    pub fingerprint: Fingerprint,
+    pub entry_hash: EntryHash,
     /// The bytes of records and keys that are still needed.
     pub in_use: i64,
     /// The views since the last compaction.
@@ -73,6 +73,12 @@ impl Views {
             .timed_out()
     }
 
+    /// Runs `read` while no command and no compaction writes to the database.
+    pub(crate) fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _core = self.shared.core.lock();
+        read()
+    }
+
     /// The bytes of records and keys that are still needed.
     pub fn bytes_in_use(&self) -> i64 {
         self.shared.current.load().in_use
@@ -103,8 +109,8 @@ impl View {
     }
 
     /// The hash of all entries up to [`View::applied`] and of their results.
-    pub fn fingerprint(&self) -> Fingerprint {
-        self.snapshot.fingerprint
+    pub fn entry_hash(&self) -> EntryHash {
+        self.snapshot.entry_hash
     }
 
     /// Answers a range. The rows are read later, when the caller asks for them: see [`Rows`].

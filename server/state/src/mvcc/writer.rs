@@ -28,7 +28,7 @@ use super::table::{Place, Table};
 use super::view::{Shared, Snapshot, Views, check_revision};
 use crate::revision::KEY_LEN;
 use crate::storage::{Batch, Column, Storage};
-use crate::{Block, Event, Fault, Fingerprint, KeyRange, LogId, Options, Refusal, Revision};
+use crate::{Block, EntryHash, Event, Fault, KeyRange, LogId, Options, Refusal, Revision};
 
 /// The index's data about the newest live record of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub(super) struct Core {
     pub revision: i64,
     pub compacted: i64,
     pub applied: LogId,
-    pub fingerprint: Fingerprint,
+    pub entry_hash: EntryHash,
     /// The bytes of records and keys that are still needed.
     pub in_use: i64,
     /// Rows for the next batch: page rows of pages that the last commit split or removed.
@@ -76,7 +76,7 @@ impl Core {
             compacted: self.compacted,
             applied: self.applied,
             in_use: self.in_use,
-            fingerprint: self.fingerprint,
+            entry_hash: self.entry_hash,
         }
         .put(&mut batch);
         shared.storage.write(batch)?;
@@ -87,7 +87,7 @@ impl Core {
             revision: self.revision,
             compacted: self.compacted,
             applied: self.applied,
-            fingerprint: self.fingerprint,
+            entry_hash: self.entry_hash,
             in_use: self.in_use,
             epoch: self.epoch.clone(),
         }));
@@ -274,7 +274,7 @@ pub struct Mvcc {
     revision: i64,
     compacted: i64,
     applied: LogId,
-    fingerprint: Fingerprint,
+    entry_hash: EntryHash,
     /// The changes of the current command.
     events: Vec<Event>,
 }
@@ -282,7 +282,7 @@ pub struct Mvcc {
 impl Mvcc {
     /// Opens the key space in a database.
     pub(crate) fn open(storage: &Storage, options: &Options) -> Result<(Self, Views), Fault> {
-        let StateRow { mut revision, compacted, applied, in_use, fingerprint } = StateRow::read(storage)?;
+        let StateRow { mut revision, compacted, applied, in_use, entry_hash } = StateRow::read(storage)?;
         if mutants::on(Mutant::RevisionBack) && compacted > 0 {
             revision -= 1;
         }
@@ -294,7 +294,7 @@ impl Mvcc {
             revision,
             compacted,
             applied,
-            fingerprint,
+            entry_hash,
             in_use,
             next: storage.batch(),
             epoch: epoch.clone(),
@@ -309,7 +309,7 @@ impl Mvcc {
                 revision,
                 compacted,
                 applied,
-                fingerprint,
+                entry_hash,
                 in_use,
                 epoch,
             }),
@@ -320,8 +320,7 @@ impl Mvcc {
         let compactor = Compactor::start(shared.clone(), options);
         let views = Views { shared: shared.clone() };
         let events = Vec::new();
-        let mvcc =
-            Self { staged: None, compactor, shared, revision, compacted, applied, fingerprint, events };
+        let mvcc = Self { staged: None, compactor, shared, revision, compacted, applied, entry_hash, events };
         Ok((mvcc, views))
     }
 
@@ -345,14 +344,20 @@ impl Mvcc {
         self.applied
     }
 
-    /// The fingerprint after the last committed log entry.
-    pub fn fingerprint(&self) -> Fingerprint {
-        self.fingerprint
+    /// The hash of the entries up to the last committed log entry.
+    pub fn entry_hash(&self) -> EntryHash {
+        self.entry_hash
     }
 
     /// The batch of the next commit, for rows of other tables.
     pub(crate) fn batch(&mut self) -> &mut Batch {
         &mut self.stage().batch
+    }
+
+    /// The sum of the hashes of the rows that were staged since the last call. A command must not commit between its
+    /// first write and this call.
+    pub(crate) fn take_row_hashes(&mut self) -> u64 {
+        self.staged.as_mut().map_or(0, |staged| staged.batch.take_row_hashes())
     }
 
     /// Returns true if a key was attached to this lease or detached from it since the last commit.
@@ -497,22 +502,22 @@ impl Mvcc {
     }
 
     /// Writes all staged changes and the last applied entry in one batch, and shows them to readers.
-    pub fn commit(&mut self, applied: LogId, fingerprint: Fingerprint) -> Result<(), Fault> {
+    pub fn commit(&mut self, applied: LogId, entry_hash: EntryHash) -> Result<(), Fault> {
         let compacts = self.compacted > self.stage().core.compacted;
         if compacts {
             let core = &mut self.stage().core;
             let before = std::mem::take(&mut core.epoch);
             core.earlier.push(before);
         }
-        self.write_staged(applied, fingerprint)?;
+        self.write_staged(applied, entry_hash)?;
         if compacts {
             self.compactor.wake();
         }
         Ok(())
     }
 
-    fn write_staged(&mut self, applied: LogId, fingerprint: Fingerprint) -> Result<(), Fault> {
-        (self.applied, self.fingerprint) = (applied, fingerprint);
+    fn write_staged(&mut self, applied: LogId, entry_hash: EntryHash) -> Result<(), Fault> {
+        (self.applied, self.entry_hash) = (applied, entry_hash);
         self.stage();
         let Staged { mut core, mut batch, entries, rows, .. } = self.staged.take().expect("just staged");
         let mut encoded = Vec::with_capacity(entries.len() * 24);
@@ -538,7 +543,7 @@ impl Mvcc {
             })
             .collect();
         (core.revision, core.compacted) = (self.revision, self.compacted);
-        (core.applied, core.fingerprint) = (applied, fingerprint);
+        (core.applied, core.entry_hash) = (applied, entry_hash);
         let data_bytes = usize::try_from(core.in_use).unwrap_or(0);
         self.shared.rows.add_commit(rows, data_bytes);
         self.shared.storage.fit_write_buffers(data_bytes);

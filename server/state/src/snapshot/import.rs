@@ -18,7 +18,7 @@ use crate::directories::Directories;
 use crate::mvcc::{FIRST_REVISION, ImportedRecord, ImportedState, Mvcc, applied};
 use crate::storage::{Column, Read, Storage};
 use crate::{
-    Fault, Fingerprint, LogId, Node, Options, Reader, Revision, State, alarm, auth, lease, members, reader,
+    EntryHash, Fault, LogId, Node, Options, Reader, Revision, State, alarm, auth, lease, members, reader,
 };
 
 /// A batch is written after this many records …
@@ -144,8 +144,8 @@ fn build(
     let value = [revision, compacted, finished]
         .iter()
         .fold(u64::from(crc), |before, number| before.rotate_left(21) ^ number.cast_unsigned());
-    let fingerprint = Fingerprint { since: applied.index, value };
-    mvcc.finish_import(ImportedState { revision, compacted, finished, applied, fingerprint })?;
+    let entry_hash = EntryHash { since: applied.index, value };
+    mvcc.finish_import(ImportedState { revision, compacted, finished, applied, entry_hash })?;
     reader::flush(&storage, applied)?;
     let keys_without_lease = lease::count_keys_without_lease(&storage, |id| leases.contains(&id))?;
     let auth_enabled = auth::is_enabled(&storage)?;

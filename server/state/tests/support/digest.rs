@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use state::{Fingerprint, KeyRange, Lease, LogId, Query};
+use state::{EntryHash, KeyRange, Lease, LogId, Query};
 
 use super::users::Users;
 use super::world::World;
@@ -12,7 +12,7 @@ use super::world::World;
 #[derive(Debug, PartialEq)]
 pub struct Digest {
     applied: LogId,
-    fingerprint: Fingerprint,
+    entry_hash: EntryHash,
     hash: u32,
     hash_kv: Vec<u32>,
     keys: Vec<Vec<Bytes>>,
@@ -43,10 +43,10 @@ impl Digest {
         let leases = reader.leases();
         let leases =
             leases.into_iter().map(|lease| (lease, reader.lease_keys(lease.id).expect("read"))).collect();
-        let (applied, fingerprint, compacted) = (view.applied(), view.fingerprint(), view.compacted());
+        let (applied, entry_hash, compacted) = (view.applied(), view.entry_hash(), view.compacted());
         drop(view);
         assert!(reader.wait_compacted(compacted, Duration::from_secs(60)), "compaction stands still");
         let hash = reader.hash().expect("read");
-        Self { applied, fingerprint, hash, hash_kv, keys, leases, membership, users }
+        Self { applied, entry_hash, hash, hash_kv, keys, leases, membership, users }
     }
 }

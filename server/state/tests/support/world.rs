@@ -12,7 +12,7 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use rand::RngExt;
 use state::auth::{Access, check_reads};
-use state::{Entry, EntryBody, Fingerprint, KeyRange, LogId, Options, Query, Reader, State, View};
+use state::{Entry, EntryBody, EntryHash, Fingerprint, KeyRange, LogId, Options, Query, Reader, State, View};
 use tempfile::TempDir;
 
 use super::generate::{Generator, MEMBERS};
@@ -43,7 +43,7 @@ pub struct World {
     /// The index of the last entry that is known to be on disk.
     flushed: u64,
     /// The reported fingerprints, by index. An entry that is applied again must give the same one.
-    pub fingerprints: BTreeMap<u64, Fingerprint>,
+    pub fingerprints: BTreeMap<u64, EntryHash>,
 }
 
 pub fn options(dir: &Path, memory: usize, compaction_pause: Duration) -> Options {
@@ -117,8 +117,8 @@ impl World {
         self.state().install(&files).expect("installed");
         assert!(!files.exists());
         assert_eq!(
-            (self.state().applied(), self.state().fingerprint()),
-            (checkpoint.applied, checkpoint.fingerprint)
+            (self.state().applied(), self.state().entry_hash()),
+            (checkpoint.applied, checkpoint.entry_hash)
         );
         assert_eq!(self.state().membership(), checkpoint.membership);
         self.model = other.model.clone();
@@ -163,8 +163,8 @@ impl World {
     fn apply(&mut self, from: usize, to: usize) {
         let entries = self.log[from..to].to_vec();
         let applied = self.state().apply(entries.clone()).expect("apply");
-        for (index, fingerprint) in applied.fingerprints {
-            assert_eq!(*self.fingerprints.entry(index).or_insert(fingerprint), fingerprint, "entry {index}");
+        for (index, Fingerprint { entries, .. }) in applied.fingerprints {
+            assert_eq!(*self.fingerprints.entry(index).or_insert(entries), entries, "entry {index}");
         }
         let outcomes = &self.outcomes[from..to];
         assert_eq!(applied.replies.len(), entries.len());
@@ -211,7 +211,7 @@ impl World {
         let applied = self.state().applied();
         assert!(applied.index >= self.flushed, "{applied:?} after {end:?}, but {} was flushed", self.flushed);
         assert_eq!(self.reader().view().applied(), applied);
-        assert_eq!(self.reader().view().fingerprint(), self.state().fingerprint());
+        assert_eq!(self.reader().view().entry_hash(), self.state().entry_hash());
         let mut from = applied.index as usize;
         if from > 0 {
             assert_eq!(applied, self.log[from - 1].log_id);

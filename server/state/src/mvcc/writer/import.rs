@@ -8,7 +8,7 @@ use proto::mvccpb::KeyValue;
 
 use super::{Entry, Mvcc};
 use crate::mvcc::state_row::put_finished;
-use crate::{Fault, Fingerprint, LogId, Revision};
+use crate::{EntryHash, Fault, LogId, Revision};
 
 /// A record of a snapshot.
 #[derive(Debug)]
@@ -35,8 +35,8 @@ pub(crate) struct ImportedState {
     pub finished: i64,
     /// The last log entry that the state counts as applied.
     pub applied: LogId,
-    /// The fingerprint after that entry.
-    pub fingerprint: Fingerprint,
+    /// The hash of the entries up to that one.
+    pub entry_hash: EntryHash,
 }
 
 impl Mvcc {
@@ -66,7 +66,7 @@ impl Mvcc {
 
     /// Writes the staged records. `applied` stays 0, which marks the import as incomplete.
     pub(crate) fn write_imported(&mut self) -> Result<(), Fault> {
-        self.write_staged(LogId::default(), Fingerprint::default())
+        self.write_staged(LogId::default(), EntryHash::default())
     }
 
     /// Writes the remaining records and the final values. An unfinished compaction continues after the state is opened.
@@ -75,6 +75,6 @@ impl Mvcc {
         if end.finished >= 0 {
             put_finished(self.batch(), end.finished);
         }
-        self.write_staged(end.applied, end.fingerprint)
+        self.write_staged(end.applied, end.entry_hash)
     }
 }
