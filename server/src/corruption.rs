@@ -5,6 +5,7 @@
 //!   regularly          compares the leader with all others, at its current revision
 //!   after compactions  compares the leader with all others, at the compacted revision
 //!   with heartbeats    compares this member with its leader (`raft/divergence.rs`)
+//!   in the background  compares the stored rows of all members, piece by piece (`data_check.rs`)
 //! ```
 //!
 //! The first three compare hashes of the data. Hashes can be compared only for the
@@ -285,7 +286,8 @@ async fn peer_hashes(node: &Node, revision: i64) -> Vec<PeerHash> {
     .await
 }
 
-async fn raise_alarm(node: &Node, member_id: u64) -> Result<(), Failure> {
+/// Raises the alarm CORRUPT for a member. 0: it is unknown which member has the wrong data.
+pub(crate) async fn raise_alarm(node: &Node, member_id: u64) -> Result<(), Failure> {
     let request = pb::AlarmRequest {
         action: AlarmAction::Activate as i32,
         member_id,

@@ -34,6 +34,7 @@ const LAYERS: &[&str] = &[
     "node",
     "compactor",
     "corruption",
+    "data_check",
     "expiry",
     "archiver",
     "api",

@@ -8,6 +8,7 @@ pub mod clock;
 pub mod compactor;
 pub mod config;
 pub mod corruption;
+pub mod data_check;
 pub mod descriptors;
 pub mod error;
 pub mod expiry;

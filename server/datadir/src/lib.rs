@@ -3,6 +3,7 @@
 //! ```text
 //!   <data-dir>/                 0700
 //!     member/
+//!       data-check              the progress of the background check of the data; it may be missing
 //!       lock                    locked while the process lives
 //!       quorate-format          format, cluster id, member id, the members at the first start, and the end of etcd's log
 //!       removed                 exists once the member was removed from its cluster
@@ -156,6 +157,11 @@ impl DataDir {
     /// The directory of the storage engine's files.
     pub fn state(&self) -> PathBuf {
         self.member.join("snap").join(STATE).join("db")
+    }
+
+    /// The file with the progress of the background check of the data.
+    pub fn data_check(&self) -> PathBuf {
+        self.member.join("data-check")
     }
 
     /// Reserves disk space for the next start, or frees it for this one. Must be called before the log and the state

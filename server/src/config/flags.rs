@@ -337,6 +337,11 @@ flags! {
         corrupt_check_time: GoDuration = "0s",
         /// Interval at which hashes are compared after compactions.
         compact_hash_check_time: GoDuration = "1m",
+        /// Pause between two rounds of the background check, which compares the stored data of all members (0: this
+        /// member takes no part).
+        data_check_interval: GoDuration = "1h",
+        /// Bytes per second that each member reads for the background check. The leader's value counts.
+        data_check_rate: u64 = "1048576",
         /// Maximum number of revisions that one step of a compaction deletes (0: 1000).
         compaction_batch_limit: i64 = "0",
         /// Pause between two steps of a compaction (0: 10ms).

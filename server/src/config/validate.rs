@@ -159,6 +159,11 @@ fn verify(flags: &Flags, notes: &mut Vec<Note>) -> Result<(), String> {
         "" => return Err("undefined auto-compaction-mode".to_owned()),
         other => return Err(format!("unknown auto-compaction-mode {other:?}")),
     }
+    if flags.data_check_rate == 0 {
+        return Err(
+            "--data-check-rate must be greater than 0: --data-check-interval=0 turns the check off".into()
+        );
+    }
     tracing(flags)?;
     archive(flags)?;
     gates(flags, notes)
@@ -673,6 +678,10 @@ mod tests {
             (
                 "--enable-distributed-tracing --distributed-tracing-sampling-rate=1000001",
                 "distributed tracing configurition is not valid: (tracing sampling rate must be less than 1000000)",
+            ),
+            (
+                "--data-check-rate=0",
+                "--data-check-rate must be greater than 0: --data-check-interval=0 turns the check off",
             ),
             (
                 "--feature-gates=LeaseCheckpointPersist=true",

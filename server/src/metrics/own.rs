@@ -3,7 +3,12 @@
 metrics! {
     /// Metrics `quorate_*`, about parts that only this server has.
     Own {
-        data_differs: gauge "quorate_data_differs" "Whether this member's data differs from its leader's: 1 yes, 0 no.";
+        data_differs: gauge "quorate_data_differs" "Whether this member's data differs from its leader's or from the majority's: 1 yes, 0 no.";
+        data_check_progress: real "quorate_data_check_progress_ratio" "The part of the stored data that the current round of the background check has compared. An estimate. 1: the round has ended.";
+        data_check_rounds: gauge "quorate_data_check_rounds" "Rounds of the background check that the cluster has finished.";
+        data_check_complete: gauge "quorate_data_check_complete_seconds" "Unix time of the end of the last round that compared all data of all members. 0: there was none.";
+        data_check_suspects: gauge "quorate_data_check_suspects" "Members whose stored data may be wrong. The background check waits at the difference while this is above 0.";
+        data_check_read_bytes: counter "quorate_data_check_read_bytes_total" "Bytes that this member has read for the background check, as --data-check-rate counts them.";
         disk_full: gauge "quorate_disk_full" "Whether this member refuses writes because its disk is full: 1 yes, 0 no.";
         log_disk_hangs: gauge "quorate_log_disk_hangs" "Whether the disk of the Raft log has not answered for two seconds: 1 yes, 0 no.";
         archived_until: gauge "quorate_archive_complete_until_seconds" "Unix time of the last successful upload to the archive. 0: this member has not led since its start, or there is no archive.";

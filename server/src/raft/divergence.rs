@@ -3,12 +3,17 @@
 //! The leader's heartbeats contain its fingerprint: a hash of all entries that
 //! it had applied at some index. If a member has another fingerprint for this
 //! index, its data differs, and its answers may be wrong.
+//!
+//! Each member's sum over the written rows begins at its start. At the first entry for which a follower knows both sums,
+//! it takes over the leader's sum, and continues it with its own rows. So all members soon use a sum with the same
+//! beginning, and a new leader continues it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use state::Fingerprint;
+use proto::peer as pb;
+use state::{EntryHash, Fingerprint, RowSum};
 use tokio::sync::watch;
 
 /// The number of this member's fingerprints that are kept.
@@ -34,6 +39,16 @@ pub(crate) struct Fingerprints {
 struct Seen {
     own: BTreeMap<u64, Fingerprint>,
     ahead: BTreeMap<u64, Fingerprint>,
+    /// The beginning of the leader's row sum, and its distance from this member's sum.
+    base: Option<RowSum>,
+}
+
+impl Seen {
+    /// A fingerprint of this member, with a row sum that has the leader's beginning.
+    fn rebased(&self, own: Fingerprint) -> Fingerprint {
+        let Some((rows, base)) = own.rows.zip(self.base) else { return own };
+        Fingerprint { rows: Some(RowSum { value: rows.value.wrapping_add(base.value), ..base }), ..own }
+    }
 }
 
 impl Default for Fingerprints {
@@ -57,7 +72,7 @@ impl Fingerprints {
             {
                 seen.ahead.remove(&at);
                 if at == *index {
-                    self.compare(at, *own, theirs);
+                    self.compare(&mut seen, at, *own, theirs);
                 }
             }
         }
@@ -76,8 +91,8 @@ impl Fingerprints {
     /// Compares a leader's fingerprint with this member's own, as soon as this member has applied the entry.
     pub fn leader_applied(&self, index: u64, theirs: Fingerprint) {
         let mut seen = self.seen.lock();
-        if let Some(own) = seen.own.get(&index) {
-            self.compare(index, *own, theirs);
+        if let Some(own) = seen.own.get(&index).copied() {
+            self.compare(&mut seen, index, own, theirs);
         } else if seen.own.last_key_value().is_none_or(|(last, _)| *last < index) {
             seen.ahead.insert(index, theirs);
             while seen.ahead.len() > AHEAD_MAX {
@@ -96,7 +111,7 @@ impl Fingerprints {
         };
         let mark = newest - newest % state::apply::FINGERPRINT_INTERVAL;
         let marked = seen.own.range(mark..=mark).filter(|_| mark < *newest);
-        marked.chain(seen.own.range(newest..)).map(|(index, fingerprint)| (*index, *fingerprint)).collect()
+        marked.chain(seen.own.range(newest..)).map(|(index, own)| (*index, seen.rebased(*own))).collect()
     }
 
     /// `Some` once a difference was found.
@@ -109,18 +124,38 @@ impl Fingerprints {
         self.diverged.load(Ordering::Acquire)
     }
 
-    fn compare(&self, index: u64, own: Fingerprint, theirs: Fingerprint) {
-        if own.differs(theirs) && self.divergence.borrow().is_none() {
-            tracing::error!(
-                index,
-                own = format!("{:016x}", own.value),
-                leader = format!("{:016x}", theirs.value),
-                "this member's data differs from its leader's"
-            );
-            self.diverged.store(true, Ordering::Release);
+    /// Records that this member's data differs at an entry.
+    pub fn set_diverged(&self, index: u64) {
+        if !self.diverged.swap(true, Ordering::AcqRel) {
             self.divergence.send_replace(Some(Divergence { index }));
         }
     }
+
+    fn compare(&self, seen: &mut Seen, index: u64, own: Fingerprint, theirs: Fingerprint) {
+        if let Some((rows, leader)) = own.rows.zip(theirs.rows)
+            && seen.base.unwrap_or(rows).since != leader.since
+        {
+            seen.base = Some(RowSum { value: leader.value.wrapping_sub(rows.value), ..leader });
+        }
+        let own = seen.rebased(own);
+        if own.differs(theirs) && !self.diverged() {
+            let part = if own.entries.differs(theirs.entries) { "entries" } else { "rows" };
+            tracing::error!(index, part, ?own, leader = ?theirs, "this member's data differs from its leader's");
+            self.set_diverged(index);
+        }
+    }
+}
+
+/// A fingerprint in the form of a heartbeat.
+pub(super) fn encode((index, Fingerprint { entries, rows }): (u64, Fingerprint)) -> pb::Fingerprint {
+    let rows = rows.map(|RowSum { since, value }| pb::RowSum { since, value });
+    pb::Fingerprint { index, since: entries.since, value: entries.value, rows }
+}
+
+/// The index and the fingerprint from a heartbeat.
+pub(super) fn decode(pb::Fingerprint { index, since, value, rows }: pb::Fingerprint) -> (u64, Fingerprint) {
+    let rows = rows.map(|pb::RowSum { since, value }| RowSum { since, value });
+    (index, Fingerprint { entries: EntryHash { since, value }, rows })
 }
 
 #[cfg(test)]
@@ -128,7 +163,60 @@ mod tests {
     use super::*;
 
     fn fingerprint(value: u64) -> Fingerprint {
-        Fingerprint { since: 0, value }
+        Fingerprint { entries: EntryHash { since: 0, value }, rows: None }
+    }
+
+    /// The fingerprint at `index` of a member that started after `since`. Each entry adds 10 to its sum.
+    fn with_rows(since: u64, index: u64, error: u64) -> (u64, Fingerprint) {
+        let rows = Some(RowSum { since, value: (index - since) * 10 + error });
+        (index, Fingerprint { rows, ..fingerprint(index) })
+    }
+
+    fn heartbeat(leader: &Fingerprints, follower: &Fingerprints) {
+        for (index, theirs) in leader.for_heartbeat().into_iter().map(encode).map(decode) {
+            follower.leader_applied(index, theirs);
+        }
+    }
+
+    #[test]
+    fn rows_are_compared_between_members_that_started_at_different_entries() {
+        for starts in [[0, 0], [3, 7], [7, 3]] {
+            let [leader, follower] = [(); 2].map(|()| Fingerprints::default());
+            for (index, error) in [(8, 0), (9, 0), (5000, 0), (9000, 1)] {
+                leader.applied(&[with_rows(starts[0], index, 0)]);
+                follower.applied(&[with_rows(starts[1], index, error)]);
+                heartbeat(&leader, &follower);
+                assert_eq!(follower.diverged(), error != 0, "{starts:?} at {index}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_new_leader_continues_the_sum() {
+        for error in [0, 1] {
+            let [old, new, follower] = [(); 3].map(|()| Fingerprints::default());
+            for (member, since) in [(&old, 1), (&new, 2), (&follower, 3)] {
+                member.applied(&[with_rows(since, 8, 0)]);
+            }
+            heartbeat(&old, &new);
+            heartbeat(&old, &follower);
+            new.applied(&[with_rows(2, 20, 0)]);
+            follower.applied(&[with_rows(3, 20, error)]);
+            heartbeat(&new, &follower);
+            assert_eq!(follower.diverged(), error != 0);
+        }
+    }
+
+    #[test]
+    fn a_leader_without_row_sums_or_after_a_restart_is_no_difference() {
+        let follower = Fingerprints::default();
+        for (index, leader) in
+            [with_rows(1, 8, 0), (9, fingerprint(9)), with_rows(9, 10, 0), with_rows(1, 11, 0)]
+        {
+            follower.applied(&[with_rows(3, index, 0)]);
+            follower.leader_applied(index, leader);
+        }
+        assert!(!follower.diverged());
     }
 
     #[test]
