@@ -50,6 +50,7 @@ use crate::config::gates::Gate;
 use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
 use crate::config::value::GoDuration;
 use crate::corruption::{self, Checks};
+use crate::data_check;
 use crate::descriptors;
 use crate::expiry;
 use crate::http::{HttpContext, Page, Port, listener};
@@ -442,6 +443,8 @@ impl Member {
                 .and_then(unless_zero),
         };
         tokio::spawn(corruption::run(node.clone(), checks, stopping.clone()));
+        let data_check = data_check::Settings::new(&config.flags, dir.data_check());
+        tokio::spawn(data_check::run(node.clone(), data_check, stopping.clone()));
 
         let mut member = ending::Running { node: node.clone(), dir, stop, peers, archiver, serving: None };
         let removed = ending::removed(&node);

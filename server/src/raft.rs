@@ -305,6 +305,11 @@ impl Raft {
         self.shared.context.status.fingerprints.divergence()
     }
 
+    /// Records that this member's data differs at an entry. It then refuses clients, and starts no election.
+    pub fn set_diverged(&self, index: u64) {
+        self.shared.context.status.fingerprints.set_diverged(index);
+    }
+
     /// Whether the log's disk hangs: one write has taken more than two seconds, and two election timeouts, so far.
     pub fn disk_hangs(&self) -> bool {
         self.shared.context.status.disk_hangs()

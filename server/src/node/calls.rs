@@ -30,7 +30,8 @@ const NOT_LEADER: &str = "etcdserver: not leader";
 /// # Errors
 /// The error for the other member's client, or that this member does not lead.
 pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
-    let for_every_member = matches!(method, Method::HashKv | Method::Status | Method::Health);
+    let for_every_member =
+        matches!(method, Method::HashKv | Method::Status | Method::Health | Method::DataCheck);
     if !for_every_member && !node.is_leader() {
         return Err(Status::new(Code::FailedPrecondition, NOT_LEADER));
     }
@@ -53,6 +54,7 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
                 encoded(&blocking(move || node.reported_status()).await)
             }
             Method::Health => encoded(&node.health()),
+            Method::DataCheck => encoded(&node.data_check_inbox().ask(decoded(body)?).await?),
             Method::Unknown => return Err(Invalid::NotImplemented("this call").into()),
         })
     };

@@ -16,6 +16,7 @@ pub mod cluster;
 mod command;
 pub mod downgrade;
 mod failure;
+pub mod inbox;
 pub mod keep_alive;
 mod leadership;
 pub mod long_read;
@@ -151,6 +152,7 @@ struct Inner {
     settings: Settings,
     whole_reads: long_read::WholeReads,
     defragmentation: long_read::Defragmentation,
+    data_check_inbox: inbox::Inbox,
     /// Held while the membership is changed.
     changing: tokio::sync::Mutex<()>,
 }
@@ -173,6 +175,7 @@ impl Node {
             settings,
             whole_reads: long_read::WholeReads::new(),
             defragmentation: long_read::Defragmentation::default(),
+            data_check_inbox: inbox::Inbox::default(),
             changing: tokio::sync::Mutex::new(()),
         });
         Self::for_a_thread(shared)

@@ -272,8 +272,8 @@ async fn append_one(
 }
 
 fn compare_fingerprints(status: &Shared, of_leader: Vec<pb::Fingerprint>) {
-    for pb::Fingerprint { index, since, value } in of_leader {
-        status.fingerprints.leader_applied(index, state::Fingerprint { since, value });
+    for (index, theirs) in of_leader.into_iter().map(super::divergence::decode) {
+        status.fingerprints.leader_applied(index, theirs);
     }
 }
 

@@ -219,9 +219,7 @@ impl Peer {
         self.heartbeat_timing.record(Instant::now(), interval, self.id);
         let mut request = wire::append_request(request);
         let fingerprints =
-            self.status.fingerprints.for_heartbeat().into_iter().map(|(index, fingerprint)| {
-                proto::peer::Fingerprint { index, since: fingerprint.since, value: fingerprint.value }
-            });
+            self.status.fingerprints.for_heartbeat().into_iter().map(super::divergence::encode);
         request.fingerprints = fingerprints.collect();
         self.heartbeats.beat(self.id, request, interval / 2).await
     }
