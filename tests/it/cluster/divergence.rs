@@ -1,15 +1,17 @@
 //! A member whose state differs from its log.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest, alarm_request::AlarmAction};
+use proto::mvccpb::KeyValue;
+use rocksdb::{DB, IteratorMode};
 use state::{Entry, EntryBody, LogId, Options, State};
-use tests::{Cluster, eventually};
+use tests::{Cluster, Member, Program, eventually};
 use tonic::Code;
 
 use super::{put_eventually, refused, shape};
@@ -102,5 +104,126 @@ async fn a_member_that_diverged_is_detected_and_refuses_requests() -> Result<()>
         cluster.client(diverged).get("never").await?.is_none(),
         "the put that was not in the log is still there"
     );
+    cluster.finish().await
+}
+
+/// Changes the database of a member that has stopped. The checksums of the storage engine stay valid.
+pub fn change_database(member: &Member, change: impl FnOnce(&DB) -> Result<()>) -> Result<()> {
+    let (dir, options) = (database(member)?, rocksdb::Options::default());
+    let columns = DB::list_cf(&options, &dir)?;
+    let db = DB::open_cf(&options, &dir, &columns)?;
+    change(&db)?;
+    for column in columns {
+        db.flush_cf(db.cf_handle(&column).context("a column")?)?;
+    }
+    Ok(())
+}
+
+/// The directory of a member's database.
+pub fn database(member: &Member) -> Result<PathBuf> {
+    // In the first format, the database is one level higher.
+    let snap = member.data_dir().join("member/snap");
+    let state = if snap.join("state").exists() { snap.join("state") } else { snap };
+    let current = state.join("db.current");
+    Ok(state.join(if current.exists() {
+        fs::read_to_string(current)?.trim().to_owned()
+    } else {
+        "db".into()
+    }))
+}
+
+/// Replaces the stored value of a key by `wrong`. The value must have been `right`.
+pub fn change_value(member: &Member, key: &str) -> Result<()> {
+    change_database(member, |db| {
+        let records = db.cf_handle("rev").context("a column")?;
+        for row in db.iterator_cf(records, IteratorMode::End) {
+            let (revision, row) = row?;
+            let record = KeyValue::decode(&row[..])?;
+            if record.key == key {
+                ensure!(record.value == "right", "{record:?}");
+                let wrong = KeyValue { value: "wrong".into(), ..record };
+                return Ok(db.put_cf(records, revision, wrong.encode_to_vec())?);
+            }
+        }
+        bail!("no record has the key {key}")
+    })
+}
+
+/// Sets `--data-check-interval` for the next start. Earlier releases ignore the variable, but would refuse the flag.
+pub fn set_check_interval(member: &mut Member, interval: &str) {
+    member.options_mut().env.push(("ETCD_DATA_CHECK_INTERVAL".into(), interval.into()));
+}
+
+/// The members that the alarms name, as one member knows them.
+pub async fn alarms(cluster: &Cluster, at: usize) -> Result<Vec<u64>> {
+    let alarms = cluster.client(at).maintenance.alarm(AlarmRequest::default()).await?.into_inner().alarms;
+    Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
+}
+
+/// Waits until exactly these members have an alarm.
+pub async fn await_alarms(cluster: &Cluster, at: usize, ids: &[u64]) -> Result<()> {
+    eventually("an alarm", || async {
+        let alarms = alarms(cluster, at).await?;
+        ensure!(alarms == ids, "{alarms:x?}");
+        Ok(())
+    })
+    .await
+}
+
+/// Stops a follower, changes it, and starts it again. Then it applies `put` until the heartbeats show that it wrote
+/// other rows than its leader.
+pub async fn heartbeats_notice(
+    cluster: &mut Cluster,
+    change: impl FnOnce(&mut Member) -> Result<()>,
+    put: PutRequest,
+) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let follower = cluster.others(&[leader])[0];
+    let id = cluster.id(follower).await?;
+    put_eventually(cluster, follower, "k", "right").await?;
+    cluster[follower].terminate().await?;
+    set_check_interval(&mut cluster[follower], "0");
+    change(&mut cluster[follower])?;
+    cluster[follower].start_again().await?;
+    eventually("an alarm", || async {
+        // The alarm refuses the last put.
+        cluster.client(leader).kv.put(put.clone()).await.ok();
+        ensure!(alarms(cluster, leader).await? == [id], "no alarm for the follower");
+        Ok(())
+    })
+    .await?;
+    ensure!(cluster[follower].log().contains(r#""part":"rows""#), "{}", cluster[follower].log_tail());
+    cluster[follower].kill().await
+}
+
+/// Like [`heartbeats_notice`], for a put that copies a wrong stored value. Command, revision and reply are the same on
+/// all members.
+pub async fn heartbeats_notice_a_copied_value(cluster: &mut Cluster) -> Result<()> {
+    let copy = PutRequest { key: "k".into(), ignore_value: true, ..Default::default() };
+    heartbeats_notice(cluster, |member| change_value(member, "k"), copy).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_writes_another_row_is_detected() -> Result<()> {
+    let mut cluster = Cluster::start(shape(3)).await?;
+    heartbeats_notice_a_copied_value(&mut cluster).await?;
+    cluster.finish().await
+}
+
+/// `MUTANT_ETCD_BIN` names a server with the feature `mutants`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_mutant_other_value_is_detected() -> Result<()> {
+    let Some(program) = std::env::var_os("MUTANT_ETCD_BIN") else {
+        tests::skipped("the mutant other-value", "MUTANT_ETCD_BIN is not set");
+        return Ok(());
+    };
+    let mut cluster = Cluster::start(shape(3)).await?;
+    let mutate = |member: &mut Member| {
+        member.options_mut().program = Program::at(program.into(), true);
+        member.options_mut().env.push(("QUORATE_MUTANT".into(), "other-value".into()));
+        Ok(())
+    };
+    let put = PutRequest { key: "k".into(), value: "right".into(), ..Default::default() };
+    heartbeats_notice(&mut cluster, mutate, put).await?;
     cluster.finish().await
 }

@@ -2,6 +2,7 @@
 
 mod basics;
 pub mod catch_up;
+mod data_check;
 mod disaster;
 mod discovery;
 mod disk_hang;
