@@ -216,10 +216,20 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A member has other data than its leader.
+          summary: A member has other data than its leader or the majority.
           description: >-
-            The data of {{ $labels.instance }} of {{ $labels.job }} differs from its leader's. The member answers no
-            clients. Compare all members, and replace the one with the wrong data.
+            The data of {{ $labels.instance }} of {{ $labels.job }} differs from its leader's or from the majority's.
+            The member answers no clients. Compare all members, and replace the one with the wrong data.
+
+      - alert: quorateStoredDataDiffers
+        expr: max by (cluster, namespace, job) (quorate_data_check_suspects{job=~".*etcd.*"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Members have different stored data.
+          description: >-
+            The background check of {{ $labels.job }} has found a row that differs between members. The leader's log
+            names the members and the row. Without a majority there is no alarm until all voters answer.
 
       - alert: quorateAlarmRaised
         expr: |
