@@ -110,7 +110,7 @@ impl Check {
                 }
                 () = sleep_until(next_tick.into()) => self.collect_marked(),
             }
-            let tick = self.node.settings().election_timeout;
+            let tick = self.node.settings().timeouts.election;
             let takes_part = is_on && self.node.reader().members().len() > 1;
             if !takes_part {
                 // Otherwise the metrics would show the suspects of this round for ever.

@@ -269,7 +269,7 @@ async fn rounds_end_without_an_alarm_under_writes_compactions_and_faults() -> Re
     cluster[2].start_again().await?;
     let writers = load(cluster.clients());
     clean_round(&cluster, 0, COMPLETE).await?;
-    cluster.network().delay(Duration::from_millis(30));
+    cluster.network().delay(Duration::from_millis(150));
     clean_round(&cluster, 0, COMPLETE).await?;
     cluster.network().heal();
 
