@@ -283,7 +283,8 @@ groups:
           summary: The disk of the Raft log hangs.
           description: >-
             Within the last 10 minutes, the disk of the Raft log of {{ $labels.instance }} of {{ $labels.job }} did
-            not answer for more than two seconds. Such a member does not lead.
+            not answer for more than two seconds. Such a member hands the leadership over, if the disks of a majority
+            work.
 
       - alert: quorateWritesDelayed
         expr: avg_over_time(quorate_rocksdb_delays_writes{job=~".*etcd.*"}[10m]) > 0.1

@@ -10,7 +10,7 @@ metrics! {
         data_check_suspects: gauge "quorate_data_check_suspects" "Members whose stored data may be wrong. The background check waits at the difference while this is above 0.";
         data_check_read_bytes: counter "quorate_data_check_read_bytes_total" "Bytes that this member has read for the background check, as --data-check-rate counts them.";
         disk_full: gauge "quorate_disk_full" "Whether this member refuses writes because its disk is full: 1 yes, 0 no.";
-        log_disk_hangs: gauge "quorate_log_disk_hangs" "Whether the disk of the Raft log has not answered for two seconds: 1 yes, 0 no.";
+        log_disk_hangs: gauge "quorate_log_disk_hangs" "Whether the disk of the Raft log has not answered for two election timeouts, and at least two seconds: 1 yes, 0 no.";
         archived_until: gauge "quorate_archive_complete_until_seconds" "Unix time of the last successful upload to the archive. 0: this member has not led since its start, or there is no archive.";
         archive_failing: gauge "quorate_archive_failing" "Whether this member leads and cannot write to the archive: 1 yes, 0 no.";
         archive_failures: counter "quorate_archive_failures_total" "Failed uploads to the archive.";

@@ -335,12 +335,9 @@ async fn a_round_continues_after_restarts_and_under_another_leader() -> Result<(
 }
 
 /// The programs of earlier releases, from `EARLIER_ETCD_BINS`. Colons separate their paths.
-fn earlier_releases() -> Vec<Program> {
-    let Some(paths) = std::env::var_os("EARLIER_ETCD_BINS") else {
-        skipped("the data check with earlier releases", "EARLIER_ETCD_BINS is not set");
-        return Vec::new();
-    };
-    std::env::split_paths(&paths).map(|path| Program::at(path, true)).collect()
+fn earlier_releases() -> Result<Vec<Program>> {
+    let paths = std::env::var_os("EARLIER_ETCD_BINS").context("EARLIER_ETCD_BINS is not set")?;
+    Ok(std::env::split_paths(&paths).map(|path| Program::at(path, true)).collect())
 }
 
 async fn switch(cluster: &mut Cluster, at: usize, to: &Program) -> Result<()> {
@@ -395,8 +392,9 @@ async fn switch_with_transfer(cluster: &mut Cluster, at: usize, to: &Program, le
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the servers of earlier releases, named by EARLIER_ETCD_BINS"]
 async fn upgrades_downgrades_and_transfers_between_releases_raise_no_alarm() -> Result<()> {
-    for earlier in earlier_releases() {
+    for earlier in earlier_releases()? {
         let shape =
             Shape::new(earlier.clone(), 3).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200");
         let mut cluster = start(shape).await?;

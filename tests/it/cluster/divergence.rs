@@ -210,13 +210,10 @@ async fn a_member_that_writes_another_row_is_detected() -> Result<()> {
     cluster.finish().await
 }
 
-/// `MUTANT_ETCD_BIN` names a server with the feature `mutants`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a server with the feature `mutants`, named by MUTANT_ETCD_BIN"]
 async fn the_mutant_other_value_is_detected() -> Result<()> {
-    let Some(program) = std::env::var_os("MUTANT_ETCD_BIN") else {
-        tests::skipped("the mutant other-value", "MUTANT_ETCD_BIN is not set");
-        return Ok(());
-    };
+    let program = std::env::var_os("MUTANT_ETCD_BIN").context("MUTANT_ETCD_BIN is not set")?;
     let mut cluster = Cluster::start(shape(3)).await?;
     let mutate = |member: &mut Member| {
         member.options_mut().program = Program::at(program.into(), true);
