@@ -107,6 +107,8 @@ pub struct Asked {
     pub host: Id,
     /// The highest revision that any client had seen when the request was sent.
     pub since: i64,
+    /// The highest term that had a leader when the request was sent.
+    pub term: u64,
     /// When the request was sent.
     pub at: Nanos,
 }
@@ -270,6 +272,16 @@ pub fn rows(view: &View) -> Answer {
         rows.extend(chunk.into_iter().filter_map(|row| KeyValue::decode(row).ok()));
     }
     Answer::Rows { revision: view.revision(), rows }
+}
+
+/// Checks that a deposed leader confirms no read. Such a read is stale as soon as the new leader writes.
+pub fn check_leader(oracle: &mut Oracle, asked: &Asked, answer: &Answer, (term, leads): (u64, bool)) {
+    if leads && term < asked.term && matches!((&asked.ask, answer), (Ask::Read, Answer::Rows { .. })) {
+        oracle.violated(format!(
+            "m{} confirmed a read as the leader of term {term}, but term {} had a leader before the read",
+            asked.host, asked.term
+        ));
+    }
 }
 
 /// Checks the result of a request.

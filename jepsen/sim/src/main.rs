@@ -33,11 +33,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
 
 use mutant::Mutant;
-use plan::{Plan, Wanted};
+use plan::{Fault, Plan, Wanted};
 use time::SECOND;
 use world::World;
 
@@ -62,6 +62,9 @@ struct Options {
     /// Starts no new run after this many real seconds; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     budget: u64,
+    /// Injects only this kind of fault, instead of the kinds that the seed chooses.
+    #[arg(long)]
+    fault: Option<Fault>,
     /// Runs members with a deliberate bug, to test whether the checks notice it.
     #[arg(long)]
     mutant: Option<Mutant>,
@@ -105,7 +108,8 @@ fn run_here(options: &Options) -> anyhow::Result<ExitCode> {
         0 => [3, 3, 3, 5, 1][(seed % 5) as usize],
         members => members,
     };
-    let wanted = Wanted { seed, members, faulty: options.seconds * SECOND, mutant: options.mutant };
+    let Options { fault, mutant, .. } = *options;
+    let wanted = Wanted { seed, members, faulty: options.seconds * SECOND, fault, mutant };
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }?;
     world::record_panics();
@@ -191,14 +195,22 @@ fn run_all(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(if runs.iter().any(|run| run.failed.is_some()) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
+/// The arguments that decide the run of a seed.
+fn arguments(options: &Options, seed: u64) -> Vec<String> {
+    let Options { members, seconds, fault, mutant, .. } = options;
+    let named = [
+        ("fault", fault.and_then(|fault| fault.to_possible_value())),
+        ("mutant", mutant.and_then(|mutant| mutant.to_possible_value())),
+    ];
+    let named = named.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?.get_name())));
+    let numbers = [format!("--seeds={seed}"), format!("--members={members}"), format!("--seconds={seconds}")];
+    numbers.into_iter().chain(named).collect()
+}
+
 /// The command line that repeats a seed.
 fn again(options: &Options, seed: u64) -> String {
-    let mutant = options.mutant.and_then(|mutant| clap::ValueEnum::to_possible_value(&mutant));
-    let mutant = mutant.map_or(String::new(), |mutant| format!(" --mutant {}", mutant.get_name()));
-    format!(
-        "cargo run -p sim --features simulation --profile simulation -- --seeds {seed} --members {} --seconds {}{mutant} --trace",
-        options.members, options.seconds
-    )
+    let arguments = arguments(options, seed).join(" ");
+    format!("cargo run -p sim --features simulation --profile simulation -- {arguments} --trace")
 }
 
 fn run_seed(options: &Options, seed: u64) -> Run {
@@ -229,11 +241,7 @@ fn run_seed(options: &Options, seed: u64) -> Run {
 
 fn spawn(options: &Options, seed: u64) -> anyhow::Result<(bool, String)> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg("--here").args(["--seeds", &seed.to_string()]);
-    command.args(["--members", &options.members.to_string(), "--seconds", &options.seconds.to_string()]);
-    if let Some(mutant) = options.mutant.and_then(|mutant| clap::ValueEnum::to_possible_value(&mutant)) {
-        command.args(["--mutant", mutant.get_name()]);
-    }
+    command.arg("--here").args(arguments(options, seed));
     if options.trace {
         command.arg("--trace").stderr(Stdio::inherit());
     } else {

@@ -18,6 +18,8 @@ pub struct Wanted {
     pub members: u64,
     /// The length of the phase with faults.
     pub faulty: Nanos,
+    /// The only kind of fault. `None`: the seed chooses the kinds.
+    pub fault: Option<Fault>,
     /// The deliberate bug of the members, if any.
     pub mutant: Option<Mutant>,
 }
@@ -60,7 +62,7 @@ pub struct Plan {
 }
 
 /// A kind of fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Fault {
     /// One member is disconnected, or the members are split into two groups.
     Partition,
@@ -161,6 +163,9 @@ impl Plan {
         if random.random_bool(0.35) {
             let kinds = random.random_range(1..=2);
             faults = SLOW.sample(&mut random, kinds).map(|fault| (*fault, 1)).collect();
+        }
+        if let Some(fault) = wanted.fault {
+            faults = vec![(fault, 1)];
         }
         if faults.is_empty() {
             faults.push((Fault::Kill, 1));

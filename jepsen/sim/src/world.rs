@@ -301,7 +301,10 @@ impl<'a> World<'a> {
                 }
                 (ask, oracle.highest_seen())
             };
-            self.send(member, Asked { client: at, number, ask, host, since, at: now });
+            self.send(
+                member,
+                Asked { client: at, number, ask, host, since, term: self.last_term(), at: now },
+            );
         }
     }
 
@@ -317,8 +320,13 @@ impl<'a> World<'a> {
     fn send_own(&mut self, host: Id, ask: Ask) -> bool {
         let Some(member) = self.hosts[&host].member(self.now) else { return false };
         let since = self.common.oracle.lock().highest_seen();
-        self.send(member, Asked { client: NO_CLIENT, number: 0, ask, host, since, at: self.now });
+        let term = self.last_term();
+        self.send(member, Asked { client: NO_CLIENT, number: 0, ask, host, since, term, at: self.now });
         true
+    }
+
+    fn last_term(&self) -> u64 {
+        self.last_leader.map_or(0, |(term, _)| term)
     }
 
     /// True in one step of each such interval.
@@ -368,6 +376,9 @@ impl<'a> World<'a> {
             tracing::debug!("client {} gets: {answer:?}", asked.client);
             self.report.answers += 1;
             client::check(&mut oracle, &asked, &answer);
+            if let Some(member) = self.hosts.get(&asked.host).and_then(Host::member_even_if_paused) {
+                client::check_leader(&mut oracle, &asked, &answer, member.node.raft().role());
+            }
             self.note(&asked, &answer);
             if let Err(violation) = self.check_served(&asked, &answer, &oracle.membership) {
                 oracle.violated(violation);

@@ -42,9 +42,6 @@ struct Turn {
 impl Turn {
     fn patience(self, timeouts: Timeouts) -> Duration {
         let Self { rank, failures, voting, chance } = self;
-        if failures > 0 && mutants::simulated(Simulated::ImpatientCandidate) {
-            return timeouts.election.mul_f64(0.1 + chance / 10.0);
-        }
         // The margin grows, because the measured times may be too low.
         let slot = voting.min(timeouts.silence()) + timeouts.heartbeat * (1 << failures.min(DOUBLINGS_MAX));
         // An election that is under way gets a slot of its own.
@@ -62,8 +59,12 @@ impl Member {
         loop {
             let turn =
                 || Turn { rank: self.rank(raft, &vote), failures, voting: context.voting_time(), chance };
-            let patience =
-                if silence < timeouts.election { timeouts.election } else { turn().patience(timeouts) };
+            let impatient = mutants::simulated(Simulated::ImpatientCandidate) && !vote.is_committed();
+            let patience = match silence < timeouts.election {
+                _ if impatient => timeouts.election.mul_f64(0.4 + chance / 10.0),
+                true => timeouts.election,
+                false => turn().patience(timeouts),
+            };
             if silence >= patience {
                 (silence, chance) = (Duration::ZERO, random());
                 self.campaign(context).await;
@@ -77,7 +78,7 @@ impl Member {
             failures = if vote.is_committed() { 0 } else { failures + u32::from(vote != voted) };
             let leads = raft.metrics().borrow_watched().state == ServerState::Leader;
             silence = match heard {
-                _ if leads || vote != voted || self.status.is_storing_vote() => Duration::ZERO,
+                _ if leads || vote != voted || self.status.is_storing_vote() && !impatient => Duration::ZERO,
                 Some(at) if heard != was_heard => at.elapsed().min(step),
                 _ => silence + step,
             };
