@@ -63,7 +63,7 @@ pub struct Settings {
 impl Settings {
     /// The settings from the flags. The progress is kept in `file`.
     pub fn new(flags: &Flags, file: PathBuf) -> Self {
-        Self { interval: flags.data_check_interval.get(), rate: flags.data_check_rate, file }
+        Self { interval: flags.data_check_interval.0, rate: flags.data_check_rate, file }
     }
 }
 
@@ -98,6 +98,11 @@ struct Check {
 impl Check {
     async fn run(mut self) {
         let is_on = !self.settings.interval.is_zero();
+        if !is_on {
+            info!(
+                "--data-check-interval is 0: this member's data is not checked, and no data while it leads"
+            );
+        }
         let mut calls = is_on.then(|| self.node.data_check_inbox().open());
         let (mut next_tick, mut next_piece) = (Instant::now(), Instant::now());
         loop {
@@ -168,8 +173,12 @@ impl Check {
             }
             Step::Ends => {
                 let missed = members.iter().filter(|id| !round.compared.contains(id));
-                let missed: Vec<_> = missed.map(|id| hex(*id)).collect();
-                info!(bytes = round.cost, "members-not-compared" = ?missed, "finished a round of the data check");
+                let missed = missed.map(|id| hex(*id)).collect::<Vec<_>>().join(",");
+                info!(
+                    bytes = round.cost,
+                    "members-not-compared" = missed,
+                    "finished a round of the data check"
+                );
                 self.progress.set(progress::finished(progress, unix_time(), missed.is_empty())).await;
                 self.tell(&members, None).await;
             }

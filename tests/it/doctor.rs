@@ -14,7 +14,7 @@ pub struct Examination {
     /// The exit status.
     status: Option<i32>,
     /// The whole output.
-    report: Value,
+    pub report: Value,
 }
 
 /// Runs `etcdctl doctor` with this endpoint and these flags.

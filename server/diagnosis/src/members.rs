@@ -39,11 +39,11 @@ fn silent(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let (reason, label, id) = (member.status.as_ref().err()?, member.label(), member.id);
     if member.is_corrupt() {
         let fact = format!(
-            "{label} refuses all requests: its data differs from its leader's. All members refuse writes"
+            "{label} refuses all requests: its data differs from another member's. All members refuse writes"
         );
         let advice =
-            "Find out which members have the right data, and replace the others. Then disarm the alarm.";
-        let commands = ["etcdctl endpoint health --cluster", "etcdctl alarm disarm"];
+            "Find out which members have the right data, and replace the others. Then run the doctor again.";
+        let commands = ["etcdctl endpoint health --cluster"];
         return Some(Finding::fault("data", fact, advice).of(member).run(commands).see(CORRUPTION));
     }
     if member.name.is_empty() && id != 0 {

@@ -115,11 +115,22 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
 /// The alarms that no other check reports.
 fn alarms(cluster: &Cluster) -> Vec<Finding> {
     let refuses = |id: u64| cluster.members.iter().any(|member| member.id == id && member.is_corrupt());
+    // Only the list of members has their peer URLs.
+    let is_other = |member: &Member, id: u64| member.id != id && !member.peer_urls.is_empty();
+    let was_removed = |id: u64| id != 0 && cluster.members.iter().all(|member| is_other(member, id));
     let finding = |alarm: &AlarmMember| {
         let label = label(cluster, alarm.member_id);
         let mut finding = match alarm.alarm() {
             AlarmType::Nospace => return None,
             AlarmType::Corrupt if refuses(alarm.member_id) => return None,
+            AlarmType::Corrupt if was_removed(alarm.member_id) => {
+                let fact = format!(
+                    "The removed member {label} has left the alarm CORRUPT. All members refuse writes"
+                );
+                Finding::fault("data", fact, "Disarm the alarm.")
+                    .run(["etcdctl alarm disarm"])
+                    .see(CORRUPTION)
+            }
             AlarmType::Corrupt => {
                 let fact = format!("{label} has the alarm CORRUPT. All members refuse writes");
                 let advice = "Replace the member with the wrong data. Then disarm the alarm.";

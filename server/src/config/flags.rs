@@ -7,7 +7,7 @@
 use datadir::url::Urls;
 
 use super::gates::Gates;
-use super::value::{Age, ClusterState, DiscoveryFallback, GoDuration, Strings, V2Deprecation, Value};
+use super::value::{Age, ClusterState, DiscoveryFallback, GoDuration, Pause, Strings, V2Deprecation, Value};
 use super::yaml::Yaml;
 
 /// The data about a flag that the parsers and `--help` use.
@@ -339,7 +339,7 @@ flags! {
         compact_hash_check_time: GoDuration = "1m",
         /// Pause between two rounds of the background check, which compares the stored data of all members (0: this
         /// member takes no part).
-        data_check_interval: GoDuration = "1h",
+        data_check_interval: Pause = "1h",
         /// Bytes per second that each member reads for the background check. The leader's value counts.
         data_check_rate: u64 = "1048576",
         /// Maximum number of revisions that one step of a compaction deletes (0: 1000).

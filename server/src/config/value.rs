@@ -269,6 +269,29 @@ impl Value for Age {
     }
 }
 
+/// An [`Age`] that is not negative. The file needs a unit too, except for 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pause(pub Duration);
+
+impl Pause {
+    const FORM: &str = "write a duration such as 90s, 12h or 7d, or 0";
+}
+
+impl Value for Pause {
+    fn parse(text: &str) -> Result<Pause, String> {
+        let age = Age::parse(text).ok().filter(|_| !text.starts_with('-'));
+        age.map(|Age(pause)| Pause(pause)).ok_or_else(|| Self::FORM.to_owned())
+    }
+
+    fn from_yaml(value: &Yaml) -> Result<Option<Pause>, String> {
+        match value {
+            Yaml::Text(text) => Self::parse(text).map(Some),
+            Yaml::Integer(0) => Ok(Some(Pause(Duration::ZERO))),
+            _ => Err(Self::FORM.to_owned()),
+        }
+    }
+}
+
 /// A comma-separated list. It keeps the order and drops repeated items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Strings(pub Vec<String>);
@@ -367,6 +390,18 @@ choice! {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_has_a_unit_and_no_sign() {
+        let in_file = |text: &str| Pause::from_yaml(&Yaml::Text(text.to_owned()));
+        assert_eq!(in_file("5m"), Ok(Some(Pause(Duration::from_secs(300)))));
+        assert_eq!(Pause::from_yaml(&Yaml::Integer(3_600)), Err(Pause::FORM.to_owned()));
+        assert_eq!(Pause::parse("1d"), Ok(Pause(Duration::from_secs(86_400))));
+        assert_eq!(Pause::parse("0"), Ok(Pause(Duration::ZERO)));
+        for wrong in ["-1s", "10", "soon"] {
+            assert_eq!(Pause::parse(wrong), Err(Pause::FORM.to_owned()), "{wrong}");
+        }
+    }
 
     #[test]
     fn integers_as_go_reads_them() {

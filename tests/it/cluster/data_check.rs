@@ -181,6 +181,8 @@ async fn a_changed_value_stops_its_member_until_the_member_is_removed() -> Resul
     cluster[wrong].kill().await?;
     cluster.remove(member_id, other).await?;
     above(&cluster, other, ROUNDS, metric(&cluster, other, ROUNDS)?).await?;
+    let report = crate::doctor::examine(&cluster.endpoints()[other], &[])?.report.to_string();
+    ensure!(report.contains("has left the alarm CORRUPT"), "{report}");
     cluster.client(other).maintenance.alarm(disarm).await?;
     clean_round(&cluster, other, COMPLETE).await?;
     cluster.finish().await
@@ -208,22 +210,38 @@ async fn missing_and_additional_rows_are_found() -> Result<()> {
 }
 
 /// The check must not end the member at a damaged block, nor make RocksDB rewrite the file: that would end it too.
+/// Flips a bit in the largest file with records.
+fn flip(member: &Member) -> Result<()> {
+    let mut name = None;
+    change_database(member, |db| {
+        let records = db.live_files()?.into_iter().filter(|file| file.column_family_name == "rev");
+        name = records.max_by_key(|file| file.size).map(|file| file.name);
+        Ok(())
+    })?;
+    let path = database(member)?.join(name.context("a file with records")?.trim_start_matches('/'));
+    let mut bytes = fs::read(&path)?;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    Ok(fs::write(path, bytes)?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_reports_a_member_that_stops_at_a_damaged_file() -> Result<()> {
+    let mut cluster = start(shape(3)).await?;
+    move_leader(&mut cluster, 0).await?;
+    cluster[2].terminate().await?;
+    set_check_interval(&mut cluster[2], "0");
+    flip(&cluster[2])?;
+    cluster[2].start_again().await?;
+    let examination = crate::doctor::examine(&cluster.endpoints()[0], &[])?.troubles()?;
+    ensure!(examination.contains(&"fault answer m2".to_owned()), "{examination:?}");
+    cluster[2].wait_exit(Duration::from_secs(20)).await?;
+    cluster.finish().await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_a_file_is_found() -> Result<()> {
     let mut cluster = start(shape(3)).await?;
-    let flip = |member: &Member| {
-        let mut name = None;
-        change_database(member, |db| {
-            let records = db.live_files()?.into_iter().filter(|file| file.column_family_name == "rev");
-            name = records.max_by_key(|file| file.size).map(|file| file.name);
-            Ok(())
-        })?;
-        let path = database(member)?.join(name.context("a file with records")?.trim_start_matches('/'));
-        let mut bytes = fs::read(&path)?;
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
-        Ok(fs::write(path, bytes)?)
-    };
     let wrong = finds(&mut cluster, flip, "damaged data after revision").await?;
     cluster[wrong].kill().await?;
     cluster.finish().await
@@ -453,7 +471,7 @@ async fn restored_members_raise_no_alarm() -> Result<()> {
     settle(&source).await?;
     source.finish().await?;
 
-    for first in [program()].into_iter().chain(earlier_releases()) {
+    for first in [program()].into_iter().chain(earlier_releases().unwrap_or_default()) {
         let mut cluster = prepare(shape(3)).await?;
         restore(&cluster, &file)?;
         cluster[0].options_mut().program = first;

@@ -210,7 +210,8 @@ async fn ask_others(
         contact.member.peer_urls.clone_from(&member.peer_ur_ls);
         contact.member.is_learner = member.is_learner;
     }
-    let is_listed = |endpoint: &String| listed.iter().any(|member| member.client_ur_ls.contains(endpoint));
+    let urls = || listed.iter().flat_map(|member| &member.client_ur_ls);
+    let is_listed = |endpoint: &str| urls().any(|url| without_scheme(url) == without_scheme(endpoint));
     for Contact { member, client, .. } in &contacts {
         if let (Err(reason), None, false) = (&member.status, client, is_listed(&member.endpoint)) {
             not_checked.push(format!(
@@ -220,6 +221,10 @@ async fn ask_others(
         }
     }
     Ok(known.into_iter().flatten().collect())
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address)
 }
 
 /// Asks for the status again, and compares it with the first one.
@@ -258,11 +263,22 @@ async fn hash(contacts: &mut [Contact]) -> Option<String> {
     for (index, contact) in contacts.iter().enumerate().filter(|(_, contact)| !contact.member.is_learner) {
         let Some(client) = contact.client.clone() else { continue };
         let request = pb::HashKvRequest { revision };
-        hashing.spawn(async move { (index, client.hash_kv(client.deadline(), request).await) });
+        hashing.spawn(async move {
+            let hash = client.hash_kv(client.deadline(), request).await;
+            // A member stops if it reads a damaged file.
+            let stopped = match hash {
+                Ok(_) => None,
+                Err(_) => client.status(client.deadline(), pb::StatusRequest {}).await.err(),
+            };
+            (index, hash, stopped)
+        });
     }
     let mut unknown = None;
-    for (index, hash) in hashing.join_all().await {
+    for (index, hash, stopped) in hashing.join_all().await {
         let member = &mut contacts[index].member;
+        if let Some(error) = stopped.filter(|_| member.status.is_ok()) {
+            member.status = Err(format!("it stopped while it read its data, which may be damaged: {error}"));
+        }
         match hash {
             Ok(hash) => {
                 let (value, compacted) = (hash.hash, hash.compact_revision);
