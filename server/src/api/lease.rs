@@ -1,28 +1,14 @@
-//! Leases. Granting and revoking a lease needs a log entry, keeping it alive does not.
+//! Grants, revokes and lists leases. Keep-alives are in [`super::keep_alive`].
 
-use std::sync::Arc;
-
-use futures::{Stream, StreamExt};
-use mutants::Mutant;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use state::Response;
 use state::auth::Access;
-use tonic::Status;
 
-use bytes::Bytes;
-
-use super::body::{Pieces, RequestBody, stream};
-use super::interceptor::{Answer, Call, failed_to_receive};
-use super::message::{Messages, framed};
-use super::{Method, decode, timing};
-use crate::metrics::METRICS;
+use super::timing;
 use crate::node::{Encoded, Failure, Needs, Node, calls};
 use crate::quota::LEASE_COST;
 use crate::spans;
-
-/// The keep-alives of one stream that may wait at the same time.
-const RENEWALS_MAX: usize = 128;
 
 /// Creates a lease.
 pub async fn grant(
@@ -84,91 +70,12 @@ pub async fn leases(
     Ok(pb::LeaseLeasesResponse { header: Some(node.header_now()), leases })
 }
 
-/// Keeps a lease alive with each request of the stream.
-pub fn keep_alive(call: &Call<'_>, messages: Messages<RequestBody>) -> Answer {
-    let admitted = call.admit_stream()?;
-    let answers = answers(admitted.node().clone(), messages, call.method());
-    Ok(stream(admitted.over(Pieces::new(answers))))
-}
-
-/// The responses, in the order of the requests. Each keep-alive waits for a round trip to a quorum, so several wait at the
-/// same time. The first error ends the stream.
-fn answers(
-    node: Node,
-    messages: Messages<RequestBody>,
-    method: Method,
-) -> impl Stream<Item = Result<Bytes, Status>> {
-    let requests = futures::stream::unfold(Some((Arc::new(node), messages)), move |state| async move {
-        let (node, mut messages) = state?;
-        let request = match messages.next_admitted(&node).await? {
-            Ok((message, _memory)) => {
-                if let Some(series) = method.series() {
-                    series.received.inc();
-                }
-                decode(message)
-            }
-            Err(invalid) => {
-                failed_to_receive("lease-keepalive", &invalid);
-                Err(invalid)
-            }
-        };
-        let rest = request.is_ok().then(|| (Arc::clone(&node), messages));
-        Some((async move { Ok(framed(&renew(&node, request?).await?)) }, rest))
-    });
-    requests.buffered(RENEWALS_MAX).scan(false, |failed, answer: Result<Bytes, Failure>| {
-        let ends = std::mem::replace(failed, answer.is_err());
-        futures::future::ready((!ends).then(|| answer.map_err(Status::from)))
-    })
-}
-
-async fn renew(
-    node: &Node,
-    request: pb::LeaseKeepAliveRequest,
-) -> Result<pb::LeaseKeepAliveResponse, Failure> {
-    let _part = spans::part("lease_renew").number("id", request.id);
-    node.check_lease(request.id, Access::Write).await?;
-    // The header is created before the lease is renewed. So the lease still existed at the revision that the client
-    // gets.
-    let header = Some(node.header_now());
-    if mutants::on(Mutant::KeepAliveHere) && !node.is_leader() {
-        let ttl = node.lessor().time_to_live(request.id).map_or(0, |lease| lease.granted);
-        return Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl });
-    }
-    let status = node.status();
-    let leads = status.leader == node.member_id();
-    let ttl = match leads.then(|| node.lessor().renew_now(request.id, status.term)).flatten() {
-        Some(ttl) if node.confirm_leadership(status.term).await.is_ok() => ttl,
-        // Boxed, so that the usual keep-alive needs little memory while it waits.
-        _ => Box::pin(calls::lease_keep_alive(node, request)).await?.ttl,
-    };
-    if ttl > 0 {
-        METRICS.storage.leases_renewed.inc();
-    }
-    Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use futures::FutureExt;
-    use state::{LeaseChange, Refusal};
+    use state::Refusal;
 
     use super::*;
     use crate::node::test_member::TestMember;
-
-    /// Regression: a leader without a quorum kept a lease alive, and the next leader let it expire.
-    #[tokio::test]
-    async fn only_a_leader_keeps_a_lease_alive() {
-        let member = TestMember::without_leader();
-        let lessor = member.node.lessor();
-        lessor.apply(&[LeaseChange::Granted { id: 5, ttl: 60, granted_at: 1 }]);
-        // The lessor learns of a lost leadership a moment later than the member.
-        lessor.promote(member.node.status().term, Duration::ZERO);
-        let request = pb::LeaseKeepAliveRequest { id: 5 };
-        assert_eq!(renew(&member.node, request).now_or_never(), None);
-        member.end().await;
-    }
 
     /// As in etcd, a lease counts against the quota.
     #[tokio::test]

@@ -12,6 +12,7 @@ mod election;
 mod health;
 mod insight;
 mod interceptor;
+mod keep_alive;
 mod kv;
 mod lease;
 mod lock;
@@ -164,7 +165,7 @@ impl Service {
                 if let Some(draft) = Draft::new(&node, method, &Bytes::new()).await {
                     draft.finish(Code::Ok);
                 }
-                return lease::keep_alive(&call, messages);
+                return keep_alive::keep_alive(&call, messages);
             }
             Method::Watch => return watch::watch(&call, messages),
             _ => {}

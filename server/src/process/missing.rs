@@ -120,7 +120,10 @@ pub(super) async fn wait(cluster: PeerView, connection_errors: ConnectionErrors)
     let mut reported = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let text = waiting_for(&cluster.members(), &missing(&cluster, &connection_errors));
+        let text = match cluster.node.status().leader {
+            0 => waiting_for(&cluster.members(), &missing(&cluster, &connection_errors)),
+            _ => "waiting until the cluster has recorded this member's name and URLs".to_owned(),
+        };
         if logged.allow(without_current_time(&text)) {
             info!("{text}");
         }

@@ -9,6 +9,7 @@ use tests::{Client, Cluster, LinkFaults, Shape, eventually};
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
+use super::metrics::metric;
 use super::{move_leader, put_eventually, refused, shape, within};
 
 const WORKS: LinkFaults = LinkFaults { cut: false, delay: Duration::ZERO, byte_time: Duration::ZERO };
@@ -61,6 +62,28 @@ async fn distant_members_serve_every_call() -> Result<()> {
     ensure!(cluster.leader().await? == heir);
     cluster[heir].kill().await?;
     put_eventually(&cluster, leader, "k", "after").await?;
+    cluster.finish().await
+}
+
+/// A stream renewed only 128 leases in a round trip, so a client with more leases lost them all.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn thousands_of_keep_alives_wait_for_the_same_round_trip() -> Result<()> {
+    let mut cluster = Cluster::start(patient(3)).await?;
+    let leader = cluster.leader().await?;
+    let client = cluster.client(leader);
+    grant(&client, 5).await?;
+    cluster.others(&[leader]).iter().for_each(|other| cluster.network().set(*other, leader, CUT));
+    let waiting = tokio::spawn(async move { keep_alive(&client, vec![5; 2_000]).await });
+    let received = r#"grpc_server_msg_received_total{grpc_method="LeaseKeepAlive""#;
+    eventually("the leader reads all requests", || async {
+        let received = metric(&cluster, leader, received)?;
+        ensure!(received == 2_000.0, "{received}");
+        Ok(())
+    })
+    .await?;
+    ensure!(metric(&cluster, leader, "etcd_debugging_lease_renewed_total")? == 0.0, "no quorum has answered");
+    waiting.abort();
+    cluster.network().heal();
     cluster.finish().await
 }
 

@@ -383,6 +383,10 @@ impl World<'_> {
                     }
                 }
                 Event::Lags { inwards } => {
+                    // Without further writes, the late answers are the last ones.
+                    if !inwards && self.random.random_bool(0.5) {
+                        self.schedule.idle = (now + 4 * self.plan.election, 0.0);
+                    }
                     let common = self.random.random_range(0..3 * self.plan.election);
                     for other in self.hosts.keys() {
                         let (from, to) = if inwards { (*other, id) } else { (id, *other) };

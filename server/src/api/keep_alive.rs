@@ -1,0 +1,167 @@
+//! The stream of keep-alives.
+//!
+//! Each response waits for a round trip to a quorum, but a client renews all its leases on one stream. So the requests that
+//! have arrived together form a batch with one confirmation, and several batches wait at the same time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{Stream, StreamExt};
+use mutants::Mutant;
+use proto::etcdserverpb::{LeaseKeepAliveRequest as Request, LeaseKeepAliveResponse as Response};
+use state::auth::Access;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::body::{Pieces, RequestBody, stream};
+use super::interceptor::{Answer, Call, failed_to_receive};
+use super::message::{Messages, framed};
+use super::{Method, decode};
+use crate::metrics::METRICS;
+use crate::node::{Failure, Node, calls};
+use crate::spans;
+
+/// The most keep-alives in a batch.
+const BATCH_MAX: usize = 128;
+/// The batches of one stream that may wait at the same time.
+const BATCHES_MAX: usize = 64;
+
+/// Keeps a lease alive with each request of the stream.
+pub fn keep_alive(call: &Call<'_>, messages: Messages<RequestBody>) -> Answer {
+    let admitted = call.admit_stream()?;
+    let answers = answers(admitted.node().clone(), messages, call.method());
+    Ok(stream(admitted.over(Pieces::new(answers))))
+}
+
+/// The responses, in the order of the requests. The first error ends the stream.
+fn answers(
+    node: Node,
+    messages: Messages<RequestBody>,
+    method: Method,
+) -> impl Stream<Item = Result<Bytes, Status>> {
+    let renewals = Arc::new(Renewals::new(node.clone()));
+    let batches = requests(node, messages, method).ready_chunks(BATCH_MAX);
+    let renewed = batches.map(move |batch| Arc::clone(&renewals).renew(batch)).buffered(BATCHES_MAX);
+    renewed.flat_map(futures::stream::iter).scan(false, |failed, response| {
+        let ends = std::mem::replace(failed, response.is_err());
+        let answer = || response.map(|response| framed(&response)).map_err(Status::from);
+        futures::future::ready((!ends).then(answer))
+    })
+}
+
+/// The requests, up to the first one that is invalid.
+fn requests(
+    node: Node,
+    messages: Messages<RequestBody>,
+    method: Method,
+) -> impl Stream<Item = Result<Request, Failure>> {
+    futures::stream::unfold(Some((Box::new(node), messages)), move |state| async move {
+        let (node, mut messages) = state?;
+        let request = match messages.next_admitted(&node).await? {
+            Ok((message, _memory)) => {
+                if let Some(series) = method.series() {
+                    series.received.inc();
+                }
+                decode(message)
+            }
+            Err(invalid) => {
+                failed_to_receive("lease-keepalive", &invalid);
+                Err(invalid)
+            }
+        };
+        let rest = request.is_ok().then_some((node, messages));
+        Some((request.map_err(Failure::from), rest))
+    })
+}
+
+/// The keep-alives of one stream.
+struct Renewals {
+    node: Node,
+    /// A permit for each keep-alive that needs a call of its own. Such a call needs much more memory than a response.
+    calls: Semaphore,
+}
+
+impl Renewals {
+    fn new(node: Node) -> Self {
+        Self { node, calls: Semaphore::new(BATCH_MAX) }
+    }
+
+    /// The responses to a batch. They end early at a request that is refused.
+    async fn renew(self: Arc<Self>, batch: Vec<Result<Request, Failure>>) -> Vec<Result<Response, Failure>> {
+        let status = self.node.status();
+        let term = (status.leader == self.node.member_id()).then_some(status.term);
+        let mut responses = Vec::with_capacity(batch.len());
+        for request in batch {
+            responses.push(async { self.renew_here(request?, term).await }.await);
+            if responses.last().is_some_and(Result::is_err) {
+                break;
+            }
+        }
+        let confirmed = match term.filter(|_| responses.iter().any(is_alive)) {
+            Some(term) => self.node.confirm_leadership(term).await.is_ok(),
+            None => false,
+        };
+        let is_open = |response: &Result<_, _>| response.is_ok() && !(confirmed && is_alive(response));
+        let open: Vec<_> = responses.iter_mut().filter(|response| is_open(response)).collect();
+        if !open.is_empty() {
+            let _permits = self.calls.acquire_many(open.len() as u32).await;
+            Box::pin(join_all(open.into_iter().map(|response| self.ask_leader(response)))).await;
+        }
+        METRICS.storage.leases_renewed.inc_by(responses.iter().filter(|one| is_alive(one)).count() as u64);
+        responses
+    }
+
+    /// Checks a request, and renews the lease if this member leads in `term` and need not wait. The response is not
+    /// confirmed yet. Its time to live is 0 if the lease was not renewed.
+    async fn renew_here(&self, Request { id }: Request, term: Option<u64>) -> Result<Response, Failure> {
+        let _part = spans::part("lease_renew").number("id", id);
+        self.node.check_lease(id, Access::Write).await?;
+        // The header is created before the lease is renewed. So the lease still existed at the revision that the client
+        // gets.
+        let header = Some(self.node.header_now());
+        let ttl = term.and_then(|term| self.node.lessor().renew_now(id, term));
+        Ok(Response { header, id, ttl: ttl.unwrap_or(0) })
+    }
+
+    /// Completes a response with the answer of the leader, which may be this member.
+    async fn ask_leader(&self, result: &mut Result<Response, Failure>) {
+        let Ok(response) = result else { return };
+        if mutants::on(Mutant::KeepAliveHere) && !self.node.is_leader() {
+            response.ttl = self.node.lessor().time_to_live(response.id).map_or(0, |lease| lease.granted);
+            return;
+        }
+        match calls::lease_keep_alive(&self.node, Request { id: response.id }).await {
+            Ok(answer) => response.ttl = answer.ttl,
+            Err(failure) => *result = Err(failure),
+        }
+    }
+}
+
+fn is_alive(response: &Result<Response, Failure>) -> bool {
+    response.as_ref().is_ok_and(|response| response.ttl > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::FutureExt;
+    use state::LeaseChange;
+
+    use super::*;
+    use crate::node::test_member::TestMember;
+
+    /// Regression: a leader without a quorum kept a lease alive, and the next leader let it expire.
+    #[tokio::test]
+    async fn only_a_leader_keeps_a_lease_alive() {
+        let member = TestMember::without_leader();
+        let lessor = member.node.lessor();
+        lessor.apply(&[LeaseChange::Granted { id: 5, ttl: 60, granted_at: 1 }]);
+        // The lessor learns of a lost leadership a moment later than the member.
+        lessor.promote(member.node.status().term, Duration::ZERO);
+        let renewals = Arc::new(Renewals::new(member.node.clone()));
+        assert_eq!(renewals.renew(vec![Ok(Request { id: 5 })]).now_or_never(), None);
+        member.end().await;
+    }
+}
