@@ -4,10 +4,12 @@
 //! have arrived together form a batch with one confirmation, and several batches wait at the same time.
 
 use std::sync::Arc;
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use futures::{Stream, StreamExt};
+use futures::stream::FuturesOrdered;
+use futures::{FutureExt, Stream, StreamExt};
 use mutants::Mutant;
 use proto::etcdserverpb::{LeaseKeepAliveRequest as Request, LeaseKeepAliveResponse as Response};
 use state::auth::Access;
@@ -41,12 +43,46 @@ fn answers(
     method: Method,
 ) -> impl Stream<Item = Result<Bytes, Status>> {
     let renewals = Arc::new(Renewals::new(node.clone()));
-    let batches = requests(node, messages, method).ready_chunks(BATCH_MAX);
-    let renewed = batches.map(move |batch| Arc::clone(&renewals).renew(batch)).buffered(BATCHES_MAX);
-    renewed.flat_map(futures::stream::iter).scan(false, |failed, response| {
+    in_batches(renewals, requests(node, messages, method)).scan(false, |failed, response| {
         let ends = std::mem::replace(failed, response.is_err());
         let answer = || response.map(|response| framed(&response)).map_err(Status::from);
         futures::future::ready((!ends).then(answer))
+    })
+}
+
+/// Renews the requests in batches, and returns the responses in their order.
+fn in_batches(
+    renewals: Arc<Renewals>,
+    requests: impl Stream<Item = Result<Request, Failure>>,
+) -> impl Stream<Item = Result<Response, Failure>> {
+    let mut requests = Box::pin(requests.fuse());
+    let (mut waiting, mut responses) = (FuturesOrdered::new(), Vec::new().into_iter());
+    futures::stream::poll_fn(move |context| {
+        while responses.len() == 0 {
+            let mut batch = Vec::new();
+            while waiting.len() < BATCHES_MAX
+                && let Poll::Ready(Some(request)) = requests.poll_next_unpin(context)
+            {
+                if let (true, Ok(request)) = (waiting.is_empty() && batch.is_empty(), &request)
+                    && let Some(response) = renewals.renew_alone(*request)
+                {
+                    return Poll::Ready(Some(Ok(response)));
+                }
+                batch.push(request);
+                if batch.len() == BATCH_MAX {
+                    waiting.push_back(Arc::clone(&renewals).renew(std::mem::take(&mut batch)));
+                }
+            }
+            if !batch.is_empty() {
+                waiting.push_back(Arc::clone(&renewals).renew(batch));
+            }
+            match ready!(waiting.poll_next_unpin(context)) {
+                Some(batch) => responses = batch.into_iter(),
+                None if requests.is_done() => return Poll::Ready(None),
+                None => return Poll::Pending,
+            }
+        }
+        Poll::Ready(responses.next())
     })
 }
 
@@ -85,6 +121,13 @@ struct Renewals {
 impl Renewals {
     fn new(node: Node) -> Self {
         Self { node, calls: Semaphore::new(BATCH_MAX) }
+    }
+
+    /// Renews a lease without a batch, if this member is the only voter and need not wait.
+    fn renew_alone(&self, request: Request) -> Option<Response> {
+        self.node.raft().read_index_alone()?;
+        let response = self.renew_here(request, Some(self.node.status().term)).now_or_never()?;
+        response.ok().filter(|response| response.ttl > 0).inspect(|_| METRICS.storage.leases_renewed.inc())
     }
 
     /// The responses to a batch. They end early at a request that is refused.
@@ -146,7 +189,6 @@ fn is_alive(response: &Result<Response, Failure>) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use futures::FutureExt;
     use state::LeaseChange;
 
     use super::*;
