@@ -123,7 +123,7 @@ impl Renewals {
         Self { node, calls: Semaphore::new(BATCH_MAX) }
     }
 
-    /// Renews a lease without a batch, if this member is the only voter and need not wait.
+    /// Renews a lease without a batch, if this member is the only one and need not wait.
     fn renew_alone(&self, request: Request) -> Option<Response> {
         self.node.raft().read_index_alone()?;
         let response = self.renew_here(request, Some(self.node.status().term)).now_or_never()?;
