@@ -60,6 +60,7 @@ scripts! {
 async fn run(script: &str, flags: &[&str]) -> Result<()> {
     compare(script, async |program, script: &[Record]| {
         let member = start(program, flags).await?;
+        member.storage_is_current().await?;
         let mut token = String::new();
         let mut played = Vec::new();
         for Record { line, .. } in script {

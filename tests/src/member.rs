@@ -184,6 +184,16 @@ impl Member {
         }
     }
 
+    /// Waits until the storage of a new member has the current version. etcd raises it in steps, after it is ready.
+    pub async fn storage_is_current(&self) -> Result<()> {
+        crate::eventually("the storage has the current version", || async {
+            let (_, _, versions) = crate::http(self.client_port, "GET", "/version")?;
+            anyhow::ensure!(versions.contains(r#""storage":"3.7.0""#), "{versions}");
+            Ok(())
+        })
+        .await
+    }
+
     /// Whether the member has logged that it is ready.
     pub fn is_ready(&self) -> bool {
         self.log().contains(READY)

@@ -42,6 +42,7 @@ impl Side {
         let mut options = options.arg("--bcrypt-cost=4");
         options.peer_url = Some(PEER_URL.to_owned());
         let member = Member::start_with(options).await?;
+        member.storage_is_current().await?;
         let client = member.connect().await?;
         let callers = BTreeMap::new();
         let mut side = Side { name, member, client, streams: Vec::new(), user: ROOT, callers };
