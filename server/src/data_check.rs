@@ -18,7 +18,7 @@ mod round;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use datadir::ids::hex;
@@ -35,6 +35,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::config::flags::Flags;
 use crate::corruption::raise_alarm;
+use crate::insight::host::unix_time;
 use crate::metrics::METRICS;
 use crate::node::long_read::blocking;
 use crate::node::{Encoded, Failure, Invalid, Node};
@@ -140,7 +141,7 @@ impl Check {
         let due = match progress.finished_at {
             0 => self.started.elapsed() >= interval / FIRST_ROUND_DIVISOR,
             // The time may come from a clock that is ahead.
-            finished_at => Duration::from_secs(unix_time().abs_diff(finished_at)) >= interval,
+            finished_at => Duration::from_secs(unix_time().as_secs().abs_diff(finished_at)) >= interval,
         };
         due || progress.round.is_some()
     }
@@ -179,7 +180,9 @@ impl Check {
                     "members-not-compared" = missed,
                     "finished a round of the data check"
                 );
-                self.progress.set(progress::finished(progress, unix_time(), missed.is_empty())).await;
+                self.progress
+                    .set(progress::finished(progress, unix_time().as_secs(), missed.is_empty()))
+                    .await;
                 self.tell(&members, None).await;
             }
             Step::Differs(difference) => {
@@ -373,10 +376,6 @@ fn pause(pieces: &[(u64, Piece)], rate: u64) -> Duration {
         for_rate.max(Duration::from_micros(piece.read_time_us) * PAUSE_PER_READ)
     });
     pauses.max().unwrap_or_default()
-}
-
-fn unix_time() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 #[cfg(test)]

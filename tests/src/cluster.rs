@@ -116,11 +116,16 @@ impl Cluster {
     /// Starts all members and waits until they serve and follow one leader.
     pub async fn start(shape: Shape) -> Result<Cluster> {
         let mut cluster = Cluster::prepare(shape).await?;
-        for member in &mut cluster.members {
+        cluster.start_all().await?;
+        Ok(cluster)
+    }
+
+    /// Starts all members, which must be stopped, and waits until they serve. Returns the leader's index.
+    pub async fn start_all(&mut self) -> Result<usize> {
+        for member in &mut self.members {
             member.spawn()?;
         }
-        cluster.ready().await?;
-        Ok(cluster)
+        self.ready().await
     }
 
     /// Creates the members of a cluster without starting them.

@@ -136,7 +136,10 @@ impl Renewals {
         let term = (status.leader == self.node.member_id()).then_some(status.term);
         let mut responses = Vec::with_capacity(batch.len());
         for request in batch {
-            responses.push(async { self.renew_here(request?, term).await }.await);
+            responses.push(match request {
+                Ok(request) => self.renew_here(request, term).await,
+                Err(invalid) => Err(invalid),
+            });
             if responses.last().is_some_and(Result::is_err) {
                 break;
             }

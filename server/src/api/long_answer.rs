@@ -25,7 +25,7 @@ pub fn is_possible(request: &pb::TxnRequest) -> bool {
 /// # Errors
 /// When the response would be too long in the current state.
 pub async fn guarded(node: &Node, command: Encoded, request: &pb::TxnRequest) -> Result<Encoded, Failure> {
-    if answer::may_be_too_long_in(request, node.serializable_view().bytes_in_use()) {
+    if answer::may_be_too_long_in(request, node.reader().bytes_in_use()) {
         let allowed = |users: &Users, caller: &Caller| check_reads(users, caller, request);
         // The data and the rights of this member may be old. So only a linearizable view is a reason to refuse.
         if let Ok(view) = node.view(true, allowed).await

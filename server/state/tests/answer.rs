@@ -122,7 +122,7 @@ fn the_forecast_has_the_length_of_the_real_answer() {
         for step in 0..400 {
             let request = generator.txn(world.model.revision);
             let view = world.reader().view();
-            assert!(!may_be_too_long_in(&request, view.bytes_in_use()));
+            assert!(!may_be_too_long_in(&request, world.reader().bytes_in_use()));
             let forecast = len_after(&view, &request).expect("read");
             let body = body(request, true);
             let real = world.model.clone().apply(LogId { term: 1, index: step + 1 }, &body).result;

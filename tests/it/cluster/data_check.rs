@@ -38,13 +38,6 @@ async fn prepare(mut shape: Shape) -> Result<Cluster> {
     Ok(cluster)
 }
 
-async fn start_all(cluster: &mut Cluster) -> Result<usize> {
-    for at in 0..cluster.len() {
-        cluster[at].spawn()?;
-    }
-    cluster.ready().await
-}
-
 /// Puts keys with values of `len` bytes, 50 in each transaction.
 async fn put_keys(cluster: &Cluster, numbers: Range<usize>, len: usize) -> Result<()> {
     let put = |number| {
@@ -65,7 +58,7 @@ async fn put_keys(cluster: &Cluster, numbers: Range<usize>, len: usize) -> Resul
 /// A cluster with some keys, and the key `k` in their middle.
 async fn start(shape: Shape) -> Result<Cluster> {
     let mut cluster = prepare(shape).await?;
-    start_all(&mut cluster).await?;
+    cluster.start_all().await?;
     put_keys(&cluster, 0..200, 100).await?;
     put_eventually(&cluster, 0, "k", "right").await?;
     put_keys(&cluster, 200..400, 100).await?;
@@ -318,7 +311,7 @@ async fn a_round_continues_after_restarts_and_under_another_leader() -> Result<(
     for at in 0..3 {
         set_check_interval(&mut cluster[at], "0");
     }
-    start_all(&mut cluster).await?;
+    cluster.start_all().await?;
     // At the rate below, a round takes eight minutes.
     put_keys(&cluster, 0..200, 10_000).await?;
     for at in 0..3 {
@@ -327,7 +320,7 @@ async fn a_round_continues_after_restarts_and_under_another_leader() -> Result<(
         set_check_interval(&mut cluster[at], OFTEN);
         cluster[at].options_mut().args.push("--data-check-rate=4000".into());
     }
-    let leader = start_all(&mut cluster).await?;
+    let leader = cluster.start_all().await?;
     let next = cluster.others(&[leader])[0];
     let mut before = above(&cluster, next, PROGRESS, 0.012).await?;
     for restarts in [false, true] {
@@ -335,7 +328,7 @@ async fn a_round_continues_after_restarts_and_under_another_leader() -> Result<(
             for at in 0..3 {
                 cluster[at].kill().await?;
             }
-            start_all(&mut cluster).await?;
+            cluster.start_all().await?;
         } else {
             move_leader(&mut cluster, next).await?;
         }
@@ -475,7 +468,7 @@ async fn restored_members_raise_no_alarm() -> Result<()> {
         let mut cluster = prepare(shape(3)).await?;
         restore(&cluster, &file)?;
         cluster[0].options_mut().program = first;
-        start_all(&mut cluster).await?;
+        cluster.start_all().await?;
         lead_in_turn(&mut cluster).await?;
         switch(&mut cluster, 0, &program()).await?;
         clean_round(&cluster, 0, COMPLETE).await?;
@@ -501,7 +494,7 @@ async fn adopted_members_raise_no_alarm() -> Result<()> {
         cluster[at].options_mut().args.push("--adopt".into());
     }
     drop(writers);
-    start_all(&mut cluster).await?;
+    cluster.start_all().await?;
     lead_in_turn(&mut cluster).await?;
     clean_round(&cluster, 0, COMPLETE).await?;
     cluster.finish().await

@@ -39,10 +39,7 @@ async fn keep_alive(client: &Client, ids: Vec<i64>) -> Result<Vec<(i64, i64)>, S
 async fn distant_members_serve_every_call() -> Result<()> {
     let mut cluster = Cluster::prepare(patient(3).with_tls()).await?;
     cluster.network().delay(Duration::from_millis(150));
-    for at in 0..3 {
-        cluster[at].spawn()?;
-    }
-    let leader = cluster.ready().await?;
+    let leader = cluster.start_all().await?;
     grant(&cluster.client(leader), 5).await?;
     // Without writes, only heartbeats show the leader that it has a quorum.
     sleep(Duration::from_secs(5)).await;

@@ -170,11 +170,6 @@ impl View {
         })
     }
 
-    /// The bytes of records and keys that are still needed.
-    pub fn bytes_in_use(&self) -> i64 {
-        self.snapshot.in_use
-    }
-
     /// The number of live keys.
     pub fn keys(&self) -> u64 {
         self.snapshot.table.live()
