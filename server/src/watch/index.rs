@@ -1,8 +1,8 @@
 //! Finds the ranges that contain a key.
 //!
-//! Single keys are in a hash map, and in a list that gives one of them without a search. Other ranges are in a treap, ordered by (start, end). Each node knows the farthest
-//! end in its subtree, so that a search skips subtrees without a result. It costs O(log n) for each range that it
-//! finds.
+//! Single keys are in a hash map, and in a list that gives one of them without a search. Other ranges are in a treap,
+//! ordered by (start, end). Each node knows the farthest end in its subtree, so that a search skips subtrees without a
+//! result. It costs O(log n) for each range that it finds.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;

@@ -56,7 +56,7 @@ pub struct State {
     pub(crate) entry_hash: EntryHash,
     /// The sum over the rows that entries wrote since the state was opened.
     row_sum: RowSum,
-    /// Whether the current entry is a [marker](crate::Moment::marker).
+    /// True while the state applies a [marker](crate::Moment::marker) of the data check.
     at_marker: bool,
 }
 

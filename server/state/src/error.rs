@@ -86,7 +86,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Whether stored bytes are wrong. Other faults may pass, such as a lack of file descriptors.
+    /// True if the stored data is corrupt. Other faults can be temporary, such as a lack of file descriptors.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Storage { source, .. } => source.kind() == rocksdb::ErrorKind::Corruption,

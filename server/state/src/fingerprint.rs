@@ -32,8 +32,8 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// Whether two members have different states, given their fingerprints for the same entry. Parts that begin at
-    /// different entries are not compared.
+    /// Compares the fingerprints of two members for the same entry. Returns true if their states differ. It skips a hash
+    /// that the two members began at different entries.
     pub fn differs(self, other: Self) -> bool {
         let rows = self.rows.zip(other.rows);
         self.entries.differs(other.entries)
@@ -81,8 +81,8 @@ impl EntryHash {
         Self { since: index, value: 0 }
     }
 
-    /// Whether two members have different states, given their hashes for the same entry. Hashes with
-    /// different `since` cannot be compared: the result is false.
+    /// Compares the hashes of two members for the same entry. Returns true if their states differ. Returns false if the
+    /// hashes have different `since`, because they cannot be compared.
     pub fn differs(self, other: Self) -> bool {
         self.since == other.since && self.value != other.value
     }

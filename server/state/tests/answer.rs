@@ -77,7 +77,7 @@ fn only_a_command_that_asks_for_it_is_refused_for_its_whole_answer() {
         let (reply, foreseen) = apply(&before, txn(request.clone()), true);
         assert!(foreseen, "{name}");
         assert_eq!((reply.revision, reply.result.err()), (2, Some(Refusal::AnswerTooLong)), "{name}");
-        // Earlier builds wrote such entries. They must keep their result.
+        // An entry without `checks_whole_answer` must have the same result in every release.
         let (reply, _) = apply(&before, txn(request), false);
         let Ok(Response::Txn(response)) = reply.result else { panic!("{name} is refused") };
         assert!(reply.revision == 3 && response.encoded_len() > BYTES_MAX, "{name}");

@@ -202,7 +202,6 @@ async fn missing_and_additional_rows_are_found() -> Result<()> {
     Ok(())
 }
 
-/// The check must not end the member at a damaged block, nor make RocksDB rewrite the file: that would end it too.
 /// Flips a bit in the largest file with records.
 fn flip(member: &Member) -> Result<()> {
     let mut name = None;
@@ -232,6 +231,7 @@ async fn the_doctor_reports_a_member_that_stops_at_a_damaged_file() -> Result<()
     cluster.finish().await
 }
 
+/// The check must not end the member at a damaged block, nor make RocksDB rewrite the file: that would end it too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_a_file_is_found() -> Result<()> {
     let mut cluster = start(shape(3)).await?;

@@ -13,8 +13,8 @@ use crate::fingerprint::{mix, row_hash};
 use crate::storage::Cursor;
 use crate::{Fault, Revision};
 
-/// Whether a row of the column `rev` stays after a compaction at the main revision `compacted`. `index` and `blocks`
-/// are cursors over the columns `idx` and `history`.
+/// Returns true if a compaction at the main revision `compacted` keeps this row of the column `rev`. `index` and
+/// `blocks` are cursors over the columns `idx` and `history`.
 pub(crate) fn stays(
     index: &mut Cursor<'_>,
     blocks: &mut Cursor<'_>,

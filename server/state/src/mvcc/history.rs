@@ -126,7 +126,7 @@ fn block_key(key: &[u8], newest: i64) -> Vec<u8> {
     out
 }
 
-/// Whether a block belongs to a key.
+/// Returns true if `block`, a key of the history column, names a block of the client's `key`.
 fn is_of(block: &[u8], key: &[u8]) -> bool {
     block.get(size_of::<u32>()..block.len().saturating_sub(size_of::<i64>())) == Some(key)
 }
