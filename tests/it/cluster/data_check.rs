@@ -132,8 +132,14 @@ async fn finds(
 
 /// Writes, deletes, grants, revokes and compacts until the result is dropped. Errors are ignored: members restart.
 fn load(clients: Vec<Client>) -> JoinSet<()> {
+    paced_load(clients, Duration::ZERO)
+}
+
+/// Like [`load`]. Each client pauses after four or five requests.
+fn paced_load(clients: Vec<Client>, pause: Duration) -> JoinSet<()> {
     let write = |(writer, client): (i64, Client)| async move {
         for number in 0i64.. {
+            tokio::time::sleep(pause).await;
             let (mut kv, mut leases) = (client.kv.clone(), client.lease.clone());
             let id = (writer + 1) << 32 | number;
             leases.lease_grant(pb::LeaseGrantRequest { id, ttl: 600 }).await.ok();
@@ -278,7 +284,9 @@ async fn rounds_end_without_an_alarm_under_writes_compactions_and_faults() -> Re
         .args
         .extend(["--compaction-batch-limit=1", "--compaction-sleep-interval=1s"].map(String::from));
     cluster[2].start_again().await?;
-    let writers = load(cluster.clients());
+    // The check looks up each record that this member has not deleted. At full speed, the writers would add them so fast
+    // that each round takes much longer than the one before.
+    let writers = paced_load(cluster.clients(), Duration::from_millis(250));
     clean_round(&cluster, 0, COMPLETE).await?;
     cluster.network().delay(Duration::from_millis(150));
     clean_round(&cluster, 0, COMPLETE).await?;
