@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 
 use rustls::CertificateError;
 use rustls_pki_types::ServerName;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::{BasicConstraints, ExtendedKeyUsage, ParsedExtension, X509Extension};
 use x509_parser::prelude::{FromDer, X509Certificate};
-use x509_parser::x509::X509Name;
+use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
+use crate::constraints::Constraints;
 use crate::der::{BIT_STRING, SEQUENCE, elements, sequence};
-use crate::names::{Constraints, Names};
+use crate::names::Names;
+use crate::policies::Policies;
 use crate::refusal::malformed;
 
 /// The first bytes of the object identifiers of X.509's own extensions. One more byte follows.
@@ -41,8 +44,7 @@ pub struct Certificate {
     alternative_names: Option<Vec<u8>>,
     /// Whether it has a critical extension that this crate does not know.
     unhandled: bool,
-    /// Whether it demands that certificates below it have certain policies.
-    demands_policies: bool,
+    policies: Policies,
 }
 
 /// A public key.
@@ -121,12 +123,7 @@ impl Certificate {
             version: parsed.version.0 + 1,
             serial: parsed.raw_serial().to_vec(),
             // Of several common names Go takes the last one.
-            common_name: parsed
-                .subject()
-                .iter_common_name()
-                .last()
-                .and_then(|name| name.as_str().ok())
-                .map(str::to_owned),
+            common_name: parsed.subject().iter_common_name().last().and_then(text),
             subject: parsed.subject().as_raw().to_vec(),
             issuer: parsed.issuer().as_raw().to_vec(),
             valid: (parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp()),
@@ -144,7 +141,10 @@ impl Certificate {
             constraints: None,
             alternative_names: None,
             unhandled: false,
-            demands_policies: false,
+            policies: Policies {
+                is_self_issued: parsed.subject().as_raw() == parsed.issuer().as_raw(),
+                ..Policies::default()
+            },
         };
         // Extensions came with version 3. In older certificates Go ignores them.
         let extensions = if certificate.version == 3 { parsed.extensions() } else { &[] };
@@ -185,15 +185,30 @@ impl Certificate {
                 true
             }
             (Some([36]), ParsedExtension::PolicyConstraints(constraints)) => {
-                self.demands_policies |= constraints.require_explicit_policy.is_some();
+                self.policies.require_explicit = constraints.require_explicit_policy;
+                self.policies.inhibit_mapping = constraints.inhibit_policy_mapping;
                 true
             }
-            (Some([33]), ParsedExtension::PolicyMappings(_)) => {
-                self.demands_policies = true;
+            (Some([32]), ParsedExtension::CertificatePolicies(policies)) => {
+                self.policies.own =
+                    policies.iter().map(|policy| policy.policy_id.as_bytes().to_vec()).collect();
                 true
             }
-            // These do not affect the decision, but Go refuses malformed ones.
-            (Some([31 | 32 | 54]), parsed) if parsed.error().is_none() => true,
+            (Some([33]), ParsedExtension::PolicyMappings(mappings)) => {
+                let pairs = mappings
+                    .mappings
+                    .iter()
+                    .map(|pair| (&pair.issuer_domain_policy, &pair.subject_domain_policy));
+                self.policies.mappings =
+                    pairs.map(|(from, to)| (from.as_bytes().to_vec(), to.as_bytes().to_vec())).collect();
+                true
+            }
+            (Some([54]), ParsedExtension::InhibitAnyPolicy(inhibit)) => {
+                self.policies.inhibit_any = Some(inhibit.skip_certs);
+                true
+            }
+            // This does not affect the decision, but Go refuses a malformed one.
+            (Some([31]), parsed) if parsed.error().is_none() => true,
             (Some([15 | 17 | 19 | 31..=33 | 36 | 37 | 54]), _) => {
                 return Err(malformed("invalid extension"));
             }
@@ -283,8 +298,8 @@ impl Certificate {
         self.unhandled
     }
 
-    pub(crate) fn demands_policies(&self) -> bool {
-        self.demands_policies
+    pub(crate) fn policies(&self) -> &Policies {
+        &self.policies
     }
 
     /// Whether its key may sign other certificates. Certificates of version 1 have no mark for this: they may sign if
@@ -316,6 +331,21 @@ impl Certificate {
         self.subject == other.subject
             && self.key == other.key
             && self.alternative_names == other.alternative_names
+    }
+}
+
+/// The text of a part of a name, in one of the string types that Go reads.
+fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let value = attribute.attr_value();
+    match value.tag() {
+        // Go reads this type as Latin-1.
+        Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let (units, []) = value.data.as_chunks() else { return None };
+            let units = units.strip_suffix(&[[0, 0]]).unwrap_or(units);
+            units.iter().map(|unit| char::from_u32(u16::from_be_bytes(*unit).into())).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 

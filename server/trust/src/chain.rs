@@ -10,6 +10,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime, alg_id};
 
 use crate::certificate::{Certificate, Purpose};
+use crate::policies;
 use crate::refusal::{cut, describe_certificate, describe_pem, other};
 
 /// The greatest number of signatures that one search checks. If certificates sign each other, the number of possible
@@ -54,6 +55,16 @@ impl Roots {
     /// Trusts these certificates, and skips those that cannot be parsed: the certificate store of a system has some.
     pub fn readable<'a>(certificates: impl IntoIterator<Item = CertificateDer<'a>>) -> Roots {
         Roots(certificates.into_iter().filter_map(|der| Certificate::read(&der).ok()).collect())
+    }
+
+    /// Whether one of the other authorities is among these, or names one of these as its issuer. Its certificates are
+    /// then trusted here, too.
+    pub fn cover_any(&self, others: &Roots) -> bool {
+        let covers = |root: &Certificate, other: &Certificate| {
+            let is_issued = other.subject() != other.issuer() && root.subject() == other.issuer();
+            is_issued || root.subject() == other.subject() && root.key() == other.key()
+        };
+        self.0.iter().any(|root| others.0.iter().any(|other| covers(root, other)))
     }
 
     /// The subject of each certificate, in DER.
@@ -194,8 +205,10 @@ impl<'a> Search<'a> {
     /// Checks a whole chain from leaf to root: policies, use and names.
     fn check_chain(&mut self, chain: &[&Certificate]) -> Result<(), CertificateError> {
         let (_root, below) = chain.split_last().expect("a chain has a root");
-        if below.iter().any(|certificate| certificate.demands_policies()) {
-            return Err(other("certificate policies are not supported".to_owned()));
+        if !policies::are_valid(&below.iter().map(|certificate| certificate.policies()).collect::<Vec<_>>()) {
+            return Err(other(
+                "no valid chains built: all candidate chains have invalid policies".to_owned(),
+            ));
         }
         if !chain.iter().all(|certificate| certificate.allows(self.purpose)) {
             return Err(CertificateError::InvalidPurpose);

@@ -10,15 +10,16 @@
 //!   provider      ring's cryptography, and the signatures that Go supports and ring does not
 //! ```
 //!
-//! Only Go accepts RSA keys below 2,048 bits, authorities that demand certificate policies, and email addresses and
-//! URIs below an authority with name constraints. Only Go refuses some malformed extensions, which do not affect the
-//! decision.
+//! Only Go accepts RSA keys below 2,048 bits, and email addresses and URIs with quotes or escapes below an authority with
+//! name constraints. Only Go refuses some malformed extensions and names, which do not affect the decision.
 
 mod certificate;
 mod chain;
+mod constraints;
 mod der;
 mod ecdsa;
 mod names;
+mod policies;
 mod refusal;
 mod suites;
 mod verifier;
