@@ -297,6 +297,17 @@ groups:
             The member {{ $labels.instance }} of {{ $labels.job }} delays writes, because its disk is behind with
             flushes and compactions.
 
+      - alert: quorateRequestsWaitForMemory
+        expr: avg_over_time(quorate_requests_waiting{job=~".*etcd.*"}[5m]) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Requests wait for memory.
+          description: >-
+            Requests of the class {{ $labels.Class }} wait at {{ $labels.instance }} of {{ $labels.job }}. A client sends
+            many large requests, or does not read its responses.
+
       - alert: quoratePeerBehind
         expr: quorate_peer_missing_entries{job=~".*etcd.*"} > 10000
         for: 10m

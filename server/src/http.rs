@@ -63,12 +63,18 @@ pub trait Page: Send + Sync + 'static {
     ) -> Pin<Box<dyn Future<Output = Response<Full<Bytes>>> + Send + 'a>>;
 }
 
+/// The common name in the verified certificate of a client.
+#[derive(Clone)]
+struct CommonName(Arc<str>);
+
 /// A GET request for the page.
 pub struct PageRequest<'a> {
     /// The path.
     pub path: &'a str,
     /// The headers.
     pub headers: &'a HeaderMap,
+    /// The common name in the client's verified certificate, if it is the name of a user.
+    pub common_name: Option<&'a str>,
     /// True if the connection uses TLS.
     pub encrypted: bool,
     /// The address of the client. `None`: a Unix socket.
@@ -157,7 +163,13 @@ pub async fn handle<B>(request: Request<B>, context: &HttpContext, encrypted: bo
             return plain_error(StatusCode::FORBIDDEN, advice);
         }
         let address = request.extensions().get().copied();
-        let visit = PageRequest { path, headers: request.headers(), encrypted, address };
+        let visit = PageRequest {
+            common_name: request.extensions().get::<CommonName>().map(|name| &*name.0),
+            path,
+            headers: request.headers(),
+            encrypted,
+            address,
+        };
         return get(&request, page.answer(visit)).await;
     }
     match context.port {

@@ -70,7 +70,7 @@ use crate::raft::{Raft, RaftConfig, Timeouts};
 use crate::serve::{self, Transport};
 use crate::spans;
 use crate::threads;
-use crate::tls::{Acceptor, CertificateFile};
+use crate::tls::{Acceptor, CertificateFile, PeerAccess};
 use crate::ui::Ui;
 use crate::watch::{self, Hub};
 
@@ -412,8 +412,9 @@ impl Member {
         let (stop, stopping) = tokio::sync::watch::channel(false);
         node.start_background(&stopping);
         let certificates = CertificateFile::all(&config)?;
-        let host = Host { data_dir: config.data_dir.clone(), certificates };
-        tokio::spawn(insight::host::run(host, node.raft().clone(), stopping.clone()));
+        let host =
+            Host { data_dir: config.data_dir.clone(), certificates, peer_access: PeerAccess::of(&config) };
+        tokio::spawn(insight::host::run(host, node.raft().clone(), node.reader().clone(), stopping.clone()));
         tokio::spawn(expiry::run(node.clone(), stopping.clone()));
         let archiver =
             archive.map(|archive| archiver::Running::start(node.clone(), archive, stopping.clone()));
@@ -678,7 +679,7 @@ pub fn transport(config: &Config) -> Transport {
         };
     Transport {
         streams_max: if flags.max_concurrent_streams == 0 { u32::MAX } else { flags.max_concurrent_streams },
-        ping_min_time: flags.grpc_keepalive_min_time.get(),
+        ping_min_time: Some(flags.grpc_keepalive_min_time.get()),
         ping_interval,
         ping_timeout,
         grace: GRACE,

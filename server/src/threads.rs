@@ -27,8 +27,9 @@ pub const BLOCKING_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// The time slice of all threads: how long a thread runs while others wait for its processor. Linux has 3 ms.
 const TIME_SLICE: Duration = Duration::from_micros(300);
-/// How much lower the priority of long work is. Such a thread gets a third of the processor time of other threads.
-const BACKGROUND_NICE: i32 = 5;
+/// How much lower the priority of long work is. Such a thread gets two thirds of the processor time of other threads: a
+/// client waits for it, also on a busy host.
+const BACKGROUND_NICE: i32 = 2;
 /// The time slice of long work. It is longer than [`TIME_SLICE`], so the other threads interrupt long work when they wake
 /// up.
 const BACKGROUND_SLICE: Duration = Duration::from_micros(320);

@@ -7,6 +7,7 @@
 mod auto;
 mod dialing;
 mod files;
+mod peer_access;
 mod rejected;
 mod reload;
 mod verify;
@@ -28,6 +29,7 @@ use tokio_rustls::server::TlsStream;
 pub use self::auto::self_signed;
 pub use self::dialing::{Connector, Protocol};
 pub use self::files::CertificateFile;
+pub use self::peer_access::PeerAccess;
 pub use self::rejected::Rejected;
 use self::reload::FromFiles;
 pub use self::reload::load;

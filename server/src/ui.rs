@@ -77,11 +77,11 @@ impl Ui {
     }
 
     async fn respond(&self, request: PageRequest<'_>) -> Response<Full<Bytes>> {
-        let PageRequest { path, headers, encrypted, address } = request;
+        let PageRequest { path, headers, common_name, encrypted, address } = request;
         let credentials = Credentials { address, ..Credentials::default() };
         let node = self.node.get().map(|node| node.for_client(credentials));
         if let Some(node) = &node
-            && let Err(refused) = self.logins.check(node, headers.get(AUTHORIZATION)).await
+            && let Err(refused) = self.logins.check(node, common_name, headers.get(AUTHORIZATION)).await
         {
             return refusal(refused);
         }

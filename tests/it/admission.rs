@@ -1,5 +1,7 @@
 //! The memory for requests (`--request-memory`): one client must not take what others need.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
@@ -7,52 +9,118 @@ use proto::etcdserverpb::{
     WatchRequest,
 };
 use tests::{Member, Options, eventually, http};
-use tonic::Code;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::{program, raw};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
-/// The number of lists that wait for memory.
-const LISTS: usize = 20;
+const WAITING: &str = r#"quorate_requests_waiting{Class="read"}"#;
+const PATIENCE: Duration = Duration::from_secs(60);
+/// With this flag, one connection gets the memory for two long lists.
+const SMALL_MEMORY: &str = "--request-memory=16777216";
 
-/// The greedy client begins two long lists, does not read them, and asks for more. The others wait until it has read
-/// the first ones.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_greedy_client_does_not_stop_others() -> Result<()> {
-    // Half of this is for long responses. One connection gets half of that: the memory for two long lists.
-    let member = Member::start_with(Options::new(program()).arg("--request-memory=4194304")).await?;
+/// Starts a member with little memory. Returns also a request whose response is longer than all buffers.
+async fn start_with_long_list() -> Result<(Member, RangeRequest)> {
+    let member = Member::start_with(Options::new(program()).arg(SMALL_MEMORY)).await?;
     let client = member.connect().await?;
-    for at in 0..4 {
+    for at in 0..12 {
         client.put(format!("big/{at}"), vec![b'x'; 1 << 20]).await?;
     }
-    let all = RangeRequest { key: "big/".into(), range_end: "big0".into(), ..RangeRequest::default() };
-    let greedy = raw::Connection::open(&member.client_url()).await?;
-    let unread = [greedy.begin(RANGE, &all, &[]).await?, greedy.begin(RANGE, &all, &[]).await?];
-    let lists = (0..LISTS).map(|_| {
-        let (greedy, all) = (greedy.clone(), all.clone());
-        tokio::spawn(async move { greedy.begin(RANGE, &all, &[]).await?.finish().await })
-    });
-    let lists: Vec<_> = lists.collect();
+    Ok((member, RangeRequest { key: "big/".into(), range_end: "big0".into(), ..RangeRequest::default() }))
+}
 
+/// Waits until the value of a metric has this property.
+async fn await_metric(member: &Member, name: &str, holds: fn(f64) -> bool) -> Result<()> {
+    eventually(name, || async {
+        let (_, _, metrics) = http(member.client_port(), "GET", "/metrics")?;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name)).context("no such metric")?;
+        ensure!(holds(value.trim().parse()?), "it is {value}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_greedy_client_does_not_stop_others() -> Result<()> {
+    let (member, all) = start_with_long_list().await?;
+    let client = member.connect().await?;
+    let greedy = raw::Connection::open(&member.client_url()).await?;
+    let lists = (0..100).map(|_| {
+        let (greedy, all) = (greedy.clone(), all.clone());
+        tokio::spawn(async move { greedy.begin(RANGE, &all, &[]).await })
+    });
+    let unread: Vec<_> = lists.collect();
+    await_metric(&member, WAITING, |waiting| waiting > 50.0).await?;
     for at in 0..100 {
         client.put(format!("small/{at}"), "value").await?;
     }
     ensure!(client.list("small/").await?.kvs.len() == 100);
-    ensure!(client.list("big/").await?.kvs.len() == 4, "another client also gets its long lists");
-
-    let waiting = format!("quorate_requests_waiting{{Class=\"read\"}} {LISTS}\n");
-    eventually("the other lists wait", || async {
-        let (_, _, metrics) = http(member.client_port(), "GET", "/metrics")?;
-        ensure!(metrics.contains(&waiting), "{waiting} is not in the metrics");
+    ensure!(client.list("big/").await?.kvs.len() == 12, "another client also gets its long lists");
+    let troubles = || async {
+        let troubles = crate::doctor::examine(&member.client_url(), &[])?.troubles()?;
+        ensure!(troubles == ["warning request-memory m"], "{troubles:?}");
         Ok(())
-    })
-    .await?;
-    for list in unread {
-        ensure!(list.finish().await?.code() == Code::Ok, "the list comes whole once it is read");
+    };
+    eventually("the doctor reports the requests", troubles).await?;
+    unread.iter().for_each(tokio::task::JoinHandle::abort);
+    drop((unread, greedy));
+    await_metric(&member, WAITING, |waiting| waiting == 0.0).await?;
+    await_metric(&member, r#"quorate_request_memory_in_bytes{Class="read"}"#, |bytes| bytes == 0.0).await
+}
+
+/// The requests need ten times the memory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_reads_is_never_refused() -> Result<()> {
+    let (member, _) = start_with_long_list().await?;
+    let client = member.connect().await?;
+    let requests = (0..160).map(|at| {
+        let client = client.clone();
+        tokio::spawn(async move {
+            match at % 4 {
+                0 => client.get("big/0").await.map(drop),
+                _ => client.put("k", vec![b'x'; 1_000_000]).await.map(drop),
+            }
+        })
+    });
+    for request in requests.collect::<Vec<_>>() {
+        request.await??;
     }
-    for list in lists {
-        let status = list.await??;
-        ensure!(status.code() == Code::Ok, "{status}");
+    Ok(())
+}
+
+/// Regression test: a few clients that read nothing stopped the long reads of all others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_read_nothing_lose_their_memory_to_others() -> Result<()> {
+    for uses_json in [false, true] {
+        let (member, all) = start_with_long_list().await?;
+        let (mut streams, mut sockets) = (Vec::new(), Vec::new());
+        for _ in 0..8 {
+            if uses_json {
+                let body = r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#;
+                let mut socket = TcpStream::connect(("127.0.0.1", member.client_port())).await?;
+                let request = format!(
+                    "POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                );
+                socket.write_all(request.as_bytes()).await?;
+                timeout(PATIENCE, socket.read_u8()).await.context("no response begins")??;
+                sockets.push(socket);
+            } else {
+                let url = member.client_url();
+                streams.push(
+                    timeout(PATIENCE, raw::begin(&url, RANGE, &all, &[]))
+                        .await
+                        .context("no response begins")??,
+                );
+            }
+        }
+        await_metric(&member, "quorate_stalled_streams_reset_total", |streams| streams >= 1.0).await?;
+        ensure!(member.connect().await?.list("big/").await?.kvs.len() == 12);
+        if !uses_json {
+            ensure!(streams.remove(0).finish().await.is_err(), "the oldest stream was reset");
+        }
     }
     Ok(())
 }
@@ -95,8 +163,8 @@ async fn watches_beyond_the_memory_are_refused_until_one_ends() -> Result<()> {
         sender.send(request).await?;
         responses.message().await?.context("the stream has ended")
     };
-    for _ in 0..16 {
-        ensure!(!ask(create.clone()).await?.canceled, "the reserve of a connection has 16 MiB");
+    for _ in 0..29 {
+        ensure!(!ask(create.clone()).await?.canceled, "one connection gets seven eighths of 32 MiB");
     }
     let refused = ask(create.clone()).await?;
     ensure!(
@@ -110,6 +178,9 @@ async fn watches_beyond_the_memory_are_refused_until_one_ends() -> Result<()> {
         other.message().await?.is_some_and(|response| !response.canceled),
         "another connection gets its watch"
     );
+    drop(other);
+    await_metric(&member, r#"quorate_request_memory_in_bytes{Class="watch"}"#, |bytes| bytes < 29.5e6)
+        .await?;
     ask(request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 3 }))).await?;
     ensure!(!ask(create.clone()).await?.canceled, "the memory of the cancelled watch is free");
     ensure!(ask(create).await?.canceled);

@@ -6,6 +6,8 @@
 //! | CVE-2020-15106 (GHSA-p4g4-wgrh-qrg2) | a wrong record length in the write-ahead log caused a panic | `snapshot`, `directory/tests.rs`; `raftlog`, `tests/corrupt_files.rs` |
 //! | CVE-2020-15112 (GHSA-m332-53r6-2w93) | a wrong index in the write-ahead log caused a panic | the same |
 //! | CVE-2020-15113 (GHSA-chh6-ppwq-jh92) | a data directory could be readable for all users | `datadir`: `a_second_process_is_refused_and_the_directory_is_private` |
+//! | CVE-2020-15114 | `etcd gateway` could have itself as its endpoint | `proxy`: `wrong_flags_are_refused_as_in_etcd` |
+//! | GHSA-j86v-2vjr-fg8f, GHSA-h8g9-6gvh-5mrc | `etcd gateway` accepted members from DNS records without TLS | `proxy::discovery`: `members_from_dns_records_must_use_tls` |
 //! | CVE-2021-28235 (GHSA-gmph-wf7j-9gcm) | a debug page showed passwords | [`http_pages_show_no_password`] |
 //! | CVE-2023-32082 (GHSA-3p4g-rcw5-8298) | `LeaseTimeToLive` showed the names of keys without the right to read them | `auth`: `a_lease_needs_the_rights_of_its_keys` |
 //! | CVE-2026-33343 (GHSA-rfx7-8w68-q57q) | nested transactions were not checked | `auth`: `a_transaction_needs_the_rights_of_all_its_parts` |
@@ -30,8 +32,8 @@
 //!
 //! - CVE-2018-16886 (GHSA-h6xx-pmxh-3wgp): the JSON gateway sent requests with the certificate of the server, and so as
 //!   the user with its name. Here, the gateway sends nothing over a connection, and only a token names its user.
-//! - CVE-2020-15114, CVE-2020-15136, GHSA-j86v-2vjr-fg8f, GHSA-h8g9-6gvh-5mrc: errors of `etcd gateway`, which this
-//!   server refuses to start.
+//! - CVE-2020-15136: `etcd gateway` checks the certificates only of members from DNS records, not of `--endpoints`. That
+//!   is still so in etcd, and here. The gateway only forwards TCP, so each client checks the member's certificate itself.
 //! - CVE-2020-15115 (GHSA-4993-m7g5-r9hh): passwords may be short. That is still so in etcd, and here.
 //! - GHSA-vjg6-93fv-qv64: the log gave a wrong reason for a failed login of a user without a password. Here, the log
 //!   line has the same error as the response (`api/auth.rs`).

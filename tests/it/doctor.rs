@@ -105,6 +105,32 @@ async fn finds_certificates_that_end_soon() -> Result<()> {
     Ok(())
 }
 
+/// Regression: with one CA, the certificate of any user could add a member through the peer port.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finds_a_peer_port_that_bypasses_the_users() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (clients, peers) = (Authority::new(&dir.path().join("a"))?, Authority::new(&dir.path().join("b"))?);
+    let root = clients.issue("root")?;
+    let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
+    let flags = [flag("cacert", &root.ca), flag("cert", &root.cert), flag("key", &root.key)];
+    for (peer, more, weakness) in [
+        (None, "--bcrypt-cost=4", Some("needs no certificate")),
+        (Some(clients.issue("peer")?), "--bcrypt-cost=4", Some("accepts the certificates of clients")),
+        (Some(clients.issue("named")?), "--peer-cert-allowed-cn=named", None),
+        (Some(peers.issue("peer")?), "--bcrypt-cost=4", None),
+    ] {
+        let mut options = Options::new(program()).arg("--client-cert-auth").arg(more);
+        (options.tls, options.peer_tls) = (Some(root.clone()), peer);
+        let member = Member::start_with(options).await?;
+        let report = || anyhow::Ok(examine(&member.client_url(), &flags)?.report.to_string());
+        ensure!(!report()?.contains("peer-port"), "authentication is off");
+        crate::calls::enable_auth(&member.connect().await?).await?;
+        let report = report()?;
+        ensure!(weakness.map_or(!report.contains("peer-port"), |text| report.contains(text)), "{report}");
+    }
+    Ok(())
+}
+
 /// Two members of etcd itself, restored from different snapshots. etcd does not notice the difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finds_different_data_on_members_of_etcd() -> Result<()> {

@@ -32,6 +32,11 @@ impl Response {
         let trailers = self.body.collect().await?.trailers().cloned().unwrap_or(self.headers);
         Status::from_header_map(&trailers).context("no status")
     }
+
+    /// Reads the rest of the response, and returns its messages with their prefixes.
+    pub async fn bytes(self) -> Result<Bytes> {
+        Ok(self.body.collect().await?.to_bytes())
+    }
 }
 
 impl Connection {
@@ -53,11 +58,24 @@ impl Connection {
         message: &impl Message,
         headers: &[(&'static str, &'static str)],
     ) -> Result<Response> {
+        self.begin_with("POST", path, message, headers).await
+    }
+
+    /// Like [`Connection::begin`], with any HTTP method.
+    pub async fn begin_with(
+        &self,
+        method: &str,
+        path: &str,
+        message: &impl Message,
+        headers: &[(&'static str, &'static str)],
+    ) -> Result<Response> {
         let mut body = BytesMut::new();
         body.put_u8(0);
         body.put_u32(u32::try_from(message.encoded_len())?);
         message.encode(&mut body)?;
-        let mut request = Request::post(format!("{}{path}", self.url))
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{}{path}", self.url))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         for (name, value) in headers {

@@ -70,6 +70,10 @@ pub struct Member {
     pub seconds_without_snapshot: Option<f64>,
     /// True if it leads and cannot write to the archive.
     pub archive_failing: bool,
+    /// The number of requests that wait for memory, and for how many seconds the oldest one has waited.
+    pub waiting_requests: Option<(u64, f64)>,
+    /// Whether clients can bypass the authentication through its peer port.
+    pub peer_port: insight::PeerPort,
 }
 
 /// The values of `--heartbeat-interval` and `--election-timeout`.
@@ -178,6 +182,8 @@ impl Member {
             hash: None,
             seconds_without_snapshot: None,
             archive_failing: false,
+            waiting_requests: None,
+            peer_port: insight::PeerPort::Closed,
         }
     }
 
@@ -200,6 +206,8 @@ impl Member {
     pub fn add_health(&mut self, health: &insight::Health, asked: f64, answered: f64) {
         let running = health.running_nanos as f64 / 1e9;
         self.archive_failing = health.archive_failing;
+        self.waiting_requests = Some((health.requests_waiting, health.longest_wait_nanos as f64 / 1e9));
+        self.peer_port = health.peer_port();
         let now = health.unix_nanos as f64 / 1e9;
         self.needs_defrag = false;
         self.has_vote = Some(health.has_vote);

@@ -11,6 +11,7 @@
 //!   timing   the heartbeat interval and the election timeout
 //! ```
 
+mod clients;
 mod facts;
 pub mod histogram;
 mod host;
@@ -99,6 +100,7 @@ pub fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = members::check(cluster);
     findings.extend(storage::check(cluster));
     findings.extend(host::check(cluster));
+    findings.extend(clients::check(cluster));
     findings.extend(timing::check(cluster));
     findings.sort_by_key(|finding| finding.severity);
     findings

@@ -1,4 +1,7 @@
 //! The body of a request.
+//!
+//! A position counts the bytes from the beginning of the body. The client may send up to one window beyond the position
+//! of the reader, or up to the position that the reader expects.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -6,9 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame};
 use parking_lot::Mutex;
+
+/// Shorter data is copied. So it keeps neither the whole input buffer in memory, nor an allocation of its own.
+pub(crate) const COPIED_MAX: usize = 4 << 10;
 
 /// The request ended before its body was complete: the client cancelled it, or the connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +32,13 @@ pub struct RequestBody {
 impl RequestBody {
     pub(crate) fn new(first: Option<Bytes>, rest: Option<Arc<Inbox>>) -> Self {
         Self { first, rest: rest.map(Reader) }
+    }
+
+    /// Lets the client send this many unread bytes at once, even if they are more than the window of a stream.
+    pub fn expect(&self, bytes: usize) {
+        if let Some(Reader(inbox)) = &self.rest {
+            inbox.expect(bytes);
+        }
     }
 }
 
@@ -61,51 +74,31 @@ impl Drop for Reader {
     }
 }
 
-/// How many bytes of a connection were read, since the client was last told.
-#[derive(Debug)]
-pub(crate) struct Credit {
-    bytes: AtomicUsize,
-    /// At so many bytes, the connection is woken.
-    threshold: usize,
-    connection: Waker,
-}
-
-impl Credit {
-    pub fn new(threshold: usize, connection: Waker) -> Self {
-        Self { bytes: AtomicUsize::new(0), threshold, connection }
-    }
-
-    pub fn add(&self, bytes: usize) {
-        let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before < self.threshold && before + bytes >= self.threshold {
-            self.connection.wake_by_ref();
-        }
-    }
-
-    /// Returns the bytes once there are enough to tell the client.
-    pub fn take(&self) -> Option<usize> {
-        let is_enough = self.bytes.load(Ordering::Relaxed) >= self.threshold;
-        is_enough.then(|| self.bytes.swap(0, Ordering::Relaxed))
-    }
-}
-
 /// Data that has arrived and waits to be read.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     content: Mutex<Content>,
-    /// Of the connection.
-    credit: Arc<Credit>,
-    /// Of this stream.
-    stream_credit: Credit,
+    /// The bytes in all inboxes of the connection.
+    unread: Arc<AtomicUsize>,
+    /// Wakes the stream, so that it opens its window.
+    stream: Waker,
 }
 
 #[derive(Debug, Default)]
 struct Content {
     data: VecDeque<Bytes>,
+    /// Short data that came after `data`, in one piece.
+    short: BytesMut,
     end: Option<End>,
     /// Nobody reads the data.
     is_closed: bool,
     reader: Option<Waker>,
+    /// The position of the reader.
+    read: i64,
+    /// The position up to which the reader expects data.
+    expected: i64,
+    /// The position of the reader at which the window must open again.
+    opens_at: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,17 +108,23 @@ pub(crate) enum End {
 }
 
 impl Inbox {
-    pub fn new(credit: Arc<Credit>, stream_credit: Credit) -> Self {
-        Self { content: Mutex::default(), credit, stream_credit }
+    /// An inbox for the data from the position `read` on.
+    pub fn new(unread: Arc<AtomicUsize>, stream: Waker, read: i64) -> Self {
+        Self { content: Mutex::new(Content { read, ..Content::default() }), unread, stream }
     }
 
     /// Adds data.
     pub fn add(&self, data: Bytes) {
         let mut content = self.content.lock();
         if content.is_closed {
-            return self.credit.add(data.len());
+            return;
         }
-        content.data.push_back(data);
+        self.unread.fetch_add(data.len(), Ordering::Relaxed);
+        if !content.short.is_empty() || data.len() <= COPIED_MAX && !content.data.is_empty() {
+            content.short.extend_from_slice(&data);
+        } else {
+            content.data.push_back(data);
+        }
         let reader = content.reader.take();
         drop(content);
         reader.inspect(Waker::wake_by_ref);
@@ -140,22 +139,34 @@ impl Inbox {
         reader.inspect(Waker::wake_by_ref);
     }
 
-    /// Counts data of this stream that was read elsewhere.
-    pub fn add_credit(&self, bytes: usize) {
-        self.stream_credit.add(bytes);
+    /// How many more bytes the client must be allowed to send. `allowed` is the position up to which it may send now.
+    /// The result is 0 while more than half of the `window` is open.
+    pub fn credit(&self, allowed: i64, window: i64) -> i64 {
+        let mut content = self.content.lock();
+        let is_due = allowed < content.expected || allowed - content.read <= window / 2;
+        let wanted = if is_due { content.expected.max(content.read + window) } else { allowed };
+        content.opens_at = wanted - window / 2;
+        wanted - allowed
     }
 
-    /// How many more bytes the client may be allowed to send on this stream, if they are enough to tell it.
-    pub fn take_credit(&self) -> Option<usize> {
-        self.stream_credit.take()
+    fn expect(&self, bytes: usize) {
+        let mut content = self.content.lock();
+        content.expected = content.read + bytes.min(i32::MAX as usize / 2) as i64;
+        drop(content);
+        self.stream.wake_by_ref();
     }
 
     fn poll(&self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Cancelled>>> {
         let mut content = self.content.lock();
-        if let Some(data) = content.data.pop_front() {
+        let data = content.data.pop_front().unwrap_or_else(|| std::mem::take(&mut content.short).freeze());
+        if !data.is_empty() {
+            content.read += data.len() as i64;
+            let opens = content.end.is_none() && content.read >= content.opens_at;
             drop(content);
-            self.credit.add(data.len());
-            self.stream_credit.add(data.len());
+            self.unread.fetch_sub(data.len(), Ordering::Relaxed);
+            if opens {
+                self.stream.wake_by_ref();
+            }
             return Poll::Ready(Some(Ok(data)));
         }
         match content.end {
@@ -172,8 +183,8 @@ impl Inbox {
     pub fn close(&self) {
         let mut content = self.content.lock();
         content.is_closed = true;
-        let unread = content.data.drain(..).map(|data| data.len()).sum();
-        drop(content);
-        self.credit.add(unread);
+        let short = std::mem::take(&mut content.short).len();
+        let unread = content.data.drain(..).map(|data| data.len()).sum::<usize>() + short;
+        self.unread.fetch_sub(unread, Ordering::Relaxed);
     }
 }

@@ -1,5 +1,6 @@
 //! One connection, as a state machine.
 
+mod limits;
 mod received;
 mod responses;
 
@@ -7,7 +8,6 @@ use std::fmt::Display;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -19,14 +19,15 @@ use slab::Slab;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use crate::body::{Credit, RequestBody};
+use self::limits::Limits;
+use crate::body::RequestBody;
 use crate::frame::{self, Reason};
 use crate::hpack::{Decoder, Encoder};
 use crate::output::Output;
 use crate::pings::PingPolicy;
 use crate::ready::Ready;
-use crate::stream::{Places, Stream};
-use crate::{Error, PREFACE, Settings};
+use crate::stream::{Places, Resets, Stream};
+use crate::{Error, Memory, PREFACE, Settings};
 
 /// Longer times count as one year.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -50,7 +51,7 @@ const SHUTDOWN: [u8; 8] = *b"shutdown";
 // The numbers of the futures that belong to no stream, and of the first stream.
 const TIMER: usize = 0;
 const STOP: usize = 1;
-const CREDIT: usize = 2;
+const TICK: usize = 2;
 const FIRST: usize = 3;
 
 /// Serves a connection until either side ends it. When `stop` is ready, the open requests are still answered.
@@ -60,6 +61,7 @@ const FIRST: usize = 3;
 pub async fn serve<S, H, F, B>(
     mut stream: S,
     settings: &Settings,
+    memory: &dyn Memory,
     stop: impl Future<Output = ()>,
     handle: H,
 ) -> Result<(), Error>
@@ -75,7 +77,7 @@ where
         return Err(Error::Protocol("the connection does not begin with the preface"));
     }
     let mut stop = pin!(stop);
-    let mut connection = Connection::new(stream, settings, handle);
+    let mut connection = Connection::new(stream, settings, memory, handle);
     let ended = poll_fn(|context| connection.poll(context, stop.as_mut())).await;
     if connection.is_closed {
         // If the client sends something to a closed socket, its system discards the last frames that it has received.
@@ -88,6 +90,7 @@ where
 struct Connection<'a, S, H, F, B> {
     stream: S,
     settings: &'a Settings,
+    memory: &'a dyn Memory,
     handle: H,
     /// Received bytes that are not a whole frame yet.
     input: BytesMut,
@@ -115,7 +118,8 @@ struct Connection<'a, S, H, F, B> {
     client: ClientSettings,
     window_in: i64,
     window_out: i64,
-    credit: Arc<Credit>,
+    limits: Limits,
+    resets: Resets,
     pings: PingPolicy,
     alive: KeepAlive,
     /// The server has announced that it stops.
@@ -126,6 +130,8 @@ struct Connection<'a, S, H, F, B> {
     is_closed: bool,
     /// See `received.rs`, `FAULTS_MAX`.
     faults: usize,
+    /// See `received.rs`, `IGNORED_MAX`.
+    ignored: usize,
 }
 
 struct PartialHeaders {
@@ -155,32 +161,29 @@ type Violation = (Reason, &'static str);
 /// grpc-go's clients know this text, and then ping less often.
 const TOO_MANY_PINGS: &str = "too_many_pings";
 
-impl<S, H, F, B> Connection<'_, S, H, F, B>
+impl<'a, S, H, F, B> Connection<'a, S, H, F, B>
 where
     S: AsyncRead + AsyncWrite + Unpin,
     H: Fn(Request<RequestBody>) -> F,
     F: Future<Output = Response<B>>,
     B: Body<Data = Bytes, Error: Display> + Unpin,
 {
-    fn new(stream: S, settings: &Settings, handle: H) -> Connection<'_, S, H, F, B> {
+    fn new(stream: S, settings: &'a Settings, memory: &'a dyn Memory, handle: H) -> Self {
         let mut output = Output::default();
-        let announced = [
+        output.settings(&[
             (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
             (frame::INITIAL_WINDOW_SIZE, settings.stream_window),
             (frame::MAX_HEADER_LIST_SIZE, settings.headers_max),
-        ];
-        let announced =
-            announced.map(|(name, value)| [&name.to_be_bytes()[..], &value.to_be_bytes()].concat());
-        output.frame(frame::SETTINGS, 0, 0, &announced.concat());
+        ]);
         output.window_update(0, (settings.connection_window - frame::WINDOW) as usize);
         let mut ready = Ready::default();
-        let credit = Credit::new(settings.connection_window as usize / 2, ready.waker(CREDIT).clone());
         for number in [TIMER, STOP] {
             ready.waker(number).wake_by_ref();
         }
         Connection {
             stream,
             settings,
+            memory,
             handle,
             input: BytesMut::new(),
             read_bytes: READ_BYTES,
@@ -203,7 +206,8 @@ where
             },
             window_in: i64::from(settings.connection_window),
             window_out: i64::from(frame::WINDOW),
-            credit: Arc::new(credit),
+            limits: Limits::new(),
+            resets: Resets::default(),
             pings: PingPolicy::new(settings.ping_min_time),
             alive: KeepAlive {
                 timer: Box::pin(sleep(settings.ping_interval)),
@@ -214,6 +218,7 @@ where
             is_stop_confirmed: false,
             is_closed: false,
             faults: 0,
+            ignored: 0,
         }
     }
 
@@ -239,8 +244,13 @@ where
                 self.begin_calls();
             }
             self.unblock();
+            self.book();
+            self.open_window();
             let was_full = self.output.len() >= OUTPUT_MAX;
             let is_sent = self.output.poll_flush(&mut self.stream, context)?.is_ready();
+            if !is_sent {
+                self.tick_later();
+            }
             if is_sent && was_full {
                 // Long responses are being sent. The other connections of the thread get their turn first.
                 break;
@@ -319,12 +329,7 @@ where
                         self.output.frame(frame::PING, 0, 0, &SHUTDOWN);
                     }
                 }
-                CREDIT => {
-                    if let Some(bytes) = self.credit.take() {
-                        self.window_in += bytes as i64;
-                        self.output.window_update(0, bytes);
-                    }
-                }
+                TICK => self.tick(),
                 stream => self.resume(stream - FIRST),
             }
         }

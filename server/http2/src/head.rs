@@ -51,6 +51,11 @@ impl Head {
         self.is_malformed |= is_repeated || !self.headers.is_empty();
     }
 
+    /// The sum of the sizes of all fields, in bytes.
+    pub fn size(&self) -> usize {
+        self.size
+    }
+
     /// The head of the request, and the length of its body if it announces one.
     ///
     /// # Errors

@@ -13,6 +13,7 @@ mod connection;
 mod frame;
 mod head;
 mod hpack;
+mod memory;
 mod output;
 mod pings;
 mod ready;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 pub use body::{Cancelled, RequestBody};
 pub use connection::serve;
+pub use memory::{Memory, Space, Unlimited};
 pub use ready::Group;
 
 /// The first bytes of every connection.
@@ -35,12 +37,12 @@ pub struct Settings {
     pub streams_max: u32,
     /// How many bytes a client may send on one stream before they are read, from 65,535 on.
     pub stream_window: u32,
-    /// The same limit for all streams together.
+    /// How many bytes of all streams together may be under way.
     pub connection_window: u32,
     /// The largest headers of a request, in bytes. Each field counts 32 bytes more than its texts.
     pub headers_max: u32,
-    /// The shortest time between two pings of a client. Clients that ping more often are disconnected.
-    pub ping_min_time: Duration,
+    /// The shortest time between two pings of a client. Clients that ping more often are disconnected. `None`: no limit.
+    pub ping_min_time: Option<Duration>,
     /// The server pings a connection that was idle for this time …
     pub ping_interval: Duration,
     /// … and closes it if nothing arrives within this time.

@@ -9,7 +9,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
 
 use crate::frame::{
-    CONTINUATION, DATA, END_HEADERS, GOAWAY, HEAD_LEN, HEADERS, Head, RST_STREAM, Reason, WINDOW_UPDATE,
+    CONTINUATION, DATA, END_HEADERS, GOAWAY, HEAD_LEN, HEADERS, Head, RST_STREAM, Reason, SETTINGS,
+    WINDOW_UPDATE,
 };
 
 /// Longer payloads are not copied.
@@ -79,6 +80,12 @@ impl Output {
         }
     }
 
+    /// Adds a SETTINGS frame with these names and values.
+    pub fn settings(&mut self, settings: &[(u16, u32)]) {
+        let encode = |(name, value): &(u16, u32)| [&name.to_be_bytes()[..], &value.to_be_bytes()].concat();
+        self.frame(SETTINGS, 0, 0, &settings.iter().flat_map(encode).collect::<Vec<_>>());
+    }
+
     /// Adds a frame that ends a stream early.
     pub fn reset(&mut self, stream: u32, reason: Reason) {
         self.frame(RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
@@ -93,6 +100,20 @@ impl Output {
     pub fn go_away(&mut self, last: u32, reason: Reason, text: &str) {
         let payload = [&last.to_be_bytes()[..], &(reason as u32).to_be_bytes(), text.as_bytes()].concat();
         self.frame(GOAWAY, 0, 0, &payload);
+    }
+
+    /// Copies the long payloads. Each one may be a small part of a large message, and keeps all of it in memory.
+    pub fn copy_payloads(&mut self) {
+        if self.long.is_empty() {
+            return;
+        }
+        let mut all = BytesMut::with_capacity(self.len);
+        for (before, payload) in self.long.drain(..) {
+            all.put_slice(&self.short.split_to(before));
+            all.put_slice(&payload);
+        }
+        all.put_slice(&self.short);
+        (self.short, self.short_at_end) = (all, self.len);
     }
 
     fn added(&mut self, short: usize) {
@@ -214,13 +235,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_are_sent_in_order(lens in prop::collection::vec(0..3 * COPIED_MAX, 0..80), taken in 1..100_000usize) {
+        fn bytes_are_sent_in_order(lens in prop::collection::vec(0..3 * COPIED_MAX, 0..80), taken in 1..100_000usize, copied in 0..100usize) {
             let (mut output, mut expected) = (Output::default(), BytesMut::new());
             for (stream, len) in lens.into_iter().enumerate() {
                 let payload = Bytes::from(vec![stream as u8; len]);
                 Head { len, kind: DATA, flags: 0, stream: stream as u32 }.write(&mut expected);
                 expected.put_slice(&payload);
                 output.data(0, stream as u32, payload);
+                if stream == copied {
+                    output.copy_payloads();
+                }
             }
             prop_assert_eq!(output.len(), expected.len());
             let mut sent = Slow(Vec::new(), taken);

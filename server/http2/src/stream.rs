@@ -1,13 +1,21 @@
 //! One request and its response.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::body::{End, Inbox};
 use crate::frame::Reason;
+
+/// The memory of a stream and of its handler, without headers and data, in bytes.
+const STREAM_BYTES: usize = 4 << 10;
+/// A stream counts at most this many bytes of its request or response. The handler books longer ones itself.
+const KEPT_BYTES_MAX: usize = 32 << 10;
+/// How many streams [`Resets`] remembers one by one.
+const RESETS_MAX: usize = 256;
 
 /// An open stream. `F` is the future of the response, and `B` its body.
 pub struct Stream<F, B> {
@@ -21,7 +29,9 @@ pub struct Stream<F, B> {
     pub is_complete: bool,
     /// How many bytes the body still needs, if the request has announced its length.
     pub length: Option<u64>,
-    /// How many more bytes the client may send.
+    /// How many bytes of the body have arrived.
+    pub received: i64,
+    /// How many more bytes the client may send. Negative if the server has lowered the window.
     pub window_in: i64,
     /// How many more bytes the server may send. Negative if the client has lowered its window.
     pub window_out: i64,
@@ -31,6 +41,13 @@ pub struct Stream<F, B> {
     pub is_last: bool,
     /// Whether the method is HEAD. Its response has no body.
     pub is_head: bool,
+    /// While the response is blocked: for how long the client has taken almost nothing.
+    pub stalled: Option<Duration>,
+    /// The bytes of the response since `stalled` was last zero.
+    pub sent: usize,
+    headers_len: usize,
+    /// The bytes of the request while it is handled, or those of the response while it is blocked.
+    kept: usize,
 }
 
 /// The next step of a stream.
@@ -44,7 +61,7 @@ pub enum Work<F, B> {
 }
 
 impl<F, B> Stream<F, B> {
-    pub fn new(id: u32, length: Option<u64>, window_in: u32, window_out: i64) -> Self {
+    pub fn new(id: u32, headers_len: usize, length: Option<u64>, window_in: u32, window_out: i64) -> Self {
         Self {
             id,
             work: Work::New,
@@ -52,21 +69,39 @@ impl<F, B> Stream<F, B> {
             inbox: None,
             is_complete: false,
             length,
+            received: 0,
             window_in: i64::from(window_in),
             window_out,
             data: Bytes::new(),
             is_last: false,
             is_head: false,
+            stalled: None,
+            sent: 0,
+            headers_len,
+            kept: 0,
         }
     }
 
-    /// Counts received data.
+    /// The memory of this stream, without its inbox.
+    pub fn bytes(&self) -> usize {
+        STREAM_BYTES + self.headers_len + self.kept
+    }
+
+    /// Records the bytes of the request or the response that are in memory, and corrects the sum of all streams.
+    pub fn keep(&mut self, bytes: usize, sum: &mut usize) {
+        *sum -= self.kept;
+        self.kept = bytes.min(KEPT_BYTES_MAX);
+        *sum += self.kept;
+    }
+
+    /// Counts received data. The client may exceed the window by `tolerated` bytes.
     ///
     /// # Errors
     /// When it is more than the window or the announced length allows.
-    pub fn count(&mut self, frame: usize, data: usize) -> Result<(), Reason> {
+    pub fn count(&mut self, frame: usize, data: usize, tolerated: u32) -> Result<(), Reason> {
         self.window_in -= frame as i64;
-        if self.window_in < 0 {
+        self.received += data as i64;
+        if frame > 0 && self.window_in + i64::from(tolerated) < 0 {
             return Err(Reason::FlowControl);
         }
         if let Some(length) = &mut self.length {
@@ -112,6 +147,31 @@ impl Places {
         let place = self.queue.pop_front()?;
         self.is_queued[place] = false;
         Some(place)
+    }
+}
+
+/// The streams that the server has reset. The client may have sent further frames for them before it knew.
+#[derive(Default)]
+pub struct Resets {
+    ids: BTreeSet<u32>,
+    /// All streams up to this one count as reset.
+    forgotten: u32,
+}
+
+impl Resets {
+    pub fn add(&mut self, id: u32) {
+        self.ids.insert(id);
+        if self.ids.len() > RESETS_MAX {
+            self.forgotten = self.forgotten.max(self.ids.pop_first().unwrap_or_default());
+        }
+    }
+
+    pub fn remove(&mut self, id: u32) {
+        self.ids.remove(&id);
+    }
+
+    pub fn contains(&self, id: u32) -> bool {
+        id <= self.forgotten || self.ids.contains(&id)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Whole connections, with the client of the crate `h2` or with frames made by hand.
 
+mod limits;
+
 use std::convert::Infallible;
 use std::future::{Ready, pending, ready};
 use std::time::Duration;
@@ -16,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::frame::{self, Head, Reason};
-use crate::{Cancelled, Error, PREFACE, RequestBody, Settings, serve};
+use crate::{Cancelled, Error, PREFACE, RequestBody, Settings, Unlimited, serve};
 
 type Answer = Response<UnsyncBoxBody<Bytes, Cancelled>>;
 
@@ -26,7 +28,7 @@ fn settings() -> Settings {
         stream_window: 100_000,
         connection_window: 300_000,
         headers_max: 10_000,
-        ping_min_time: Duration::from_secs(5),
+        ping_min_time: Some(Duration::from_secs(5)),
         ping_interval: Duration::from_secs(7200),
         ping_timeout: Duration::from_secs(20),
     }
@@ -55,7 +57,7 @@ where
     F: Future<Output = Answer> + Send + 'static,
 {
     let (client, server) = duplex(10_000);
-    let served = tokio::spawn(async move { serve(server, &settings(), stop, handle).await });
+    let served = tokio::spawn(async move { serve(server, &settings(), &Unlimited, stop, handle).await });
     (client, served)
 }
 
@@ -189,7 +191,10 @@ struct Raw(DuplexStream);
 
 impl Raw {
     async fn start() -> Raw {
-        let (mut stream, _server) = start(echo, pending());
+        Raw::open(start(echo, pending()).0).await
+    }
+
+    async fn open(mut stream: DuplexStream) -> Raw {
         stream.write_all(PREFACE).await.unwrap();
         let mut raw = Raw(stream);
         raw.send(frame::SETTINGS, 0, 0, &[]).await;
@@ -300,7 +305,15 @@ async fn broken_rules_have_the_right_error() {
             1,
             FlowControl,
         ),
-        ("own parent", vec![(frame::PRIORITY, 0, 3, &[0x80, 0, 0, 3, 1])], 3, Protocol),
+        ("own parent", vec![(frame::PRIORITY, 0, 3, &[0x80, 0, 0, 3, 1])], 0, Protocol),
+        ("priority length", vec![(frame::PRIORITY, 0, 3, &[0; 4])], 0, FrameSize),
+        ("short goaway", vec![(frame::GOAWAY, 0, 0, &[0; 7])], 0, FrameSize),
+        (
+            "lower stream",
+            vec![(frame::HEADERS, OPEN, 5, HEADERS), (frame::HEADERS, OPEN, 3, HEADERS)],
+            0,
+            Protocol,
+        ),
     ];
     for (name, frames, stream, reason) in cases {
         let mut client = Raw::start().await;

@@ -4,17 +4,23 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use prost::{DecodeError, Message};
+use datadir::ids::hex;
+use prost::Message;
+use proto::authpb::permission::Type as PermissionType;
 use proto::etcdserverpb::{self as pb, request_op::Request};
-use proto::v3electionpb::{CampaignRequest, ProclaimRequest, ResignRequest};
+use proto::insight::SetQuotaRequest;
+use proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Code;
 
-use super::Method;
-use crate::audit::{Range, Record, shortened};
+use super::{Method, txn_size};
+use crate::audit::{Range, Record, Subject};
 use crate::auth::Auth;
 use crate::metrics::grpc::code_name;
 use crate::node::Node;
+
+/// A transaction whose decoded lists need more bytes is not decoded for its line. Its client may not even have a login.
+const DECODED_MAX: usize = 4 << 20;
 
 /// A line that is added when the request is answered, or when its client gives up.
 pub struct Draft {
@@ -22,115 +28,190 @@ pub struct Draft {
     address: Option<SocketAddr>,
     method: &'static str,
     user: String,
-    ranges: Vec<Range>,
+    subject: Subject,
     started: Instant,
-    code: Code,
+    is_written: bool,
 }
 
 impl Draft {
     /// A draft for a request of the node's client. `None`: there is no audit log.
     pub async fn new(node: &Node, method: Method, message: &Bytes) -> Option<Self> {
+        let mut draft = Self::of_login(node, method.path(), "")?;
         if method == Method::Authenticate {
             let login = pb::AuthenticateRequest::decode(message.clone()).unwrap_or_default();
-            return Self::of_login(node, method.path(), &login.name);
+            return Some(draft.by(&login.name));
         }
-        let mut draft = Self::of_login(node, method.path(), "")?;
         // An invalid token identifies nobody.
-        draft.user = node.caller().await.map(|caller| caller.name).unwrap_or_default();
-        draft.ranges = ranges(method, message);
+        draft = draft.by(&node.caller().await.map(|caller| caller.name).unwrap_or_default());
+        if describe(&mut draft.subject, method, message).is_none() {
+            draft.subject.lacks.insert("request");
+        }
         Some(draft)
     }
 
     /// A draft for a login of the node's client with this user name. `None`: there is no audit log.
     pub fn of_login(node: &Node, method: &'static str, user: &str) -> Option<Self> {
         node.auth().audit.as_ref()?;
-        Some(Self {
+        let draft = Self {
             auth: node.auth().clone(),
             address: node.client_address(),
             method,
-            user: shortened(user).to_owned(),
-            ranges: Vec::new(),
+            user: String::new(),
+            subject: Subject::default(),
             started: Instant::now(),
-            code: Code::Cancelled,
-        })
+            is_written: false,
+        };
+        Some(draft.by(user))
+    }
+
+    fn by(mut self, user: &str) -> Self {
+        self.user = self.subject.shorten("user", user);
+        self
+    }
+
+    /// Whether a line was added.
+    pub fn is_written(&self) -> bool {
+        self.is_written
     }
 
     /// Adds the line.
-    pub fn finish(mut self, code: Code) {
-        self.code = code;
-    }
-}
-
-impl Drop for Draft {
-    fn drop(&mut self) {
+    pub fn write(&mut self, code: Code) {
+        self.is_written = true;
         let Some(log) = &self.auth.audit else { return };
         log.add(&Record {
             user: &self.user,
             address: self.address,
             method: self.method,
-            ranges: &self.ranges,
-            code: code_name(self.code),
+            subject: &self.subject,
+            code: code_name(code),
             duration: self.started.elapsed(),
         });
     }
 }
 
-/// The keys of a request. A request that cannot be decoded has none.
-fn ranges(method: Method, message: &Bytes) -> Vec<Range> {
-    let mut ranges = Vec::new();
-    let message = message.clone();
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if !self.is_written {
+            self.write(Code::Cancelled);
+        }
+    }
+}
+
+/// Adds the keys and the target of a request. `None`: it cannot be decoded, or is too large for that.
+fn describe(subject: &mut Subject, method: Method, message: &Bytes) -> Option<()> {
+    fn of<M: Message + Default>(message: &Bytes) -> Option<M> {
+        M::decode(message.clone()).ok()
+    }
+    let key = |key: Bytes| Range { key, ..Range::default() };
     match method {
-        Method::Put => add(&mut ranges, pb::PutRequest::decode(message).ok().map(Request::RequestPut)),
-        Method::DeleteRange => {
-            add(&mut ranges, pb::DeleteRangeRequest::decode(message).ok().map(Request::RequestDeleteRange));
-        }
-        Method::Range | Method::RangeStream => {
-            add(&mut ranges, pb::RangeRequest::decode(message).ok().map(Request::RequestRange));
-        }
-        Method::Txn => add(&mut ranges, pb::TxnRequest::decode(message).ok().map(Request::RequestTxn)),
-        Method::Lock => add_key(&mut ranges, LockRequest::decode(message).map(|request| request.name)),
-        Method::Unlock => add_key(&mut ranges, UnlockRequest::decode(message).map(|request| request.key)),
-        Method::Campaign => {
-            add_key(&mut ranges, CampaignRequest::decode(message).map(|request| request.name))
-        }
-        Method::Proclaim => {
-            let key = ProclaimRequest::decode(message).map(|request| request.leader.unwrap_or_default().key);
-            add_key(&mut ranges, key);
-        }
-        Method::Resign => {
-            let key = ResignRequest::decode(message).map(|request| request.leader.unwrap_or_default().key);
-            add_key(&mut ranges, key);
-        }
+        Method::Put => add(subject, Request::RequestPut(of(message)?), false),
+        Method::DeleteRange => add(subject, Request::RequestDeleteRange(of(message)?), false),
+        Method::Range | Method::RangeStream => add(subject, Request::RequestRange(of(message)?), false),
+        Method::Txn if txn_size::measure(message).decoded_bytes > DECODED_MAX => return None,
+        Method::Txn => add(subject, Request::RequestTxn(of(message)?), true),
         // One request of the stream.
         Method::Watch => {
-            let request = pb::WatchCreateRequest::decode(message).ok();
-            ranges.extend(request.map(|request| Range { key: request.key, end: request.range_end }));
+            let pb::WatchCreateRequest { key, range_end: end, .. } = of(message)?;
+            subject.add(Range { key, end, op: None });
+        }
+        Method::Compact => {
+            subject.name("revision", &of::<pb::CompactionRequest>(message)?.revision.to_string())
+        }
+
+        Method::Lock => subject.add(key(of::<LockRequest>(message)?.name)),
+        Method::Unlock => subject.add(key(of::<UnlockRequest>(message)?.key)),
+        Method::Campaign => subject.add(key(of::<CampaignRequest>(message)?.name)),
+        Method::Leader | Method::Observe => subject.add(key(of::<LeaderRequest>(message)?.name)),
+        Method::Proclaim => subject.add(key(of::<ProclaimRequest>(message)?.leader.unwrap_or_default().key)),
+        Method::Resign => subject.add(key(of::<ResignRequest>(message)?.leader.unwrap_or_default().key)),
+
+        Method::LeaseGrant => lease(subject, of::<pb::LeaseGrantRequest>(message)?.id),
+        Method::LeaseRevoke => lease(subject, of::<pb::LeaseRevokeRequest>(message)?.id),
+        Method::LeaseTimeToLive => lease(subject, of::<pb::LeaseTimeToLiveRequest>(message)?.id),
+
+        Method::MemberAdd => {
+            subject.name("peer_urls", &of::<pb::MemberAddRequest>(message)?.peer_ur_ls.join(","))
+        }
+        Method::MemberUpdate => {
+            let request: pb::MemberUpdateRequest = of(message)?;
+            subject.name("member", &hex(request.id));
+            subject.name("peer_urls", &request.peer_ur_ls.join(","));
+        }
+        Method::MemberRemove => subject.name("member", &hex(of::<pb::MemberRemoveRequest>(message)?.id)),
+        Method::MemberPromote => subject.name("member", &hex(of::<pb::MemberPromoteRequest>(message)?.id)),
+        Method::MoveLeader => subject.name("member", &hex(of::<pb::MoveLeaderRequest>(message)?.target_id)),
+        Method::Alarm => {
+            let request: pb::AlarmRequest = of(message)?;
+            subject.name("action", request.action().as_str_name());
+            subject.name("alarm", request.alarm().as_str_name());
+            subject.name("member", &hex(request.member_id));
+        }
+        Method::Downgrade => {
+            let request: pb::DowngradeRequest = of(message)?;
+            subject.name("action", request.action().as_str_name());
+            subject.name("version", &request.version);
+        }
+        Method::SetQuota => subject.name("bytes", &of::<SetQuotaRequest>(message)?.bytes.to_string()),
+
+        Method::UserAdd => subject.name("user", &of::<pb::AuthUserAddRequest>(message)?.name),
+        Method::UserGet => subject.name("user", &of::<pb::AuthUserGetRequest>(message)?.name),
+        Method::UserDelete => subject.name("user", &of::<pb::AuthUserDeleteRequest>(message)?.name),
+        Method::UserChangePassword => {
+            subject.name("user", &of::<pb::AuthUserChangePasswordRequest>(message)?.name)
+        }
+        Method::UserGrantRole => {
+            let request: pb::AuthUserGrantRoleRequest = of(message)?;
+            subject.name("user", &request.user);
+            subject.name("role", &request.role);
+        }
+        Method::UserRevokeRole => {
+            let request: pb::AuthUserRevokeRoleRequest = of(message)?;
+            subject.name("user", &request.name);
+            subject.name("role", &request.role);
+        }
+        Method::RoleAdd => subject.name("role", &of::<pb::AuthRoleAddRequest>(message)?.name),
+        Method::RoleGet => subject.name("role", &of::<pb::AuthRoleGetRequest>(message)?.role),
+        Method::RoleDelete => subject.name("role", &of::<pb::AuthRoleDeleteRequest>(message)?.role),
+        Method::RoleGrantPermission => {
+            let request: pb::AuthRoleGrantPermissionRequest = of(message)?;
+            let permission = request.perm.unwrap_or_default();
+            let kind = PermissionType::try_from(permission.perm_type);
+            subject.name("role", &request.name);
+            subject.name("permission", kind.map_or("UNKNOWN", |kind| kind.as_str_name()));
+            subject.add(Range { key: permission.key, end: permission.range_end, op: None });
+        }
+        Method::RoleRevokePermission => {
+            let request: pb::AuthRoleRevokePermissionRequest = of(message)?;
+            subject.name("role", &request.role);
+            subject.add(Range { key: request.key, end: request.range_end, op: None });
         }
         _ => {}
     }
-    ranges
+    Some(())
 }
 
-fn add_key(ranges: &mut Vec<Range>, key: Result<Bytes, DecodeError>) {
-    ranges.extend(key.ok().map(|key| Range { key, end: Bytes::new() }));
-}
-
-fn add(ranges: &mut Vec<Range>, request: Option<Request>) {
-    match request {
-        Some(Request::RequestPut(request)) => ranges.push(Range { key: request.key, end: Bytes::new() }),
-        Some(Request::RequestDeleteRange(request)) => {
-            ranges.push(Range { key: request.key, end: request.range_end });
-        }
-        Some(Request::RequestRange(request)) => {
-            ranges.push(Range { key: request.key, end: request.range_end });
-        }
-        Some(Request::RequestTxn(request)) => {
-            let compares = request.compare.into_iter();
-            ranges.extend(compares.map(|compare| Range { key: compare.key, end: compare.range_end }));
-            for operation in request.success.into_iter().chain(request.failure) {
-                add(ranges, operation.request);
-            }
-        }
-        None => {}
+/// Names a lease as `etcdctl` does. 0: the member chooses the id.
+fn lease(subject: &mut Subject, id: i64) {
+    if id != 0 {
+        subject.name("lease", &format!("{id:016x}"));
     }
+}
+
+/// Adds the keys of an operation. `in_txn`: each range also names its operation.
+fn add(subject: &mut Subject, request: Request, in_txn: bool) {
+    let (op, key, end) = match request {
+        Request::RequestPut(request) => ("put", request.key, Bytes::new()),
+        Request::RequestDeleteRange(request) => ("delete", request.key, request.range_end),
+        Request::RequestRange(request) => ("get", request.key, request.range_end),
+        Request::RequestTxn(request) => {
+            for pb::Compare { key, range_end: end, .. } in request.compare {
+                subject.add(Range { key, end, op: Some("compare") });
+            }
+            let operations = request.success.into_iter().chain(request.failure);
+            return operations
+                .filter_map(|operation| operation.request)
+                .for_each(|one| add(subject, one, true));
+        }
+    };
+    subject.add(Range { key, end, op: in_txn.then_some(op) });
 }

@@ -43,7 +43,7 @@ pub async fn authenticate(
             Failure::from(error)
         };
         let hash = String::from_utf8_lossy(&users.password_hash(&name).map_err(refused)?).into_owned();
-        if !node.auth().passwords.verify(password.clone(), hash).await? {
+        if !node.connection().in_password_turn(node.auth().passwords.verify(password.clone(), hash)).await? {
             return Err(refused(AuthError::LoginFailed));
         }
         let token = match &node.auth().tokens {
@@ -99,7 +99,7 @@ pub async fn user_add(
     let pb::AuthUserAddRequest { name, password, options, .. } = request;
     let password = match options {
         Some(authpb::UserAddOptions { no_password: true }) => String::new(),
-        _ => node.auth().passwords.hash(password).await?,
+        _ => node.connection().in_password_turn(node.auth().passwords.hash(password)).await?,
     };
     let user = authpb::User { name: name.into(), password: password.into(), roles: Vec::new(), options };
     Ok(pb::AuthUserAddResponse { header: change(&node, Change::UserAdd(user)).await? })
@@ -120,7 +120,7 @@ pub async fn user_change_password(
 ) -> Result<pb::AuthUserChangePasswordResponse, Failure> {
     let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
     let hash = match password.is_empty() {
-        false => node.auth().passwords.hash(password).await?.into(),
+        false => node.connection().in_password_turn(node.auth().passwords.hash(password)).await?.into(),
         true => {
             let hash = BASE64_STANDARD.decode(hashed_password);
             hash.map_err(|_| AuthError::NoPassword)?

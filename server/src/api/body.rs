@@ -8,20 +8,20 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::{Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, StreamBody};
 use tonic::{Code, Status};
 
-use super::message::Counter;
+use super::message::{Counter, GRPC_ENCODING, GZIP, zipped};
 use super::slow::Sending;
 use crate::metrics::METRICS;
 use crate::metrics::grpc::Method as Series;
 use crate::node::Permit;
-use crate::node::admission::OpenRequest;
+use crate::node::admission::{Connection, SHORT_BYTES};
 
 /// The error of a body that breaks off.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -39,6 +39,13 @@ pub enum RequestBody {
     Http1(hyper::body::Incoming),
     /// Converted from another format.
     Converted(UnsyncBoxBody<Bytes, BoxError>),
+}
+
+impl RequestBody {
+    /// A body with these pieces.
+    pub fn converted(pieces: impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static) -> Self {
+        Self::Converted(StreamBody::new(pieces.map(|piece| piece.map(Frame::data))).boxed_unsync())
+    }
 }
 
 impl http_body::Body for RequestBody {
@@ -64,10 +71,16 @@ impl http_body::Body for RequestBody {
 /// The body of a response.
 pub struct Body {
     kind: Kind,
-    /// The request, which is open until the client has received the response.
-    _request: Option<OpenRequest>,
+    /// The memory of a long response, until the client has received it.
+    memory: Option<Memory>,
     /// Measures how long it takes to send a long response.
     _sending: Option<Box<Sending>>,
+}
+
+struct Memory {
+    permit: Permit,
+    /// The bytes that the response needs at least. A longer piece counts while it is sent.
+    least: usize,
 }
 
 enum Kind {
@@ -95,16 +108,29 @@ impl Body {
         Self::other(body.into().map_err(|never| match never {}))
     }
 
-    /// The same body, which also keeps its request open until the client has received it. `None`: the request does not
-    /// count.
+    /// The same body, which keeps this memory until the client has received it.
     #[must_use]
-    pub fn of(self, request: Option<OpenRequest>) -> Self {
-        Self { _request: request, ..self }
+    pub fn keeping(self, memory: Option<Permit>) -> Self {
+        let memory = memory.map(|permit| Memory { least: permit.amount(), permit });
+        Self { memory, ..self }
+    }
+
+    /// Books the real size of a response. A message replaces its estimate; pieces count while they are sent.
+    pub(super) fn book(&mut self, connection: &Connection) {
+        let least = match (&self.kind, &self.memory) {
+            (Kind::Message(message), _) if message.len() > SHORT_BYTES => message.len(),
+            (Kind::Other(_), memory) => memory.as_ref().map_or(0, |memory| memory.least),
+            _ => return self.memory = None,
+        };
+        let mut permit =
+            self.memory.take().map_or_else(|| connection.book_response(0), |memory| memory.permit);
+        permit.resize(least);
+        self.memory = Some(Memory { permit, least });
     }
 
     /// Returns false for an empty body and for a short message.
     pub(super) fn is_long(&self) -> bool {
-        matches!(self.kind, Kind::Other(_))
+        self.memory.is_some() || matches!(self.kind, Kind::Other(_))
     }
 
     /// Keeps the value until the client has received the body, or has given up.
@@ -115,7 +141,7 @@ impl Body {
 
 impl From<Kind> for Body {
     fn from(kind: Kind) -> Self {
-        Self { kind, _request: None, _sending: None }
+        Self { kind, memory: None, _sending: None }
     }
 }
 
@@ -139,7 +165,17 @@ impl http_body::Body for Body {
                 self.kind = Kind::Empty;
                 Poll::Ready(Some(Ok(Frame::trailers(success()))))
             }
-            Kind::Other(body) => body.as_mut().poll_frame(context),
+            Kind::Other(body) => {
+                let polled = body.as_mut().poll_frame(context);
+                if let Some(Memory { permit, least }) = &mut self.memory {
+                    let piece = match &polled {
+                        Poll::Ready(Some(Ok(frame))) => frame.data_ref().map(Bytes::len),
+                        _ => None,
+                    };
+                    permit.resize(piece.filter(|len| *len > SHORT_BYTES).unwrap_or(0).max(*least));
+                }
+                polled
+            }
         }
     }
 
@@ -154,7 +190,12 @@ impl http_body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
             Kind::Empty => SizeHint::with_exact(0),
-            Kind::Message(_) | Kind::Trailers => SizeHint::new(),
+            Kind::Message(message) => {
+                let mut hint = SizeHint::new();
+                hint.set_lower(message.len() as u64);
+                hint
+            }
+            Kind::Trailers => SizeHint::new(),
             Kind::Other(body) => body.size_hint(),
         }
     }
@@ -165,13 +206,21 @@ pub fn reply(message: Bytes) -> Response<Body> {
     grpc(Kind::Message(message).into())
 }
 
-/// Like [`reply`]. `memory` is what a long message has taken. It is dropped when the client has received the message.
+/// Like [`reply`]. `memory` was taken for the message.
 pub fn reply_with(message: Bytes, memory: Option<Permit>) -> Response<Body> {
-    let Some(memory) = memory else { return reply(message) };
-    let once = futures::stream::unfold((Some(message), memory), |(message, memory)| async move {
-        message.map(|message| (Ok(message), (None, memory)))
-    });
-    stream(Pieces::new(once))
+    grpc(Body::from(Kind::Message(message)).keeping(memory))
+}
+
+/// Compresses a response that has one message in one piece.
+pub(super) async fn compress(response: &mut Response<Body>, connection: &Connection) {
+    if let Kind::Message(message) = &mut response.body_mut().kind {
+        let plain = std::mem::take(message);
+        *message = match plain.len() {
+            ..=SHORT_BYTES => zipped(&plain),
+            _ => connection.blocking(move || zipped(&plain)).await,
+        };
+        response.headers_mut().insert(GRPC_ENCODING, HeaderValue::from_static(GZIP));
+    }
 }
 
 /// A response whose body contains the gRPC prefixes and the trailers.
@@ -265,8 +314,8 @@ impl<S: Stream<Item = Result<Bytes, Status>>> http_body::Body for Pieces<S> {
     }
 }
 
-/// Wraps the body of a streaming call. Counts its messages and its final status. Ends it early when the member stops,
-/// or when the leader is lost and the client asked to be told.
+/// Wraps the body of a streaming call. Counts its messages and its final status. Ends it early, between two
+/// messages: at its deadline, when the member stops, or when the leader is lost and the client asked to be told.
 pub struct Monitored<B> {
     body: Pin<Box<B>>,
     counter: Counter,
@@ -313,7 +362,9 @@ where
         if self.ended {
             return Poll::Ready(None);
         }
-        if let Poll::Ready(status) = self.end_signal.as_mut().poll(context) {
+        if self.counter.is_between_messages()
+            && let Poll::Ready(status) = self.end_signal.as_mut().poll(context)
+        {
             self.end(status.code());
             return Poll::Ready(Some(Ok(Frame::trailers(trailers(&status)))));
         }
@@ -352,6 +403,20 @@ impl<B> Drop for Monitored<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: at SIGTERM, the trailers came in the middle of a long watch response.
+    #[tokio::test]
+    async fn a_stream_ends_only_between_messages() {
+        let pieces = [&[0, 0, 0, 0, 2, 7][..], &[7], &[0; 5]].map(|piece| Ok(Bytes::from_static(piece)));
+        let (stop, stopped) = tokio::sync::oneshot::channel();
+        let end = Box::pin(async { stopped.await.expect("sent") });
+        let mut body = Monitored::new(Pieces::new(futures::stream::iter(pieces)), None, end);
+        body.frame().await.expect("a piece").expect("no error");
+        stop.send(Status::unavailable("stopped")).expect("it waits");
+        let rest = body.collect().await.expect("no error");
+        assert_eq!(rest.trailers().expect("trailers")[GRPC_MESSAGE], "stopped");
+        assert_eq!(rest.to_bytes(), [7][..]);
+    }
 
     #[test]
     fn header_texts_are_encoded_as_in_grpc_go() {

@@ -1,14 +1,14 @@
-//! Estimates the memory of a read before it begins.
+//! Estimates the memory of a response before it is made. The real size replaces the estimate afterwards.
 //!
-//! The index knows how many rows a range has, and how long they are. So an estimate reads nothing from the disk. The
-//! length of a long range is estimated from its first rows.
+//! The index knows how many rows a range has, and how long they are. So an estimate reads no values.
 
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{self as pb};
-use state::KeyRange;
-use state::mvcc::{Query, Sort, Target, View};
+use state::mvcc::{Query, Rows, Sort, Target, View};
+use state::{Fault, KeyRange, answer};
 
+use super::range::is_surely_short;
 use crate::node::{Failure, Node, read_failure};
 
 /// Responses with up to this many bytes are sent in one piece. Longer ones need no more memory than this.
@@ -19,81 +19,106 @@ const SAMPLE: i64 = 128;
 const ROW_BYTES: usize = 128;
 /// A read remembers this many rows, unless it sorts them.
 const REMEMBERED_MAX: usize = 4096;
-/// A response with up to this many single keys needs no estimate. So the transactions of Kubernetes read the index only
-/// once.
-const SINGLE_KEYS_MAX: usize = 2;
+/// Up to this many operations are estimated on the thread that serves connections.
+const INLINE_OPERATIONS: usize = 16;
 
-/// The memory for a range and its response, in bytes. The response is sent in pieces of at most `piece_max` bytes.
+/// The memory for a range and its response, in bytes. The response is sent in pieces of at most `piece_max` bytes. The
+/// length of a long range is estimated from its first rows.
 ///
 /// # Errors
 /// When the index cannot be read.
 pub fn of_range(view: &View, query: &Query, piece_max: usize) -> Result<usize, Failure> {
-    let (rows, row_len) = size(view, &query.range)?;
-    let returned =
-        usize::try_from(query.limit).ok().filter(|limit| *limit > 0).map_or(rows, |max| max.min(rows));
-    let response = returned.saturating_mul(row_len).min(piece_max);
-    let selected = match query.sort {
-        sort if sort == Sort::default() => returned.min(REMEMBERED_MAX) * ROW_BYTES,
-        // The values are kept, too, while they are sorted.
-        Sort { target: Target::Value, .. } => returned.saturating_mul(ROW_BYTES + row_len),
-        _ => returned * ROW_BYTES,
-    };
-    Ok(response.saturating_add(selected))
+    let sample = Query { limit: SAMPLE, keys_only: query.keys_only, ..Query::all(query.range.clone()) };
+    let sample = view.range(&sample).map_err(read_failure)??;
+    let row_len = sample.encoded_len().div_ceil(sample.len().max(1));
+    let rows = if query.count_only { 0 } else { usize::try_from(sample.count).unwrap_or(0) };
+    let rows = usize::try_from(query.limit).ok().filter(|limit| *limit > 0).map_or(rows, |max| max.min(rows));
+    // The values are kept, too, while they are sorted.
+    let values = if query.sort.target == Target::Value { rows * row_len } else { 0 };
+    // Later rows may be much longer than the first ones.
+    let response = (rows * row_len).clamp(piece_max / 8, piece_max);
+    Ok(response + values + of_selected(query, rows))
 }
 
-/// The memory for the rows in the response to a transaction, in bytes. Such a response is never sent in pieces.
+/// The memory for selected rows and their response, in bytes.
+pub fn of_rows(query: &Query, rows: &Rows) -> usize {
+    rows.encoded_len().min(PIECE_MAX) + of_selected(query, rows.len())
+}
+
+fn of_selected(query: &Query, rows: usize) -> usize {
+    ROW_BYTES * if query.sort == Sort::default() { rows.min(REMEMBERED_MAX) } else { rows }
+}
+
+/// The memory for the response to a transaction, in bytes. Such a response is never sent in pieces. It is unknown which
+/// branches will run, so the larger ones count.
 ///
 /// # Errors
 /// When the index cannot be read.
-pub fn of_txn(node: &Node, txn: &pb::TxnRequest) -> Result<usize, Failure> {
-    of_branches(node, txn, &mut 0)
+pub async fn of_txn(node: &Node, txn: &pb::TxnRequest) -> Result<usize, Failure> {
+    let view = node.serializable_view();
+    let is_quick = |operation: &pb::RequestOp| match &operation.request {
+        Some(Request::RequestTxn(_)) => false,
+        Some(Request::RequestRange(range)) if range.range_end.is_empty() => true,
+        Some(request) => returned(request).is_none_or(|query| is_surely_short(&query, view.revision())),
+        None => true,
+    };
+    if txn.success.len() + txn.failure.len() <= INLINE_OPERATIONS
+        && txn.success.iter().chain(&txn.failure).all(is_quick)
+    {
+        return of_branches(&view, txn).map_err(read_failure);
+    }
+    let txn = txn.clone();
+    Box::pin(node.connection().blocking(move || of_branches(&view, &txn))).await.map_err(read_failure)
 }
 
-/// `single_keys` counts the operations so far that return a single key.
-fn of_branches(node: &Node, txn: &pb::TxnRequest, single_keys: &mut usize) -> Result<usize, Failure> {
-    let mut branch = |operations: &[pb::RequestOp]| -> Result<usize, Failure> {
-        operations.iter().try_fold(0_usize, |sum, operation| {
-            let (key, range_end, limit) = match &operation.request {
-                Some(Request::RequestRange(range)) if !range.count_only => {
-                    (&range.key, &range.range_end, range.limit)
+/// The memory for a response with the newest row of a key, in bytes.
+///
+/// # Errors
+/// When the index cannot be read.
+pub fn of_key(view: &View, key: &Bytes) -> Result<usize, Fault> {
+    Ok(view.value_len(key)?.map_or(0, |len| decoded(1, key.len() + len)))
+}
+
+fn of_branches(view: &View, txn: &pb::TxnRequest) -> Result<usize, Fault> {
+    let branch = |operations: &[pb::RequestOp]| -> Result<usize, Fault> {
+        let mut sum = 0;
+        for request in operations.iter().filter_map(|operation| operation.request.as_ref()) {
+            sum += match request {
+                // Such a response is refused anyway.
+                _ if sum > 2 * answer::BYTES_MAX => break,
+                Request::RequestTxn(nested) => of_branches(view, nested)?,
+                Request::RequestRange(get @ pb::RangeRequest { revision: 0, keys_only: false, .. })
+                    if get.range_end.is_empty() && !get.count_only =>
+                {
+                    of_key(view, &get.key)?
                 }
-                Some(Request::RequestDeleteRange(delete)) if delete.prev_kv => {
-                    (&delete.key, &delete.range_end, 0)
-                }
-                Some(Request::RequestPut(put)) if put.prev_kv => (&put.key, &Bytes::new(), 0),
-                Some(Request::RequestTxn(inner)) => {
-                    return Ok(sum.saturating_add(of_branches(node, inner, single_keys)?));
-                }
-                _ => return Ok(sum),
+                _ => match returned(request).map(|query| view.range(&query)).transpose()? {
+                    Some(Ok(rows)) => decoded(rows.len(), rows.encoded_len()),
+                    _ => 0,
+                },
             };
-            *single_keys += usize::from(range_end.is_empty());
-            if range_end.is_empty() && *single_keys <= SINGLE_KEYS_MAX {
-                return Ok(sum);
-            }
-            Ok(sum.saturating_add(of_rows(node, key, range_end, limit)?))
-        })
+        }
+        Ok(sum)
     };
-    // It is unknown which branch will run.
     Ok(branch(&txn.success)?.max(branch(&txn.failure)?))
 }
 
-/// The memory for a response with the rows of a range, in bytes.
-///
-/// # Errors
-/// When the index cannot be read.
-pub fn of_rows(node: &Node, key: &Bytes, range_end: &Bytes, limit: i64) -> Result<usize, Failure> {
-    let (rows, row_len) = size(&node.serializable_view(), &KeyRange::parse(key.clone(), range_end.clone()))?;
-    let rows = usize::try_from(limit).ok().filter(|limit| *limit > 0).map_or(rows, |max| max.min(rows));
-    // The rows are decoded first, and then encoded into the response.
-    Ok(rows.saturating_mul(2 * row_len + ROW_BYTES))
+/// The rows that an operation returns, in the order of their keys. `None`: it returns none.
+fn returned(request: &Request) -> Option<Query> {
+    let all = |key: &Bytes, end: &Bytes| Query::all(KeyRange::parse(key.clone(), end.clone()));
+    match request {
+        Request::RequestRange(range) if !range.count_only => {
+            Some(Query { sort: Sort::default(), ..Query::from_request(range).ok()? })
+        }
+        Request::RequestDeleteRange(delete) if delete.prev_kv => Some(all(&delete.key, &delete.range_end)),
+        Request::RequestPut(put) if put.prev_kv => Some(all(&put.key, &Bytes::new())),
+        _ => None,
+    }
 }
 
-/// The number of rows in a range, and their average length. Both are those of the newest revision.
-fn size(view: &View, range: &KeyRange) -> Result<(usize, usize), Failure> {
-    let sample = Query { limit: SAMPLE, ..Query::all(range.clone()) };
-    let rows = view.range(&sample).map_err(read_failure)??;
-    let average = rows.encoded_len().div_ceil(rows.len().max(1));
-    Ok((usize::try_from(rows.count).unwrap_or(0), average))
+/// The rows are decoded first, and then encoded into the response.
+fn decoded(rows: usize, encoded_len: usize) -> usize {
+    2 * encoded_len + rows * ROW_BYTES
 }
 
 #[cfg(test)]
@@ -104,21 +129,31 @@ mod tests {
     use crate::node::Encoded;
     use crate::node::test_member::TestMember;
 
-    /// Regression: a transaction that read a large key 127 times took no memory.
+    /// Regression: single keys and long values behind short ones did not count, and lists of names counted the values.
     #[tokio::test]
-    async fn many_single_keys_count() {
+    async fn the_estimate_of_a_transaction_follows_its_response() {
         let member = TestMember::leading(|_settings| {}).await;
-        let put = pb::PutRequest { key: "k".into(), value: vec![0; 100_000].into(), ..Default::default() };
-        member.node.propose(Encoded::new(Op::Put(put))).await.expect("applied");
-        let get = Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() });
+        for at in 0..200 {
+            let value = vec![0; if at == 199 { 1_000_000 } else { 0 }].into();
+            let put = pb::PutRequest { key: format!("k{at:03}").into(), value, ..Default::default() };
+            member.node.propose(Encoded::new(Op::Put(put))).await.expect("applied");
+        }
+        let get = pb::RangeRequest { key: "k199".into(), ..Default::default() };
+        let list = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let put = pb::PutRequest { key: "k199".into(), prev_kv: true, ..Default::default() };
         let txn = |request, times| pb::TxnRequest {
-            success: vec![pb::RequestOp { request: Some(request) }; times],
+            failure: vec![pb::RequestOp { request: Some(request) }; times],
             ..Default::default()
         };
-        let nested = Request::RequestTxn(txn(get.clone(), 1));
-        assert_eq!(of_txn(&member.node, &txn(get.clone(), 1)), Ok(0));
-        for request in [get, nested] {
-            assert!(of_txn(&member.node, &txn(request, 50)).expect("no fault") >= 50 * 100_000);
+        for (request, times, megabytes) in [
+            (Request::RequestRange(get.clone()), 1, 2),
+            (Request::RequestPut(put), 1, 2),
+            (Request::RequestTxn(txn(Request::RequestRange(get), 1)), 50, 100),
+            (Request::RequestRange(list.clone()), 1, 2),
+            (Request::RequestRange(pb::RangeRequest { keys_only: true, ..list }), 10, 0),
+        ] {
+            let bytes = of_txn(&member.node, &txn(request.clone(), times)).await.expect("no fault");
+            assert_eq!(bytes / 1_000_000, megabytes, "{request:?}");
         }
         member.end().await;
     }

@@ -19,7 +19,6 @@ use proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use state::KeyRange;
-use tokio::time::Instant;
 use tonic::Status;
 use tracing::debug;
 
@@ -132,22 +131,13 @@ pub fn observe(call: &Call<'_>, message: Bytes) -> Answer {
         step: Step::FindLeader,
         responses: VecDeque::new(),
     };
-    let end = call.timeout().map(|timeout| Instant::now() + timeout);
-    Ok(stream(admitted.over(Pieces::new(answers(observer, end)))))
+    Ok(stream(admitted.over(Pieces::new(answers(observer)))))
 }
 
-fn answers(observer: Observer, end: Option<Instant>) -> impl Stream<Item = Result<Bytes, Status>> {
-    futures::stream::unfold(Some(observer), move |observer| async move {
-        let mut observer = observer?;
-        let next = match end {
-            None => Ok(observer.next().await),
-            Some(end) => tokio::time::timeout_at(end, observer.next()).await,
-        };
-        match next {
-            Ok(Some(answer)) => Some((Ok(framed(&answer)), Some(observer))),
-            Ok(None) => None,
-            Err(_elapsed) => Some((Err(Failure::DeadlineExceeded.into()), None)),
-        }
+fn answers(observer: Observer) -> impl Stream<Item = Result<Bytes, Status>> {
+    futures::stream::unfold(observer, |mut observer| async move {
+        let answer = observer.next().await?;
+        Some((Ok(framed(&answer)), observer))
     })
 }
 

@@ -4,19 +4,21 @@
 //! (always true in this version), learner, the client's version, the leader.
 
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::OptionFuture;
 use http::{HeaderMap, HeaderValue, Response};
 use parking_lot::RwLock;
 use prometheus::IntCounter;
 use prost::Message;
 use state::Refusal;
-use tokio::time::timeout;
+use tokio::time::sleep_until;
 use tonic::Code;
 use tracing::warn;
 
-use super::body::{Body, Monitored, reply};
+use super::body::{Body, Monitored, reply, reply_with};
 use super::message::framed;
 use super::method::OnLearner;
 use super::slow::{Sending, Times};
@@ -29,20 +31,21 @@ use crate::node::{Failure, Invalid, Node};
 /// How many client versions have their own counter. There must be a limit, because clients can send any text.
 const CLIENT_VERSIONS_MAX: usize = 32;
 
-/// The maximum number of digits in `grpc-timeout`.
-const TIMEOUT_DIGITS_MAX: usize = 8;
-
 /// A call without its request message.
 pub struct Call<'a> {
     node: &'a Node,
     method: Method,
     headers: &'a HeaderMap,
+    deadline: Deadline,
 }
+
+/// The time until which the client waits. `None`: without a limit.
+pub type Deadline = Option<tokio::time::Instant>;
 
 impl<'a> Call<'a> {
     /// A call of this method with these headers.
-    pub fn new(node: &'a Node, method: Method, headers: &'a HeaderMap) -> Self {
-        Self { node, method, headers }
+    pub fn new(node: &'a Node, method: Method, headers: &'a HeaderMap, deadline: Deadline) -> Self {
+        Self { node, method, headers, deadline }
     }
 
     /// The called method.
@@ -73,7 +76,12 @@ impl<'a> Call<'a> {
     /// The reason why it is refused.
     pub fn admit_stream(&self) -> Result<AdmittedStream, Failure> {
         let wants_leader = self.check(false, &STREAM)?;
-        Ok(AdmittedStream { node: self.node.clone(), method: self.method, wants_leader })
+        Ok(AdmittedStream {
+            node: self.node.clone(),
+            method: self.method,
+            wants_leader,
+            deadline: self.deadline,
+        })
     }
 
     /// Runs the checks. Returns whether the client asked to be told when the leader is lost (`hasleader`).
@@ -115,12 +123,36 @@ impl<'a> Call<'a> {
         Ok(reply(framed(&handle(node, request).await?)))
     }
 
-    /// Like [`Self::unary`], for locks and elections. They may wait until the deadline of the client. In etcd, a member
+    /// Like [`Self::unary`], for a call that changes nothing and may have a long response. If there is no memory for the
+    /// response, it is dropped, and made again once there is.
+    ///
+    /// # Errors
+    /// As [`Self::unary`].
+    pub async fn read<Q, A, F>(&self, message: Bytes, handle: impl Fn(Node, Q) -> F) -> Answer
+    where
+        Q: Message + Default + Clone,
+        A: Message,
+        F: Future<Output = Result<A, Failure>>,
+    {
+        let request: Q = decode(message)?;
+        let node = self.admit()?.node;
+        node.check(self.method.needs()).await?;
+        let response = framed(&handle(node.clone(), request.clone()).await?);
+        let len = response.len();
+        if let Some(memory) = node.connection().take_for_response(len).now_or_never() {
+            return Ok(reply_with(response, memory));
+        }
+        drop(response);
+        let memory = node.connection().take_for_response(len).await;
+        Ok(reply_with(framed(&handle(node.clone(), request).await?), memory))
+    }
+
+    /// Like [`Self::unary`], for locks and elections. In etcd, a member
     /// serves them through its own client, whose errors have no gRPC code. So most errors lose their code here
     /// ([`Failure::without_code`]).
     ///
     /// # Errors
-    /// As [`Self::unary`], and when the deadline has passed.
+    /// As [`Self::unary`].
     pub async fn lock_or_election<Q, A, F>(&self, message: Bytes, handle: impl FnOnce(Node, Q) -> F) -> Answer
     where
         Q: Message + Default,
@@ -128,35 +160,15 @@ impl<'a> Call<'a> {
         F: Future<Output = Result<A, Failure>>,
     {
         let request = decode(message)?;
-        let handled = handle(self.admit()?.node.clone(), request);
-        let handled = match self.timeout() {
-            None => handled.await,
-            Some(limit) => timeout(limit, handled).await.unwrap_or(Err(Failure::DeadlineExceeded)),
-        };
+        let handled = handle(self.admit()?.node.clone(), request).await;
         Ok(reply(framed(&handled.map_err(Failure::without_code)?)))
-    }
-
-    /// How long the client waits for the response, from `grpc-timeout`. `None`: without a limit.
-    pub fn timeout(&self) -> Option<Duration> {
-        let text = self.headers.get("grpc-timeout")?.to_str().ok()?;
-        let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-        let number: u64 = digits.parse().ok().filter(|_| digits.len() <= TIMEOUT_DIGITS_MAX)?;
-        match unit {
-            "H" => Some(Duration::from_secs(60 * 60 * number)),
-            "M" => Some(Duration::from_secs(60 * number)),
-            "S" => Some(Duration::from_secs(number)),
-            "m" => Some(Duration::from_millis(number)),
-            "u" => Some(Duration::from_micros(number)),
-            "n" => Some(Duration::from_nanos(number)),
-            _ => None,
-        }
     }
 }
 
 /// Counts and logs a stream that ends because of an invalid request. A truncated one only means that the client has
-/// disconnected. Requests without memory have their own counter.
+/// disconnected. Stalled ones have their own counter.
 pub fn failed_to_receive(api: &str, invalid: &Invalid) {
-    if !matches!(invalid, Invalid::Truncated | Invalid::NoMemory) {
+    if !matches!(invalid, Invalid::Truncated | Invalid::NotSent) {
         METRICS.network.stream_failures.with_label_values(&["receive", api]).inc();
         warn!(api, error = ?invalid, "failed to receive a request from gRPC stream");
     }
@@ -176,6 +188,7 @@ pub struct AdmittedStream {
     node: Node,
     method: Method,
     wants_leader: bool,
+    deadline: Deadline,
 }
 
 impl AdmittedStream {
@@ -187,7 +200,12 @@ impl AdmittedStream {
     /// Wraps the body of the stream with metrics and an early end.
     pub fn over<B>(self, body: B) -> Monitored<B> {
         let end_signal = self.node.end_signal(self.wants_leader);
-        let end_signal = Box::pin(async move { Failure::from(end_signal.wait().await).into() });
+        let end_signal = Box::pin(async move {
+            tokio::select! {
+                reason = end_signal.wait() => Failure::from(reason).into(),
+                Some(()) = OptionFuture::from(self.deadline.map(sleep_until)) => Failure::DeadlineExceeded.into(),
+            }
+        });
         Monitored::new(body, self.method.series(), end_signal)
     }
 }
@@ -208,6 +226,11 @@ impl<'a> CallMetrics<'a> {
             series.started.inc();
         }
         Self { node, series, times: Times::begin(method), ended: false }
+    }
+
+    /// When the call began.
+    pub fn started(&self) -> Instant {
+        self.times.started
     }
 
     /// Calls `poll`, which polls the handler, and measures the stages of the call.

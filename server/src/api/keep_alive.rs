@@ -14,12 +14,13 @@ use mutants::Mutant;
 use proto::etcdserverpb::{LeaseKeepAliveRequest as Request, LeaseKeepAliveResponse as Response};
 use state::auth::Access;
 use tokio::sync::Semaphore;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::body::{Pieces, RequestBody, stream};
+use super::body::{Pieces, stream};
 use super::interceptor::{Answer, Call, failed_to_receive};
 use super::message::{Messages, framed};
-use super::{Method, decode};
+use super::status::code_and_text;
+use super::{Draft, Method, decode};
 use crate::metrics::METRICS;
 use crate::node::{Failure, Node, calls};
 use crate::spans;
@@ -29,21 +30,29 @@ const BATCH_MAX: usize = 128;
 /// The batches of one stream that may wait at the same time.
 const BATCHES_MAX: usize = 64;
 
-/// Keeps a lease alive with each request of the stream.
-pub fn keep_alive(call: &Call<'_>, messages: Messages<RequestBody>) -> Answer {
-    let admitted = call.admit_stream()?;
-    let answers = answers(admitted.node().clone(), messages, call.method());
+/// Keeps a lease alive with each request of the stream. The audit log gets a line for the first response, and one for
+/// an error.
+pub fn keep_alive(call: &Call<'_>, messages: Messages, mut draft: Option<Draft>) -> Answer {
+    let mut audit = move |failure: Option<&Failure>| match (&mut draft, failure) {
+        (Some(draft), Some(failure)) => draft.write(code_and_text(failure).0),
+        (Some(draft), None) if !draft.is_written() => draft.write(Code::Ok),
+        _ => {}
+    };
+    let admitted = call.admit_stream().inspect_err(|failure| audit(Some(failure)))?;
+    let answers = answers(admitted.node().clone(), messages, call.method(), audit);
     Ok(stream(admitted.over(Pieces::new(answers))))
 }
 
 /// The responses, in the order of the requests. The first error ends the stream.
 fn answers(
     node: Node,
-    messages: Messages<RequestBody>,
+    messages: Messages,
     method: Method,
+    mut audit: impl FnMut(Option<&Failure>),
 ) -> impl Stream<Item = Result<Bytes, Status>> {
-    let renewals = Arc::new(Renewals::new(node.clone()));
-    in_batches(renewals, requests(node, messages, method)).scan(false, |failed, response| {
+    let renewals = Arc::new(Renewals::new(node));
+    in_batches(renewals, requests(messages, method)).scan(false, move |failed, response| {
+        audit(response.as_ref().err());
         let ends = std::mem::replace(failed, response.is_err());
         let answer = || response.map(|response| framed(&response)).map_err(Status::from);
         futures::future::ready((!ends).then(answer))
@@ -87,15 +96,11 @@ fn in_batches(
 }
 
 /// The requests, up to the first one that is invalid.
-fn requests(
-    node: Node,
-    messages: Messages<RequestBody>,
-    method: Method,
-) -> impl Stream<Item = Result<Request, Failure>> {
-    futures::stream::unfold(Some((Box::new(node), messages)), move |state| async move {
-        let (node, mut messages) = state?;
-        let request = match messages.next_admitted(&node).await? {
-            Ok((message, _memory)) => {
+fn requests(messages: Messages, method: Method) -> impl Stream<Item = Result<Request, Failure>> {
+    futures::stream::unfold(Some(Box::new(messages)), move |messages| async move {
+        let mut messages = messages?;
+        let request = match messages.next().await? {
+            Ok(message) => {
                 if let Some(series) = method.series() {
                     series.received.inc();
                 }
@@ -106,7 +111,7 @@ fn requests(
                 Err(invalid)
             }
         };
-        let rest = request.is_ok().then_some((node, messages));
+        let rest = request.is_ok().then_some(messages);
         Some((request.map_err(Failure::from), rest))
     })
 }

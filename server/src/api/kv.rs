@@ -1,7 +1,10 @@
 //! Keys and values.
 //!
 //! The checks have etcd's order: first those of all calls ([`Call`]), then the
-//! quota, then the fields of the request. After them, the request is proposed.
+//! quota, then the fields of the request, then the caller's rights. After them,
+//! the request waits for the memory of its response, and is proposed.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,17 +13,18 @@ use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use state::auth::{Users, check_reads};
 use state::{Response, answer, txn, validate};
-use std::time::Duration;
 
 use super::body::reply_with;
 use super::interceptor::{Answer, Call};
 use super::message::framed;
 use super::status::ANSWER_BYTES_MAX;
-use super::{cost, decode, long_answer, range, range_stream, timing, trace};
-use crate::node::admission::Class;
-use crate::node::{Encoded, Failure, Field, Invalid, Node, Permit, read_failure};
+use super::{cost, decode, long_answer, range, range_stream, timing, trace, txn_size};
+use crate::node::{Encoded, Failure, Field, Invalid, Needs, Node, Permit, read_failure};
 use crate::spans;
 
+/// A transaction whose decoded lists need more bytes is checked before it is decoded. If it breaks several rules, etcd
+/// may report another one.
+const DECODED_UNCHECKED_MAX: usize = 256 << 10;
 /// The first pause between two polls, while a call waits until a compaction has deleted old revisions. Each pause is
 /// twice as long as the one before …
 const COMPACTION_POLL_MIN: Duration = Duration::from_millis(1);
@@ -29,21 +33,27 @@ const COMPACTION_POLL_MAX: Duration = Duration::from_millis(50);
 
 /// Writes one key.
 pub async fn put(call: &Call<'_>, message: Bytes) -> Answer {
-    let (command, op) = Encoded::wrap(Field::Put, &message)?;
+    let (mut command, op) = Encoded::wrap(Field::Put, &message)?;
     drop(message);
-    let Op::Put(request) = op else { return Err(wrong_command()) };
+    let Op::Put(request) = &op else { return Err(wrong_command()) };
     let node = call.admit()?.node;
-    node.check_quota(txn::put_cost(&request)).await?;
-    validate::put(&request).map_err(Invalid::Request)?;
-    node.admit_put(&request).await?;
+    node.check_quota(txn::put_cost(request)).await?;
+    validate::put(request).map_err(Invalid::Request)?;
+    node.authorize(&mut command, &op).await?;
+    node.admit_put(request).await?;
+    let mut memory = None;
+    if request.prev_kv {
+        let estimate = cost::of_key(&node.serializable_view(), &request.key).map_err(read_failure)?;
+        memory = node.connection().take_for_response(estimate).await;
+    }
     let _part = spans::part("put").text("key", &request.key);
-    drop(request);
+    drop(op);
     let timed = timing::PUT.start();
     let applied = timed.end(node.propose(command).await)?;
     match applied.response {
         Response::Put(mut response) => {
             response.header = Some(node.header(applied.revision));
-            answer(&response, None)
+            answer(&response, memory)
         }
         other => unexpected(&other),
     }
@@ -52,15 +62,17 @@ pub async fn put(call: &Call<'_>, message: Bytes) -> Answer {
 /// Deletes the keys of a range.
 pub async fn delete_range(call: &Call<'_>, message: Bytes) -> Answer {
     let (mut command, op) = Encoded::wrap(Field::DeleteRange, &message)?;
-    let Op::DeleteRange(request) = op else { return Err(wrong_command()) };
+    let Op::DeleteRange(request) = &op else { return Err(wrong_command()) };
     let node = call.admit()?.node;
-    validate::delete_range(&request).map_err(Invalid::Request)?;
+    validate::delete_range(request).map_err(Invalid::Request)?;
+    node.authorize(&mut command, &op).await?;
     let mut memory = None;
-    if request.prev_kv && !request.range_end.is_empty() {
-        memory =
-            node.take_memory(Class::Read, cost::of_rows(node, &request.key, &request.range_end, 0)?).await?;
-        let as_txn = answer::txn_of_delete(&request);
-        command = Box::pin(long_answer::guarded(node, command, &as_txn)).await?;
+    if request.prev_kv {
+        let as_txn = answer::txn_of_delete(request);
+        if !request.range_end.is_empty() {
+            command = Box::pin(long_answer::guarded(node, command, &as_txn)).await?;
+        }
+        memory = node.connection().take_for_response(cost::of_txn(node, &as_txn).await?).await;
     }
     let part = spans::part("delete_range");
     let _part = part.text("range_begin", &request.key).text("range_end", &request.range_end);
@@ -77,29 +89,38 @@ pub async fn delete_range(call: &Call<'_>, message: Bytes) -> Answer {
 
 /// Runs a transaction: evaluates the compares, then runs one of the two lists of operations.
 pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
+    let size = txn_size::measure(&message);
+    let node = call.admit()?.node;
+    if size.decoded_bytes > DECODED_UNCHECKED_MAX {
+        if size.operations > node.settings().txn_ops_max {
+            return Err(Invalid::Request(validate::Invalid::TooManyOperations).into());
+        }
+        Box::pin(node.check(Needs::User)).await?;
+    }
+    let decoded = node.connection().take_for_response(size.decoded_bytes).await;
     let (mut command, op) = Encoded::wrap(Field::Txn, &message)?;
     drop(message);
-    let Op::Txn(request) = op else { return Err(wrong_command()) };
-    let node = call.admit()?.node;
-    node.check_quota(txn::cost(&request)).await?;
-    validate::txn(&request, node.settings().txn_ops_max).map_err(Invalid::Request)?;
-    node.admit_txn(&request).await?;
-    let memory = node.take_memory(Class::Read, cost::of_txn(node, &request)?).await?;
-    let is_read_only = txn::is_read_only(&request);
-    let _part = trace::txn(&request, is_read_only);
+    let Op::Txn(request) = &op else { return Err(wrong_command()) };
+    node.check_quota(txn::cost(request)).await?;
+    validate::txn(request, node.settings().txn_ops_max).map_err(Invalid::Request)?;
+    let is_read_only = txn::is_read_only(request);
+    let _part = trace::txn(request, is_read_only);
     if is_read_only {
+        // A request must not wait for memory of a class in which it has some. This one has no nested lists.
+        drop(decoded);
         let timed = timing::READONLY_TXN.start();
-        let response = timed.end(read_only(node, request).await)?;
-        let memory = match memory {
-            None => node.take_memory(Class::Read, response.encoded_len()).await?,
-            memory => memory,
-        };
+        let (response, memory) = timed.end(read_only(node, request.clone()).await)?;
         return answer(&response, memory);
     }
-    if long_answer::is_possible(&request) {
-        command = Box::pin(long_answer::guarded(node, command, &request)).await?;
+    node.authorize(&mut command, &op).await?;
+    node.admit_txn(request).await?;
+    if long_answer::is_possible(request) {
+        command = Box::pin(long_answer::guarded(node, command, request)).await?;
     }
-    drop(request);
+    // The state machine decodes the command again, and its reply has the same shape.
+    let estimate = size.decoded_bytes + cost::of_txn(node, request).await?;
+    drop((op, decoded));
+    let memory = node.connection().take_for_response(estimate).await;
     let timed = timing::TXN.start();
     let applied = timed.end(node.propose(command).await)?;
     match applied.response {
@@ -111,10 +132,14 @@ pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
     }
 }
 
-/// Runs a read-only transaction, which needs no log entry.
-async fn read_only(node: &Node, request: pb::TxnRequest) -> Result<pb::TxnResponse, Failure> {
+/// Runs a read-only transaction, which needs no log entry. Returns also the memory of a long response.
+async fn read_only(
+    node: &Node,
+    request: pb::TxnRequest,
+) -> Result<(pb::TxnResponse, Option<Permit>), Failure> {
     let allowed = |users: &Users, caller: &Caller| check_reads(users, caller, &request);
     let view = node.view(txn::is_serializable(&request), allowed).await?;
+    let memory = node.connection().take_for_response(cost::of_txn(node, &request).await?).await;
     let revision = view.revision();
     let mut operations = request.success.iter().chain(&request.failure);
     let quick = operations.all(|operation| match &operation.request {
@@ -124,10 +149,10 @@ async fn read_only(node: &Node, request: pb::TxnRequest) -> Result<pb::TxnRespon
         _ => true,
     }) && request.compare.iter().all(|compare| compare.range_end.is_empty());
     let read = move || txn::read(&view, &request);
-    let read = if quick { read() } else { node.readers().blocking(read).await };
+    let read = if quick { read() } else { node.connection().blocking(read).await };
     let mut response = read.map_err(read_failure)??;
     response.header = Some(node.header(revision));
-    Ok(response)
+    Ok((response, memory))
 }
 
 /// Reads the keys of a range.
@@ -164,7 +189,7 @@ pub async fn compact(node: Node, request: pb::CompactionRequest) -> Result<pb::C
 }
 
 /// Encodes the response to a call. Refuses it if it is too long for a client: with previous values, a response may have
-/// any length. `memory`: what a long response has taken.
+/// any length. `memory` was taken for the response.
 fn answer(response: &impl Message, memory: Option<Permit>) -> Answer {
     match response.encoded_len() as u64 {
         ..=ANSWER_BYTES_MAX => Ok(reply_with(framed(response), memory)),

@@ -41,7 +41,7 @@ pub async fn guarded(node: &Node, command: Encoded, request: &pb::TxnRequest) ->
 /// False also if the state machine would refuse the transaction for its revisions.
 async fn is_too_long(node: &Node, view: View, request: &pb::TxnRequest) -> Result<bool, Failure> {
     let request = request.clone();
-    let len = node.readers().blocking(move || answer::len_after(&view, &request)).await;
+    let len = node.connection().blocking(move || answer::len_after(&view, &request)).await;
     Ok(len.map_err(read_failure)?.is_ok_and(|len| len > answer::BYTES_MAX))
 }
 

@@ -1,24 +1,29 @@
 //! The framing of gRPC messages: each one has a prefix with a flag and its length.
 
-use std::io::Read;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::io::{Read, Write};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flate2::Compression;
 use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use http::HeaderMap;
-use http_body::Body;
 use prost::Message;
 
+use super::{Intake, RequestBody};
 use crate::metrics::METRICS;
-use crate::node::admission::{Held, SHORT_BYTES};
-use crate::node::{Invalid, Node};
+use crate::node::admission::{Connection, SHORT_BYTES};
+use crate::node::{Invalid, Permit};
 
 /// Bytes before each message: one flag, four of length.
 pub const PREFIX_LEN: usize = 5;
 
 /// The only supported compression, as in etcd.
-const GZIP: &str = "gzip";
+pub const GZIP: &str = "gzip";
+/// The header with the compression.
+pub const GRPC_ENCODING: &str = "grpc-encoding";
+/// gzip makes a message at most this many times shorter.
+const GZIP_RATIO_MAX: usize = 1032;
 
 /// A message with its prefix, in one piece.
 pub fn framed(message: &impl Message) -> Bytes {
@@ -35,12 +40,19 @@ pub fn put_prefix(bytes: &mut BytesMut, len: usize) {
     bytes.put_u32(u32::try_from(len).expect("answers are bounded well below 4 GiB"));
 }
 
-/// Gets the length of a message as soon as it is known, perhaps several times. An error refuses the message.
-type Admit<'a> = &'a mut dyn FnMut(usize) -> Result<(), Invalid>;
+/// Compresses a message with its prefix.
+pub fn zipped(message: &[u8]) -> Bytes {
+    let mut encoder = GzEncoder::new(vec![1; PREFIX_LEN], Compression::fast());
+    let zipped = encoder.write_all(&message[PREFIX_LEN..]).and_then(|()| encoder.finish());
+    let mut zipped = zipped.expect("a vector takes all bytes");
+    let len = (zipped.len() - PREFIX_LEN) as u32;
+    zipped[1..PREFIX_LEN].copy_from_slice(&len.to_be_bytes());
+    zipped.into()
+}
 
 /// Reads the messages in the body of a request.
-pub struct Messages<B> {
-    body: B,
+pub struct Messages {
+    intake: Intake,
     /// Received bytes that no message has used yet. If a message is longer than one
     /// piece, `partial` collects the pieces instead.
     piece: Bytes,
@@ -48,72 +60,79 @@ pub struct Messages<B> {
     limit: usize,
     /// The compression of the messages, from the header `grpc-encoding`.
     encoding: String,
-    ended: bool,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
-    /// Reads messages of at most `limit` bytes.
-    pub fn new(headers: &HeaderMap, body: B, limit: usize) -> Self {
+impl Messages {
+    /// Reads messages of at most `limit` bytes. Long ones take memory of the connection, if one is given.
+    pub fn new(
+        headers: &HeaderMap,
+        body: RequestBody,
+        limit: usize,
+        connection: Option<Arc<Connection>>,
+    ) -> Self {
         let encoding = headers
-            .get("grpc-encoding")
+            .get(GRPC_ENCODING)
             .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
             .unwrap_or_default();
-        Self { body, piece: Bytes::new(), partial: BytesMut::new(), limit, encoding, ended: false }
+        let intake = Intake::new(body, connection);
+        Self { intake, piece: Bytes::new(), partial: BytesMut::new(), limit, encoding }
     }
 
     /// The next message; `None` when the client has closed its side.
     ///
     /// # Errors
-    /// When the bytes are not a message that this member can read.
+    /// When the bytes are not a message that this member can read, or the client does not send them.
     pub async fn next(&mut self) -> Option<Result<Bytes, Invalid>> {
-        std::future::poll_fn(|context| self.poll_next(context, &mut |_| Ok(()))).await
+        self.next_with_memory().await.map(|message| message.map(|(message, _memory)| message)).transpose()
     }
 
-    /// Like [`Messages::next`], but a long message takes memory of the client's connection before it is collected. Keep
-    /// the memory until the request is answered.
+    /// Like [`Messages::next`]. Also returns the memory of a long message: keep it until the request is answered.
     ///
     /// # Errors
-    /// Those of [`Messages::next`], and [`Invalid::NoMemory`].
-    pub async fn next_admitted(&mut self, node: &Node) -> Option<Result<(Bytes, Option<Held>), Invalid>> {
-        let (mut memory, mut admitted) = (None, SHORT_BYTES);
-        let mut admit = |len| {
-            if len > admitted {
-                // A decompressed message replaces the compressed one.
-                drop(memory.take());
-                (memory, admitted) = (Some(node.hold_message(len)?), len);
+    /// Those of [`Messages::next`].
+    pub async fn next_with_memory(&mut self) -> Result<Option<(Bytes, Option<Permit>)>, Invalid> {
+        loop {
+            if let Some((compressed, len)) = self.prefix()? {
+                let arrived = self.piece.len() + self.partial.len() - PREFIX_LEN;
+                if arrived < len || len > SHORT_BYTES || compressed {
+                    Box::pin(self.admit(arrived, len, compressed)).await;
+                }
+                if arrived >= len {
+                    let message = self.take(len);
+                    let message = if compressed { unzipped(&message, self.limit)? } else { message };
+                    let memory = self.intake.finish(message.len());
+                    return Ok(Some((message, memory)));
+                }
             }
-            Ok(())
-        };
-        let message = std::future::poll_fn(|context| self.poll_next(context, &mut admit)).await?;
-        Some(message.map(|message| (message, memory)))
+            match self.intake.read().await? {
+                Some(data) => self.add(data),
+                None if self.piece.is_empty() && self.partial.is_empty() => return Ok(None),
+                None => return Err(Invalid::Truncated),
+            }
+        }
     }
 
-    fn poll_next(
-        &mut self,
-        context: &mut Context<'_>,
-        admit: Admit<'_>,
-    ) -> Poll<Option<Result<Bytes, Invalid>>> {
-        loop {
-            match self.take_message(admit) {
-                Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
-                Ok(None) => {}
-                Err(invalid) => return Poll::Ready(Some(Err(invalid))),
+    /// Whether the next message is compressed, and its length. `None`: its prefix has not arrived.
+    fn prefix(&self) -> Result<Option<(bool, usize)>, Invalid> {
+        let seen = if self.partial.is_empty() { &self.piece[..] } else { &self.partial[..] };
+        let Some([flag, len @ ..]) = seen.first_chunk::<PREFIX_LEN>() else { return Ok(None) };
+        match (*flag, u32::from_be_bytes(*len) as usize) {
+            (1, _) if self.encoding != GZIP => Err(Invalid::Compressed(self.encoding.clone())),
+            (_, len) if len > self.limit => {
+                Err(Invalid::MessageTooLong { size: len as u64, limit: self.limit })
             }
-            if self.ended {
-                let rest = self.piece.len() + self.partial.len();
-                self.piece.clear();
-                self.partial.clear();
-                return Poll::Ready((rest > 0).then_some(Err(Invalid::Truncated)));
-            }
-            match ready!(Pin::new(&mut self.body).poll_frame(context)) {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.add(data);
-                    }
-                }
-                Some(Err(_)) => return Poll::Ready(Some(Err(Invalid::Truncated))),
-                None => self.ended = true,
-            }
+            (flag @ 2.., _) => Err(Invalid::MessageFlag(flag)),
+            (flag, len) => Ok(Some((flag == 1, len))),
+        }
+    }
+
+    /// Takes the memory for a message, and a buffer for its missing bytes.
+    async fn admit(&mut self, arrived: usize, len: usize, compressed: bool) {
+        let needed = if compressed { self.limit.min(len * GZIP_RATIO_MAX) } else { len };
+        if self.intake.admit(arrived, len, needed).await && arrived < len {
+            let mut whole = BytesMut::with_capacity(PREFIX_LEN + len);
+            whole.put(std::mem::take(&mut self.piece).chain(&self.partial[..]));
+            self.partial = whole;
         }
     }
 
@@ -126,47 +145,17 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
     }
 
-    /// Returns the next message if all its bytes have arrived.
-    fn take_message(&mut self, admit: Admit<'_>) -> Result<Option<Bytes>, Invalid> {
-        let seen = if self.partial.is_empty() { &self.piece[..] } else { &self.partial[..] };
-        if seen.len() < PREFIX_LEN {
-            return Ok(None);
-        }
-        let (compressed, len) = ((seen[0] != 0), (&seen[1..]).get_u32() as usize);
-        if compressed && self.encoding != GZIP {
-            return Err(Invalid::Compressed(self.encoding.clone()));
-        }
-        if len > self.limit {
-            return Err(Invalid::MessageTooLong { size: len as u64, limit: self.limit });
-        }
-        admit(len)?;
-        let whole = PREFIX_LEN + len;
-        if seen.len() < whole {
-            if !self.partial.is_empty() {
-                self.partial.reserve(whole - self.partial.len());
-            } else if self.piece.len() < whole {
-                // More pieces follow: collect them in a buffer of the right size.
-                self.partial.reserve(whole);
-            }
-            return Ok(None);
-        }
-        let mut message = if self.partial.is_empty() {
-            self.piece.split_to(whole)
-        } else {
-            let message = self.partial.split_to(whole).freeze();
-            if self.partial.is_empty() {
-                // Otherwise an idle stream would keep the buffer of its last message.
-                self.partial = BytesMut::new();
-            }
-            message
-        };
-        message.advance(PREFIX_LEN);
+    /// Removes the next message, which has arrived whole.
+    fn take(&mut self, len: usize) -> Bytes {
         METRICS.network.client_received_bytes.inc_by(len as u64);
-        if compressed {
-            message = unzipped(&message, self.limit)?;
-            admit(message.len())?;
+        if self.partial.is_empty() {
+            self.piece.advance(PREFIX_LEN);
+            return self.piece.split_to(len);
         }
-        Ok(Some(message))
+        let mut message = std::mem::take(&mut self.partial).freeze();
+        // A copy, because an idle stream would keep the buffer of its last message.
+        self.piece = Bytes::copy_from_slice(&message.split_off(PREFIX_LEN + len));
+        message.split_off(PREFIX_LEN)
     }
 }
 
@@ -192,6 +181,11 @@ impl Counter {
     /// The length of the longest message that has begun, in bytes.
     pub fn longest(&self) -> usize {
         self.longest
+    }
+
+    /// Returns false if a message has begun and not ended.
+    pub fn is_between_messages(&self) -> bool {
+        self.have == 0
     }
 
     /// Parses the next bytes. Returns how many messages end in them.
@@ -226,22 +220,18 @@ impl Counter {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
-    use std::convert::Infallible;
-    use std::io::Write;
-
-    use http_body_util::StreamBody;
+    use futures::{FutureExt, StreamExt, stream};
+    use http2::Memory;
 
     use super::*;
+    use crate::node::test_member::TestMember;
 
-    fn body(pieces: Vec<Vec<u8>>) -> impl Body<Data = Bytes, Error = Infallible> + Unpin {
-        let pieces: VecDeque<_> =
-            pieces.into_iter().map(|piece| Ok(http_body::Frame::data(Bytes::from(piece)))).collect();
-        StreamBody::new(futures::stream::iter(pieces))
+    fn body(pieces: Vec<Vec<u8>>) -> RequestBody {
+        RequestBody::converted(stream::iter(pieces).map(|piece| Ok(piece.into())))
     }
 
     async fn read(pieces: Vec<Vec<u8>>, limit: usize) -> Vec<Result<Vec<u8>, Invalid>> {
-        let mut messages = Messages::new(&HeaderMap::new(), body(pieces), limit);
+        let mut messages = Messages::new(&HeaderMap::new(), body(pieces), limit, None);
         let mut read = Vec::new();
         while let Some(message) = messages.next().await {
             let failed = message.is_err();
@@ -277,19 +267,14 @@ mod tests {
         let mut compressed = message(b"x");
         compressed[0] = 1;
         assert_eq!(read(vec![compressed], 3).await, [Err(Invalid::Compressed(String::new()))]);
+        assert_eq!(read(vec![vec![2, 0, 0, 0, 0]], 3).await, [Err(Invalid::MessageFlag(2))]);
         assert_eq!(read(vec![message(b"abc")[..7].to_vec()], 3).await, [Err(Invalid::Truncated)]);
     }
 
     /// Regression: compressed requests were refused.
     #[tokio::test]
     async fn gzip_is_decompressed_up_to_the_limit() {
-        let zipped = |payload: &[u8]| {
-            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
-            encoder.write_all(payload).unwrap();
-            let mut bytes = message(&encoder.finish().unwrap());
-            bytes[0] = 1;
-            bytes
-        };
+        let zipped = |payload: &[u8]| zipped(&message(payload)).to_vec();
         let headers = HeaderMap::from_iter([("grpc-encoding".parse().unwrap(), "gzip".parse().unwrap())]);
         for (sent, read) in [
             (zipped(b"some text"), Ok(Bytes::from("some text"))),
@@ -297,11 +282,11 @@ mod tests {
             (zipped(&[0; 1000]), Ok(Bytes::from(vec![0; 1000]))),
             (zipped(&[0; 100_000]), Err(Invalid::UnzippedTooLong { limit: 1000 })),
         ] {
-            assert_eq!(Messages::new(&headers, body(vec![sent]), 1000).next().await, Some(read));
+            assert_eq!(Messages::new(&headers, body(vec![sent]), 1000, None).next().await, Some(read));
         }
         let mut broken = message(b"no gzip");
         broken[0] = 1;
-        let read = Messages::new(&headers, body(vec![broken]), 1000).next().await;
+        let read = Messages::new(&headers, body(vec![broken]), 1000, None).next().await;
         assert!(matches!(read, Some(Err(Invalid::NotGzip(_)))), "{read:?}");
     }
 
@@ -315,31 +300,30 @@ mod tests {
         }
     }
 
-    /// A client could begin any number of long messages without ending them. Each one took its whole length of memory.
+    /// Regression: long messages beyond a reserve were refused, and unfinished ones kept their memory for ever.
     #[tokio::test]
-    async fn unfinished_long_messages_have_a_limit() {
-        use futures::{FutureExt, StreamExt, stream};
-
-        let member =
-            crate::node::test_member::TestMember::leading(|settings| settings.request_memory = 32 << 20)
-                .await;
-        let (greedy, modest) = (member.node.for_connection(), member.node.for_connection());
-        let begin = |node: &Node| {
-            let (node, mut prefix) = (node.clone(), BytesMut::new());
-            put_prefix(&mut prefix, 1 << 20);
-            let frames =
-                stream::iter([Ok::<_, ()>(http_body::Frame::data(prefix.freeze()))]).chain(stream::pending());
+    async fn long_messages_wait_for_memory_that_stalled_ones_lose() {
+        let member = TestMember::leading(|settings| settings.request_memory = 32 << 20).await;
+        let (stalled, other) = (member.node.for_connection(), member.node.for_connection());
+        let begin = |node: &crate::node::Node, sent: usize| {
+            let sent = Bytes::from(message(&vec![0; 1 << 20])).slice(..PREFIX_LEN + sent);
+            let body = RequestBody::converted(stream::iter([Ok(sent)]).chain(stream::pending()));
             let mut messages =
-                Messages::new(&HeaderMap::new(), http_body_util::StreamBody::new(frames), 2 << 20);
-            Box::pin(async move { messages.next_admitted(&node).await.and_then(Result::err) })
+                Messages::new(&HeaderMap::new(), body, 2 << 20, Some(node.connection().clone()));
+            Box::pin(async move { messages.next().await.map(|message| message.map(|message| message.len())) })
         };
-        // The reserve has 64 MiB, and the connection gets half of the 4 MiB of the class.
-        let mut open: Vec<_> = (0..66).map(|_| begin(&greedy)).collect();
-        assert!(open.iter_mut().all(|message| message.now_or_never().is_none()));
-        assert_eq!(begin(&greedy).now_or_never(), Some(Some(Invalid::NoMemory)));
-        assert_eq!(begin(&modest).now_or_never(), None);
-        drop(open.pop());
-        assert_eq!(begin(&greedy).now_or_never(), None);
+        let mut begun: Vec<_> = (0..100).map(|_| begin(&stalled, 1000)).collect();
+        assert!(begun.iter_mut().all(|message| message.now_or_never().is_none()));
+        assert_eq!(stalled.connection().stall_max(), None, "beginnings take no memory");
+        let third = member.node.for_connection();
+        let mut unfinished = [begin(&stalled, 5000), begin(&third, 5000)];
+        assert!(unfinished.iter_mut().all(|message| message.now_or_never().is_none()));
+        let mut whole = begin(&other, 1 << 20);
+        assert_eq!((&mut whole).now_or_never(), None);
+        tokio::time::pause();
+        assert_eq!((&mut unfinished[0]).await, Some(Err(Invalid::NotSent)));
+        tokio::time::resume();
+        assert_eq!(whole.now_or_never(), Some(Some(Ok(1 << 20))));
         member.end().await;
     }
 }

@@ -145,12 +145,6 @@ impl Method {
         PATHS[self as usize].0
     }
 
-    /// Returns true if requests of this method wait when their connection has too many open requests. Requests for
-    /// leases, members and the status never wait.
-    pub fn may_wait(self) -> bool {
-        matches!(self, Self::Put | Self::Range | Self::Txn | Self::DeleteRange)
-    }
-
     /// Whether the client or the server sends a stream of messages.
     pub fn is_stream(self) -> bool {
         use Method::{HealthWatch, LeaseKeepAlive, Observe, RangeStream, Snapshot, Watch};

@@ -8,9 +8,11 @@ mod auth;
 pub mod body;
 mod cluster;
 mod cost;
+pub(crate) mod deadline;
 mod election;
 mod health;
 mod insight;
+mod intake;
 mod interceptor;
 mod keep_alive;
 mod kv;
@@ -29,6 +31,7 @@ pub mod status;
 mod timing;
 mod trace;
 mod turn;
+mod txn_size;
 pub mod watch;
 
 use std::borrow::Cow;
@@ -41,17 +44,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::Either;
 use http::header::AUTHORIZATION;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
 pub(crate) use audit::Draft;
 pub use body::{Body, BoxError, RequestBody};
-use interceptor::{Call, CallMetrics};
+pub(crate) use intake::Intake;
+use interceptor::{Call, CallMetrics, Deadline};
 pub use message::{Counter, Messages, PREFIX_LEN, framed, put_prefix};
+use message::{GRPC_ENCODING, GZIP};
 use method::Method;
 
+use crate::node::admission::Connection;
 use crate::node::{Credentials, Failure, Invalid, Node};
 use crate::spans;
 use crate::stages::{self, Stage};
@@ -88,6 +94,11 @@ impl Service {
         Self { node: self.node.for_connection() }
     }
 
+    /// The share of the connection that these services answer.
+    pub fn connection(&self) -> &Arc<Connection> {
+        self.node.connection()
+    }
+
     /// Whether requests are written to an audit log.
     pub fn has_audit_log(&self) -> bool {
         self.node.auth().audit.is_some()
@@ -113,16 +124,29 @@ impl Service {
     }
 
     async fn answer(&self, request: Request<RequestBody>) -> Response<Body> {
-        let method = match Method::find(request.uri().path()) {
+        let method = match request.method() {
+            &http::Method::POST => Method::find(request.uri().path()),
+            other => Err(Invalid::NotPost(other.to_string())),
+        };
+        let method = match method {
             Ok(method) => method,
-            Err(unknown) => {
-                self.read_refused(request).await;
-                return body::refusal(&unknown.into());
-            }
+            Err(invalid) => return Box::pin(self.refuse(request, invalid)).await,
         };
         let mut metrics = CallMetrics::new(&self.node, method);
-        let mut handler = pin!(self.dispatch(method, request));
-        match poll_fn(|context| metrics.during(|| handler.as_mut().poll(context))).await {
+        let deadline = match deadline::of_call(request.headers(), metrics.started().into()) {
+            Ok(deadline) => deadline,
+            Err(invalid) => {
+                metrics.failed(Code::Internal);
+                return Box::pin(self.refuse(request, invalid)).await;
+            }
+        };
+        let mut handler = pin!(self.dispatch(method, request, deadline));
+        let handled = poll_fn(|context| metrics.during(|| handler.as_mut().poll(context)));
+        let handled = match deadline {
+            None => handled.await,
+            Some(deadline) => timeout_at(deadline, handled).await.unwrap_or(Err(Failure::DeadlineExceeded)),
+        };
+        match handled {
             Ok(mut response) => {
                 metrics.answered(response.body_mut());
                 response
@@ -135,20 +159,34 @@ impl Service {
         }
     }
 
-    /// Reads the request message of a refused call. Some clients report a broken stream if the response comes before
-    /// they have sent their message.
-    async fn read_refused(&self, request: Request<RequestBody>) {
+    /// Refuses a call for its headers, after its request message. Some clients report a broken stream if the response
+    /// comes before they have sent their message.
+    async fn refuse(&self, request: Request<RequestBody>, invalid: Invalid) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        let mut messages = Messages::new(&parts.headers, body, self.node.settings().message_bytes_max());
-        if timeout(READ_REFUSED_TIMEOUT, messages.next_admitted(&self.node)).await.is_err() {
+        if timeout(READ_REFUSED_TIMEOUT, self.messages(&parts, body).next()).await.is_err() {
             tracing::debug!("a refused call sent nothing");
         }
+        let status = match invalid {
+            Invalid::NotPost(_) => StatusCode::METHOD_NOT_ALLOWED,
+            Invalid::MalformedTimeout(_) => StatusCode::BAD_REQUEST,
+            _ => StatusCode::OK,
+        };
+        let mut response = body::refusal(&invalid.into());
+        *response.status_mut() = status;
+        response
+    }
+
+    fn messages(&self, parts: &http::request::Parts, body: RequestBody) -> Messages {
+        // The gateway has taken the memory for its messages.
+        let connection = (!matches!(body, RequestBody::Converted(_))).then(|| Arc::clone(self.connection()));
+        Messages::new(&parts.headers, body, self.message_bytes_max(), connection)
     }
 
     async fn dispatch(
         &self,
         method: Method,
         request: Request<RequestBody>,
+        deadline: Deadline,
     ) -> Result<Response<Body>, Failure> {
         let (parts, body) = request.into_parts();
         // Authentication may be enabled during a long call.
@@ -158,34 +196,34 @@ impl Service {
             true => Cow::Owned(self.node.for_client(credentials(&parts))),
             false => Cow::Borrowed(&self.node),
         };
-        let call = Call::new(&node, method, &parts.headers);
-        let mut messages = Messages::new(&parts.headers, body, self.node.settings().message_bytes_max());
+        let call = Call::new(&node, method, &parts.headers, deadline);
+        let mut messages = self.messages(&parts, body);
         match method {
             Method::LeaseKeepAlive => {
-                if let Some(draft) = Draft::new(&node, method, &Bytes::new()).await {
-                    draft.finish(Code::Ok);
-                }
-                return keep_alive::keep_alive(&call, messages);
+                let draft = Box::pin(Draft::new(&node, method, &Bytes::new())).await;
+                return keep_alive::keep_alive(&call, messages, draft);
             }
             Method::Watch => return watch::watch(&call, messages),
             _ => {}
         }
-        let (message, _memory) = messages.next_admitted(&node).await.unwrap_or(Err(Invalid::Truncated))?;
+        let (message, _memory) = messages.next_with_memory().await?.ok_or(Invalid::Truncated)?;
         // These methods have one request message. The response does not wait for the end of the body.
         if let Some(series) = method.series() {
             series.received.inc();
         }
         stages::enter(Stage::Handling);
-        // Long calls do not count: a client may wait for hundreds of locks.
-        let request = match is_long {
-            true => None,
-            false => Some(node.open_request(method.may_wait()).await?),
-        };
-        let response = match self.has_audit_log() {
+        if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(Failure::DeadlineExceeded);
+        }
+        let mut response = match self.has_audit_log() {
             true => Box::pin(audited(&node, call, message)).await?,
             false => answer(call, message).await?,
         };
-        Ok(response.map(|body| body.of(request)))
+        response.body_mut().book(node.connection());
+        if parts.headers.get(GRPC_ENCODING).is_some_and(|encoding| encoding == GZIP) {
+            Box::pin(body::compress(&mut response, node.connection())).await;
+        }
+        Ok(response)
     }
 }
 
@@ -204,8 +242,8 @@ async fn audited(node: &Node, call: Call<'_>, message: Bytes) -> Result<Response
     let draft = Draft::new(node, call.method(), &message).await;
     let answer = answer(call, message).await;
     let code = answer.as_ref().err().map_or(Code::Ok, |failure| status::code_and_text(failure).0);
-    if let Some(draft) = draft {
-        draft.finish(code);
+    if let Some(mut draft) = draft {
+        draft.write(code);
     }
     answer
 }
@@ -219,8 +257,8 @@ async fn rare(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure>
 
         Method::LeaseGrant => call.unary(message, lease::grant).await,
         Method::LeaseRevoke => call.unary(message, lease::revoke).await,
-        Method::LeaseTimeToLive => call.unary(message, lease::time_to_live).await,
-        Method::LeaseLeases => call.unary(message, lease::leases).await,
+        Method::LeaseTimeToLive => call.read(message, lease::time_to_live).await,
+        Method::LeaseLeases => call.read(message, lease::leases).await,
 
         Method::MemberList => call.unary(message, cluster::member_list).await,
         Method::MemberAdd => call.unary(message, cluster::member_add).await,
@@ -242,15 +280,15 @@ async fn rare(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure>
         Method::AuthEnable => call.unary(message, auth::enable).await,
         Method::AuthDisable => call.unary(message, auth::disable).await,
         Method::UserAdd => call.unary(message, auth::user_add).await,
-        Method::UserGet => call.unary(message, auth::user_get).await,
-        Method::UserList => call.unary(message, auth::user_list).await,
+        Method::UserGet => call.read(message, auth::user_get).await,
+        Method::UserList => call.read(message, auth::user_list).await,
         Method::UserDelete => call.unary(message, auth::user_delete).await,
         Method::UserChangePassword => call.unary(message, auth::user_change_password).await,
         Method::UserGrantRole => call.unary(message, auth::user_grant_role).await,
         Method::UserRevokeRole => call.unary(message, auth::user_revoke_role).await,
         Method::RoleAdd => call.unary(message, auth::role_add).await,
-        Method::RoleGet => call.unary(message, auth::role_get).await,
-        Method::RoleList => call.unary(message, auth::role_list).await,
+        Method::RoleGet => call.read(message, auth::role_get).await,
+        Method::RoleList => call.read(message, auth::role_list).await,
         Method::RoleDelete => call.unary(message, auth::role_delete).await,
         Method::RoleGrantPermission => call.unary(message, auth::role_grant_permission).await,
         Method::RoleRevokePermission => call.unary(message, auth::role_revoke_permission).await,

@@ -32,7 +32,7 @@ use super::status::ANSWER_BYTES_MAX;
 use super::timing::READING;
 use crate::insight::INSIGHT;
 use crate::metrics::METRICS;
-use crate::node::admission::{Class, Readers};
+use crate::node::admission::Connection;
 use crate::node::long_read::STALL_MAX;
 use crate::node::{Failure, Invalid, Node, Permit, read_failure};
 use crate::spans;
@@ -60,17 +60,24 @@ pub async fn answer(node: &Node, mut query: Query, serializable: bool) -> Answer
     let view = view_for(node, &query, serializable).await?;
     let header = node.header(mutate(&mut query, serializable, view.revision()));
     let short = is_short(&view, &query)?;
-    let memory = match short {
-        true => None,
-        false => node.take_memory(Class::Read, cost::of_range(&view, &query, cost::PIECE_MAX)?).await?,
-    };
+    let estimate = if short { 0 } else { cost::of_range(&view, &query, cost::PIECE_MAX)? };
+    let mut memory = node.connection().take_for_response(estimate).await;
     let part = spans::part("read");
     let reading = READING.start();
-    let rows = move || view.range(&query);
-    let rows = if short { rows() } else { Box::pin(node.readers().blocking(rows)).await };
-    let rows = reading.end(rows.map_err(read_failure).and_then(|rows| Ok(rows?)))?;
+    let rows = move || Ok(view.range(&query)?.map(|rows| (cost::of_rows(&query, &rows), rows)));
+    let rows = if short { rows() } else { Box::pin(node.connection().blocking(rows)).await };
+    let (bytes, rows) = reading.end(rows.map_err(read_failure).and_then(|rows| Ok(rows?)))?;
     drop(part);
-    respond(node, Frame::new(&header, rows.more, rows.count), rows, short, memory).await
+    let frame = Frame::new(&header, rows.more, rows.count);
+    let len = frame.len(rows.encoded_len());
+    if len as u64 > ANSWER_BYTES_MAX {
+        return Err(Invalid::AnswerTooLong(len as u64).into());
+    }
+    match &mut memory {
+        Some(memory) => memory.resize(bytes),
+        None => memory = node.connection().take_for_response(bytes).await,
+    }
+    respond(node, frame, rows, short, memory).await
 }
 
 /// Reads the first key of a range, linearizably.
@@ -80,7 +87,7 @@ pub async fn first(node: &Node, query: Query) -> Result<(pb::ResponseHeader, Opt
     let reading = READING.start();
     let short = is_short(&view, &query)?;
     let read = move || first_of(&view, &query);
-    let kv = if short { read() } else { Box::pin(node.readers().blocking(read)).await };
+    let kv = if short { read() } else { Box::pin(node.connection().blocking(read)).await };
     let kv = reading.end(kv.map_err(read_failure).and_then(|kv| Ok(kv?)))?;
     Ok((header, kv))
 }
@@ -192,7 +199,7 @@ impl Frame {
     }
 }
 
-/// `memory`: what the read has taken. If that is nothing, a long response takes it here.
+/// `memory` was taken for the rows and the response.
 async fn respond(
     node: &Node,
     frame: Frame,
@@ -201,15 +208,9 @@ async fn respond(
     memory: Option<Permit>,
 ) -> Result<Response<Body>, Failure> {
     let len = frame.len(rows.encoded_len());
-    if len as u64 > ANSWER_BYTES_MAX {
-        return Err(Invalid::AnswerTooLong(len as u64).into());
-    }
-    let memory = match memory {
-        None => node.take_memory(Class::Read, len.min(cost::PIECE_MAX)).await?,
-        memory => memory,
-    };
     if len > cost::PIECE_MAX {
-        return Ok(stream(Pieces::new(pieces(node.readers(), memory, frame, rows, len))));
+        let pieces = pieces(Arc::clone(node.connection()), frame, rows, len);
+        return Ok(stream(Pieces::new(pieces)).map(|body| body.keeping(memory)));
     }
     let mut build = move || -> Result<Bytes, Failure> {
         let mut bytes = BytesMut::with_capacity(PREFIX_LEN + len);
@@ -218,21 +219,19 @@ async fn respond(
         debug_assert_eq!(bytes.len(), PREFIX_LEN + len, "the rows have the announced length");
         Ok(bytes.freeze())
     };
-    let message = if short { build() } else { Box::pin(node.readers().blocking(build)).await }?;
+    let message = if short { build() } else { Box::pin(node.connection().blocking(build)).await }?;
     Ok(reply_with(message, memory))
 }
 
-/// The message of a long response, in pieces. `memory` is dropped when the client has received the last one.
+/// The message of a long response, in pieces.
 fn pieces(
-    readers: Readers,
-    memory: Option<Permit>,
+    connection: Arc<Connection>,
     frame: Frame,
     rows: Rows,
     len: usize,
 ) -> impl futures::Stream<Item = Result<Bytes, Status>> {
     futures::stream::unfold(Next::Head(frame, rows), move |next| {
-        let _memory = &memory;
-        next_piece(next, readers.clone(), len)
+        next_piece(next, Arc::clone(&connection), len)
     })
 }
 
@@ -243,7 +242,11 @@ enum Next {
     End,
 }
 
-async fn next_piece(next: Next, readers: Readers, len: usize) -> Option<(Result<Bytes, Status>, Next)> {
+async fn next_piece(
+    next: Next,
+    connection: Arc<Connection>,
+    len: usize,
+) -> Option<(Result<Bytes, Status>, Next)> {
     match next {
         Next::Head(frame, rows) => {
             let mut bytes = BytesMut::with_capacity(PREFIX_LEN + frame.head.len());
@@ -259,7 +262,7 @@ async fn next_piece(next: Next, readers: Readers, len: usize) -> Option<(Result<
                 let piece = piece(&mut rows).map_err(read_failure);
                 (piece, rows)
             };
-            let (piece, rows) = readers.piece(read).await;
+            let (piece, rows) = connection.piece(read).await;
             match piece {
                 Ok(Some(piece)) => Some((Ok(piece), Next::Rows(frame, Expiring::new(rows, STALL_MAX)))),
                 Ok(None) if frame.tail.is_empty() => None,

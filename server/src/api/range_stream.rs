@@ -18,8 +18,7 @@ use super::interceptor::{AdmittedStream, Answer};
 use super::message::{PREFIX_LEN, put_prefix};
 use super::range::{Frame, parse, view_for};
 use super::trace;
-use crate::node::admission::Class;
-use crate::node::{Failure, Invalid, Node, Permit, read_failure};
+use crate::node::{Failure, Invalid, Node, read_failure};
 use crate::spans::Part;
 
 /// The number of keys in the first chunk.
@@ -38,7 +37,7 @@ pub async fn answer(request: pb::RangeRequest, admitted: AdmittedStream) -> Answ
     let target = node.settings().request_bytes_max;
     // Few chunks are larger than twice the target.
     let chunk_max = target.saturating_mul(2);
-    let memory = node.take_memory(Class::Read, cost::of_range(&view, &query, chunk_max)?).await?;
+    let memory = node.connection().take_for_response(cost::of_range(&view, &query, chunk_max)?).await;
     let header = node.header(view.revision());
     if query.revision <= 0 {
         query.revision = header.revision;
@@ -56,7 +55,7 @@ pub async fn answer(request: pb::RangeRequest, admitted: AdmittedStream) -> Answ
     };
     // The first chunk is read before the response begins. So a revision that cannot be read is an error of the call.
     let (first, rest) = chunks.next().await?;
-    Ok(stream(admitted.over(Pieces::new(messages(first, rest, memory)))))
+    Ok(stream(admitted.over(Pieces::new(messages(first, rest)))).map(|body| body.keeping(memory)))
 }
 
 /// Refuses sorting and filters, which only a range without a stream supports.
@@ -105,13 +104,13 @@ enum Chunk {
 impl Chunks {
     /// Reads the next chunk. Returns `None` with the last one.
     async fn next(mut self) -> Result<(Bytes, Option<Self>), Failure> {
-        let readers = self.node.readers();
+        let connection = std::sync::Arc::clone(self.node.connection());
         let read = move || {
             let mut bytes = 0;
             let chunk = self.read(&mut bytes);
             (chunk, self, bytes)
         };
-        let (chunk, chunks, bytes) = readers.piece(read).await;
+        let (chunk, chunks, bytes) = connection.piece(read).await;
         self = chunks;
         match chunk.map_err(read_failure)?? {
             Chunk::Last(message) => Ok((message, None)),
@@ -189,30 +188,23 @@ fn next_size(size: i64, bytes: usize, target: usize) -> i64 {
     size.max(1)
 }
 
-/// The messages of a stream. `memory` is dropped when the client has received the last one.
-fn messages(
-    first: Bytes,
-    rest: Option<Chunks>,
-    memory: Option<Permit>,
-) -> impl Stream<Item = Result<Bytes, Status>> {
+/// The messages of a stream.
+fn messages(first: Bytes, rest: Option<Chunks>) -> impl Stream<Item = Result<Bytes, Status>> {
     enum Next {
         Ready(Bytes, Option<Chunks>),
         Read(Chunks),
         End,
     }
-    futures::stream::unfold(Next::Ready(first, rest), move |next| {
-        let _memory = &memory;
-        async move {
-            let (message, rest) = match next {
-                Next::Ready(message, rest) => (message, rest),
-                Next::Read(chunks) => match chunks.next().await {
-                    Ok(read) => read,
-                    Err(failure) => return Some((Err(failure.into()), Next::End)),
-                },
-                Next::End => return None,
-            };
-            Some((Ok(message), rest.map_or(Next::End, Next::Read)))
-        }
+    futures::stream::unfold(Next::Ready(first, rest), move |next| async move {
+        let (message, rest) = match next {
+            Next::Ready(message, rest) => (message, rest),
+            Next::Read(chunks) => match chunks.next().await {
+                Ok(read) => read,
+                Err(failure) => return Some((Err(failure.into()), Next::End)),
+            },
+            Next::End => return None,
+        };
+        Some((Ok(message), rest.map_or(Next::End, Next::Read)))
     })
 }
 

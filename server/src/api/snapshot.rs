@@ -6,10 +6,9 @@
 //! receives, and stops when the client disconnects.
 //!
 //! There are only a few such threads. A call waits for one without blocking. While
-//! calls wait, a client that receives nothing for too long loses its thread.
+//! calls wait, a client that receives nothing loses its stream (`node::admission`).
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -23,7 +22,6 @@ use snapshot::bbolt::Plan;
 use snapshot::file::{DIGEST_LEN, Hasher};
 use state::Reader;
 use state::snapshot::{ExportError, Image};
-use tokio::sync::Semaphore;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Permit, Sender, channel};
 use tokio_stream::wrappers::ReceiverStream;
@@ -36,8 +34,8 @@ use super::interceptor::{Answer, Call};
 use super::message::framed;
 use crate::insight::INSIGHT;
 use crate::metrics::METRICS;
-use crate::node::Invalid;
 use crate::node::long_read::STALL_MAX;
+use crate::node::{Invalid, Node};
 use crate::shutdown::fatal;
 
 /// How many bytes of the file are in one message.
@@ -48,10 +46,6 @@ const CHUNKS_WAITING_MAX: usize = 32;
 const READERS_MAX: usize = 2;
 /// How often a waiting thread checks whether it should stop waiting.
 const POLL: Duration = Duration::from_millis(200);
-/// How many streams may have a thread. A stream that waits for its client needs little more than the thread.
-const THREADS_MAX: usize = 16;
-/// How long a client may receive nothing while calls wait for a thread. If none waits, the limit is [`STALL_MAX`].
-const STALL_MAX_WHILE_CALLS_WAIT: Duration = Duration::from_secs(30);
 /// A transfer is logged as slow after this time, or after the time that it needs at [`SLOW_BYTES_PER_SECOND`] if that
 /// is longer.
 const SLOW_MIN: Duration = Duration::from_secs(30);
@@ -59,9 +53,6 @@ const SLOW_BYTES_PER_SECOND: f64 = (100 << 20) as f64;
 
 static READ_PERMITS: LazyLock<ReadPermits> =
     LazyLock::new(|| ReadPermits { left: Mutex::new(READERS_MAX), freed: Condvar::new() });
-static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
-/// Calls that wait for a thread.
-static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 type Message = Result<pb::SnapshotResponse, Status>;
 type Messages = Sender<Message>;
@@ -73,17 +64,15 @@ pub async fn answer(call: &Call<'_>, message: Bytes) -> Answer {
     admitted.node().check(call.method().needs()).await?;
     // Starts when the body of the response is polled first. When the body is dropped, this also ends a call that waits
     // for a thread.
-    let messages = futures::stream::once(start(admitted.node().reader().clone())).try_flatten();
+    let messages = futures::stream::once(start(admitted.node().clone())).try_flatten();
     let framed = messages.map(|message: Message| message.map(|message| framed(&message)));
     Ok(stream(admitted.over(Pieces::new(framed))))
 }
 
 /// Waits until a thread is allowed, and starts it.
-async fn start(reader: Reader) -> Result<ReceiverStream<Message>, Status> {
-    let thread = {
-        let _waiting = Waiting::new();
-        THREADS.acquire().await.expect("nobody closes it")
-    };
+async fn start(node: Node) -> Result<ReceiverStream<Message>, Status> {
+    let thread = node.connection().snapshot_turn().await;
+    let reader = node.reader().clone();
     // One more than for data: the last place is for an error at the end.
     let (sender, receiver) = channel(CHUNKS_WAITING_MAX + 1);
     // Not from `crate::threads`: in a simulation all its work shares one thread, and this work blocks until the client
@@ -123,29 +112,9 @@ fn read(reader: &Reader, messages: &Messages) {
     }
 }
 
-/// Counts a call for as long as it waits for a thread.
-struct Waiting;
-
-impl Waiting {
-    fn new() -> Self {
-        WAITING.fetch_add(1, Ordering::Relaxed);
-        Self
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        WAITING.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// Waits until the queue has space. Returns `None` if the client has disconnected, or if it has received nothing for
-/// `stall_max` and its thread is `needed` for others.
-fn wait_for_space<'a, T>(
-    messages: &'a Sender<T>,
-    stall_max: Duration,
-    needed: &dyn Fn() -> bool,
-) -> Option<Permit<'a, T>> {
+/// Waits until the queue has space. Returns `None` if the client has disconnected, or has received nothing for
+/// `stall_max`.
+fn wait_for_space<T>(messages: &Sender<T>, stall_max: Duration) -> Option<Permit<'_, T>> {
     struct Unpark(Thread);
     impl Wake for Unpark {
         fn wake(self: Arc<Self>) {
@@ -158,7 +127,7 @@ fn wait_for_space<'a, T>(
     loop {
         match space.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(space) => return space.ok(),
-            Poll::Pending if started.elapsed() >= stall_max && needed() => return None,
+            Poll::Pending if started.elapsed() >= stall_max => return None,
             Poll::Pending => thread::park_timeout(POLL),
         }
     }
@@ -253,11 +222,7 @@ impl<'a> Sending<'a> {
             Err(TrySendError::Closed(_)) => return Err(ExportError::Unwanted),
             Err(TrySendError::Full(message)) => {
                 self.permit = None;
-                let since = Instant::now();
-                let needed = || WAITING.load(Ordering::Relaxed) > 0 || since.elapsed() >= STALL_MAX;
-                let space = wait_for_space(self.messages, STALL_MAX_WHILE_CALLS_WAIT, &needed);
-                let space = space.ok_or(ExportError::Unwanted)?;
-                space.send(message);
+                wait_for_space(self.messages, STALL_MAX).ok_or(ExportError::Unwanted)?.send(message);
             }
         }
         if self.started.elapsed() > self.slow_after {
@@ -334,22 +299,22 @@ mod tests {
         }
     }
 
-    /// Otherwise a few clients that receive nothing would prevent all other backups.
+    /// The view of a snapshot keeps deleted data on disk.
     #[test]
-    fn a_client_that_receives_nothing_loses_its_thread_to_others() {
+    fn a_client_that_receives_nothing_loses_its_thread() {
         let (sender, mut receiver) = channel(1);
         sender.try_send(1).expect("space for one");
-        assert!(wait_for_space(&sender, Duration::ZERO, &|| true).is_none());
+        assert!(wait_for_space(&sender, Duration::ZERO).is_none());
         let taking = thread::spawn(move || {
             assert_eq!(receiver.blocking_recv(), Some(1));
             receiver
         });
-        wait_for_space(&sender, Duration::ZERO, &|| false).expect("nobody else waits").send(2);
+        wait_for_space(&sender, Duration::MAX).expect("the client receives").send(2);
         let mut receiver = taking.join().expect("it took one");
         assert_eq!(receiver.try_recv(), Ok(2));
         sender.try_send(3).expect("space for one");
         drop(receiver);
-        assert!(wait_for_space(&sender, Duration::MAX, &|| true).is_none(), "the client has gone");
+        assert!(wait_for_space(&sender, Duration::MAX).is_none(), "the client has gone");
     }
 
     /// A thread that waits for its client must not prevent others from reading.

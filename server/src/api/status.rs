@@ -251,6 +251,20 @@ fn of_invalid(invalid: &Invalid) -> (Code, Cow<'static, str>) {
         Invalid::Malformed(detail) => {
             (Code::Internal, format!("grpc: error unmarshalling request: {detail}").into())
         }
+        Invalid::MessageFlag(flag) => {
+            (Code::Internal, format!("grpc: received unexpected payload format {flag}").into())
+        }
+        Invalid::NotPost(method) => (
+            Code::Internal,
+            format!("Received a HEADERS frame with :method {method:?} which should be POST").into(),
+        ),
+        Invalid::MalformedTimeout(problem) => {
+            (Code::Internal, format!("malformed grpc-timeout: {problem}").into())
+        }
+        Invalid::NotSent => (
+            Code::Unavailable,
+            "etcdserver: the client sent no part of the request for too long, try again".into(),
+        ),
         Invalid::Compressed(encoding) if encoding.is_empty() || encoding == "identity" => {
             (Code::Internal, "grpc: compressed flag set with identity or empty encoding".into())
         }

@@ -24,7 +24,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::Status;
 
 use self::requests::{Checked, Memory, create, requests};
-use super::body::{Pieces, RequestBody, stream};
+use super::body::{Pieces, stream};
 use super::interceptor::{Answer, Call};
 use super::message::{Messages, PREFIX_LEN, put_prefix};
 use super::status::ANSWER_BYTES_MAX;
@@ -52,7 +52,7 @@ const NO_WATCH: i64 = -1;
 ///
 /// # Errors
 /// If the stream is not admitted.
-pub fn watch(call: &Call<'_>, messages: Messages<RequestBody>) -> Answer {
+pub fn watch(call: &Call<'_>, messages: Messages) -> Answer {
     let admitted = call.admit_stream()?;
     let node = admitted.node().clone();
     let hub = node.hub().clone();

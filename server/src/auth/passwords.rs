@@ -1,7 +1,7 @@
 //! Hashes and checks passwords with bcrypt.
 //!
-//! One hash needs a tenth of a second of CPU time. So a few threads compute the hashes, with a low priority, and the
-//! number of waiting requests is limited. Many logins at once do not delay other requests.
+//! One hash needs a tenth of a second of CPU time. So a thread for every second core computes the hashes, and the number
+//! of waiting requests is limited. The threads have the usual priority: clients wait only a second or two for a login.
 
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -20,8 +20,6 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 /// The cost if the configured one is not allowed.
 const COST_DEFAULT: u32 = 10;
-/// How much lower the priority of the threads is. The lowest priority is 19.
-const NICE: i32 = 10;
 
 /// The reason why a password was not hashed or checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -68,6 +66,11 @@ impl Passwords {
             );
         }
         Self { cost: if allowed { cost } else { COST_DEFAULT }, jobs: OnceLock::new() }
+    }
+
+    /// The number of threads.
+    pub fn threads() -> usize {
+        thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
     }
 
     /// Hashes a new password. The hash contains its cost and a random salt.
@@ -118,24 +121,20 @@ fn failed(error: &BcryptError) -> PasswordError {
     PasswordError::Busy
 }
 
-/// Starts a thread for every second core. `None`: the system refuses all threads.
+/// Starts the threads. `None`: the system refuses all threads.
 fn start() -> Option<SyncSender<Job>> {
     let (sender, jobs) = sync_channel(WAITING_MAX);
     let jobs = Arc::new(Mutex::new(jobs));
-    let threads = thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     let start_one = |_| {
         let jobs = Arc::clone(&jobs);
         let thread = thread::Builder::new().name("passwords".into()).spawn(move || work(&jobs));
         thread.inspect_err(|error| warn!(%error, "cannot start a thread that checks passwords")).is_ok()
     };
-    let started = (0..threads).map(start_one).filter(|started| *started).count();
+    let started = (0..Passwords::threads()).map(start_one).filter(|started| *started).count();
     (started > 0).then_some(sender)
 }
 
 fn work(jobs: &Mutex<Receiver<Job>>) {
-    if let Err(error) = rustix::process::nice(NICE) {
-        warn!(%error, "cannot lower the priority of a thread that checks passwords");
-    }
     loop {
         // The lock is free again before the job runs.
         let job = jobs.lock().recv();

@@ -359,7 +359,7 @@ flags! {
         /// Bytes of memory for caches and write buffers.
         memory_budget: u64 = "268435456",
         /// Bytes of memory for open requests and their responses (0: a quarter of the machine's or container's memory,
-        /// negative: no limit). Further requests wait up to 30 seconds, or are refused.
+        /// negative: no limit). Further requests wait.
         request_memory: i64 = "0",
     }
     "Unsafe" {

@@ -62,6 +62,16 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 }
 
+/// The beginning of a client's text, for an error. Escapes would make the whole text many times as long.
+struct Quoted<'a>(&'a str);
+
+impl fmt::Display for Quoted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown = crate::audit::shortened(self.0);
+        write!(f, "{shown:?}{}", if shown.len() < self.0.len() { "…" } else { "" })
+    }
+}
+
 /// Appends a field with its value. Returns false if the value is `null`, which means that the field is not set.
 struct Value<'a> {
     field: &'static Field,
@@ -161,7 +171,7 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<bool, E> {
-        self.single(format_args!("{value:?}"))?;
+        self.single(Quoted(value))?;
         match self.field.kind {
             Kind::String => self.put_bytes(value.as_bytes()),
             Kind::Bytes => {
@@ -175,7 +185,7 @@ impl<'de> Visitor<'de> for Value<'_> {
             }
             _ => match integer(value) {
                 Some(number) => return self.put_integer(number),
-                None => return Err(self.invalid(format_args!("{value:?}"))),
+                None => return Err(self.invalid(Quoted(value))),
             },
         }
         Ok(true)

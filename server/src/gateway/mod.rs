@@ -19,7 +19,6 @@ mod websocket;
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, stream};
@@ -28,21 +27,20 @@ use http::header::{
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, request};
 use http_body::Frame;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
 use proto::schema;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use crate::api::{self, Body, BoxError, Client, RequestBody, put_prefix};
+use crate::api::{self, Body, BoxError, Client, Intake, RequestBody, put_prefix};
 use crate::http::plain_error;
+use crate::node::Permit;
 use objects::Objects;
 
 /// The old name of [`PREFIX`], which still works.
 const OLD_PREFIX: &str = "/v3beta/";
 /// All paths of the gateway begin with this.
 const PREFIX: &str = "/v3/";
-/// A longer time limit counts as none.
-const DEADLINE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// The prefix of headers that become metadata of the gRPC request.
 const METADATA: &str = "grpc-metadata-";
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -91,10 +89,7 @@ pub async fn answer(request: Request<RequestBody>, service: &Arc<api::Service>) 
 }
 
 /// Answers a request, whose body may also come from a WebSocket.
-async fn respond<B>(request: Request<B>, service: &api::Service) -> Response<Body>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+async fn respond(request: Request<RequestBody>, service: &api::Service) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let refusal = match find(&parts) {
         Ok(method) => match call(method, &parts, body, service).await {
@@ -128,22 +123,22 @@ fn find(parts: &request::Parts) -> Result<&'static schema::Method, Status> {
 }
 
 /// Converts a request, calls the gRPC method, and converts its response.
-async fn call<B>(
+async fn call(
     method: &'static schema::Method,
     parts: &request::Parts,
-    body: B,
+    body: RequestBody,
     service: &api::Service,
-) -> Result<Response<Body>, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+) -> Result<Response<Body>, Status> {
     let deadline = deadline(&parts.headers)?;
-    let objects = Objects::new(body, json_bytes_max(service));
-    let body = match method.streams_requests {
-        true => messages(method, objects).await?,
+    let len = parts.headers.get(CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
+    let body = Intake::new(body, Some(Arc::clone(service.connection())));
+    let objects = Objects::new(body, len, json_bytes_max(service));
+    let (body, _memory) = match method.streams_requests {
+        true => (messages(method, objects).await?, None),
         false => message(method, objects).await?,
     };
     let mut request = Request::new(body);
+    *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(method.path);
     *request.headers_mut() = metadata(&parts.headers);
     if let Some(client) = parts.extensions.get::<Client>() {
@@ -165,31 +160,28 @@ where
 }
 
 /// The body of a gRPC request with one message. An empty JSON body is a message without fields. Only the first JSON
-/// object is used.
-async fn message<B>(method: &schema::Method, mut objects: Objects<B>) -> Result<RequestBody, Status>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-{
+/// object is used. Returns also its memory.
+async fn message(
+    method: &schema::Method,
+    mut objects: Objects,
+) -> Result<(RequestBody, Option<Permit>), Status> {
     let object = objects.next().await;
     // A response before the end of the body would break the connection of some clients.
-    objects.skip_rest().await?;
+    let memory = objects.skip_rest().await?;
     let message = encode(method, &object.unwrap_or(Ok(Bytes::from_static(b"{}")))?)?;
-    Ok(RequestBody::Converted(Full::new(message).map_err(Into::into).boxed_unsync()))
+    Ok((RequestBody::converted(stream::once(ready(Ok(message)))), memory))
 }
 
 /// The body of a gRPC request with a message for each JSON object. If the first object is invalid, the request fails;
 /// etcd sends no response. A later invalid object ends the request stream, as in etcd.
-async fn messages<B>(method: &'static schema::Method, mut objects: Objects<B>) -> Result<RequestBody, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-{
+async fn messages(method: &'static schema::Method, mut objects: Objects) -> Result<RequestBody, Status> {
     let first =
         objects.next().await.unwrap_or_else(|| Err(Status::invalid_argument("the request is empty")))?;
     let first = encode(method, &first)?;
     let others = stream::unfold(Some(objects), move |objects| async move {
         let mut objects = objects?;
         match objects.next().await?.and_then(|object| encode(method, &object)) {
-            Ok(message) => Some((Ok(Frame::data(message)), Some(objects))),
+            Ok(message) => Some((Ok(message), Some(objects))),
             // The client has disconnected, so the call ends, too.
             Err(disconnected) if disconnected.code() == Code::Cancelled => {
                 Some((Err(BoxError::from(disconnected)), None))
@@ -200,8 +192,7 @@ where
             }
         }
     });
-    let messages = stream::once(ready(Ok(Frame::data(first)))).chain(others);
-    Ok(RequestBody::Converted(StreamBody::new(messages).boxed_unsync()))
+    Ok(RequestBody::converted(stream::once(ready(Ok(first))).chain(others)))
 }
 
 /// A gRPC message with its prefix.
@@ -231,30 +222,16 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
 
 /// The time until which the client waits, from the header `Grpc-Timeout`.
 fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
-    let Some(text) = headers.get("grpc-timeout") else { return Ok(None) };
-    let parse = || {
-        let text = text.to_str().ok()?;
-        let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-        let number: u64 = digits.parse().ok()?;
-        Some(match unit {
-            "H" => Duration::from_secs(number.saturating_mul(60 * 60)),
-            "M" => Duration::from_secs(number.saturating_mul(60)),
-            "S" => Duration::from_secs(number),
-            "m" => Duration::from_millis(number),
-            "u" => Duration::from_micros(number),
-            "n" => Duration::from_nanos(number),
-            _ => return None,
-        })
-    };
+    let Some(text) = headers.get(api::deadline::GRPC_TIMEOUT) else { return Ok(None) };
     let invalid = || {
         Status::invalid_argument(format!(
             "invalid grpc-timeout: {}",
             String::from_utf8_lossy(text.as_bytes())
         ))
     };
-    let limit = parse().ok_or_else(invalid)?;
-    // As in etcd, zero means no limit. tokio panics at deadlines near the end of `Instant`.
-    Ok((!limit.is_zero() && limit < DEADLINE_MAX).then(|| Instant::now() + limit))
+    let limit = api::deadline::parse(text.as_bytes()).ok_or_else(invalid)?;
+    // As in etcd, zero means no limit.
+    Ok(api::deadline::after(Instant::now(), limit).filter(|_| !limit.is_zero()))
 }
 
 async fn within<F: Future>(deadline: Option<Instant>, future: F) -> Result<F::Output, Status> {
@@ -386,6 +363,8 @@ fn http_status(code: Code) -> StatusCode {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

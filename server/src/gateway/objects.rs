@@ -1,13 +1,16 @@
 //! Splits the body of a request into JSON objects. They may follow each other with or without spaces.
 
 use bytes::{Buf, Bytes, BytesMut};
-use http_body::Body;
-use http_body_util::BodyExt;
 use tonic::Status;
 
+use crate::api::Intake;
+use crate::node::{Invalid, Permit};
+
 /// Reads objects from a body.
-pub struct Objects<B> {
-    body: B,
+pub struct Objects {
+    body: Intake,
+    /// The memory of the last object.
+    memory: Option<Permit>,
     received: BytesMut,
     /// How many of the received bytes are already parsed.
     parsed: usize,
@@ -17,13 +20,17 @@ pub struct Objects<B> {
     after_backslash: bool,
     /// The longest object, in bytes.
     limit: usize,
+    /// The length of the body, if it is known.
+    body_len: Option<usize>,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Objects<B> {
+impl Objects {
     /// Reads objects of at most `limit` bytes.
-    pub fn new(body: B, limit: usize) -> Self {
+    pub fn new(body: Intake, body_len: Option<usize>, limit: usize) -> Self {
         Self {
             body,
+            body_len,
+            memory: None,
             received: BytesMut::new(),
             parsed: 0,
             depth: 0,
@@ -39,19 +46,23 @@ impl<B: Body<Data = Bytes> + Unpin> Objects<B> {
     /// When something else than an object follows, the object is too long, or the body ends within it. With the code
     /// `Cancelled` when the client disconnects.
     pub async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        self.memory = None;
         loop {
             if let Some(object) = self.take().transpose() {
+                self.memory = self.body.finish(object.as_ref().map_or(0, Bytes::len));
                 return Some(object);
             }
             if self.received.len() > self.limit {
                 let text = format!("the JSON text of a request is longer than {} bytes", self.limit);
                 return Some(Err(Status::resource_exhausted(text)));
             }
-            match self.body.frame().await {
-                Some(Ok(frame)) => self.received.extend_from_slice(&frame.into_data().unwrap_or_default()),
-                Some(Err(_)) => return Some(Err(disconnected())),
-                None if self.received.is_empty() => return None,
-                None => {
+            let len = self.body_len.map_or(self.limit, |len| len.min(self.limit));
+            self.body.admit(self.received.len(), len, len).await;
+            match self.body.read().await {
+                Ok(Some(data)) => self.received.extend_from_slice(&data),
+                Err(invalid) => return Some(Err(broken(invalid))),
+                Ok(None) if self.received.is_empty() => return None,
+                Ok(None) => {
                     return Some(Err(Status::invalid_argument(
                         "invalid JSON: the body ends within an object",
                     )));
@@ -60,16 +71,16 @@ impl<B: Body<Data = Bytes> + Unpin> Objects<B> {
         }
     }
 
-    /// Reads the rest of the body and ignores it.
+    /// Reads the rest of the body and ignores it. Returns the memory of the last object.
     ///
     /// # Errors
     /// When the client disconnects.
-    pub async fn skip_rest(&mut self) -> Result<(), Status> {
+    pub async fn skip_rest(mut self) -> Result<Option<Permit>, Status> {
         self.received = BytesMut::new();
-        while let Some(frame) = self.body.frame().await {
-            frame.map_err(|_| disconnected())?;
-        }
-        Ok(())
+        // A client that never ends the body must not keep the memory.
+        self.body.keep(self.memory.take());
+        while self.body.read().await.map_err(broken)?.is_some() {}
+        Ok(self.body.release())
     }
 
     /// Returns the next object if all its bytes have arrived.
@@ -104,23 +115,25 @@ impl<B: Body<Data = Bytes> + Unpin> Objects<B> {
 }
 
 /// The error for a body that has no end.
-fn disconnected() -> Status {
-    Status::cancelled("the client disconnected before the end of its request")
+fn broken(invalid: Invalid) -> Status {
+    match invalid {
+        Invalid::Truncated => Status::cancelled("the client disconnected before the end of its request"),
+        other => other.into(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
-    use http_body::Frame;
-    use http_body_util::StreamBody;
-
     use super::*;
+    use crate::api::{BoxError, RequestBody};
+
+    fn objects(pieces: Vec<Result<Bytes, BoxError>>, limit: usize) -> Objects {
+        Objects::new(Intake::new(RequestBody::converted(futures::stream::iter(pieces)), None), None, limit)
+    }
 
     async fn read(text: &str, piece: usize, limit: usize) -> Vec<Result<String, String>> {
-        let pieces: Vec<_> = text.as_bytes().chunks(piece).map(Bytes::copy_from_slice).collect();
-        let frames = pieces.into_iter().map(|piece| Ok::<_, Infallible>(Frame::data(piece)));
-        let mut objects = Objects::new(StreamBody::new(futures::stream::iter(frames)), limit);
+        let pieces = text.as_bytes().chunks(piece).map(|piece| Ok(Bytes::copy_from_slice(piece)));
+        let mut objects = objects(pieces.collect(), limit);
         let mut read = Vec::new();
         while let Some(object) = objects.next().await {
             let failed = object.is_err();
@@ -152,8 +165,7 @@ mod tests {
     /// Regression: a request that broke off before its first byte was executed without fields.
     #[tokio::test]
     async fn a_client_that_disconnects_has_sent_no_request() {
-        let pieces = [Ok(Frame::data(Bytes::from_static(b"{}"))), Err(std::io::ErrorKind::ConnectionReset)];
-        let mut objects = Objects::new(StreamBody::new(futures::stream::iter(pieces)), 9);
+        let mut objects = objects(vec![Ok("{}".into()), Err("connection reset".into())], 9);
         assert_eq!(objects.next().await.expect("an object").expect("valid"), "{}");
         assert_eq!(
             objects.next().await.expect("an error").expect_err("no end").code(),

@@ -4,7 +4,6 @@
 //! cannot set the header `Authorization` for a WebSocket. So the token is in the sub-protocol `Bearer, TOKEN` or in the
 //! cookie `token` (as in etcd 3.7, which uses grpc-websocket-proxy).
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -16,8 +15,7 @@ use http::header::{
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
@@ -109,8 +107,8 @@ async fn serve(
     let has_one_message = find(&parts).is_ok_and(|method| !method.streams_requests);
     // The client must wait while a message is not used yet.
     let (received, messages) = mpsc::channel(1);
-    let messages = ReceiverStream::new(messages).map(|message| Ok::<_, Infallible>(Frame::data(message)));
-    let request = Request::from_parts(parts, StreamBody::new(messages));
+    let messages = ReceiverStream::new(messages).map(Ok);
+    let request = Request::from_parts(parts, RequestBody::converted(messages));
 
     let read = async move {
         let mut received = Some(received);

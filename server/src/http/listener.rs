@@ -17,7 +17,7 @@ use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::{debug, warn};
 
-use super::{HttpContext, handle};
+use super::{CommonName, HttpContext, handle};
 use crate::descriptors::Caller;
 use crate::listen::{
     Accepted, AsyncListener, FirstRequest, HEAD_BYTES_MAX, Listener, OpeningTimeout, Stream,
@@ -64,9 +64,12 @@ async fn serve_connection(accepted: Accepted, context: HttpContext, acceptor: Op
     };
     let first_request = stream.first_request();
     match acceptor {
-        None => serve_http(stream, first_request, remote, context, false).await,
+        None => serve_http(stream, first_request, remote, None, context, false).await,
         Some(acceptor) => match acceptor.accept(stream, remote).await {
-            Ok(stream) => serve_http(stream, first_request, remote, context, true).await,
+            Ok(stream) => {
+                let name = acceptor.common_name(&stream).map(CommonName);
+                serve_http(stream, first_request, remote, name, context, true).await;
+            }
             Err(rejected) => rejected.log("metrics", remote),
         },
     }
@@ -76,6 +79,7 @@ async fn serve_http<S>(
     stream: S,
     first_request: FirstRequest,
     remote: Option<SocketAddr>,
+    name: Option<CommonName>,
     context: HttpContext,
     encrypted: bool,
 ) where
@@ -85,6 +89,9 @@ async fn serve_http<S>(
         first_request.arrived();
         if let Some(remote) = remote {
             request.extensions_mut().insert(remote);
+        }
+        if let Some(name) = &name {
+            request.extensions_mut().insert(name.clone());
         }
         let context = context.clone();
         async move { Ok::<_, Infallible>(handle(request, &context, encrypted).await) }

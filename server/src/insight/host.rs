@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use proto::insight::Certificate;
+use proto::insight::{Certificate, PeerPort};
+use state::Reader;
 use tokio::sync::watch;
+use tracing::warn;
 
 use super::INSIGHT;
 use super::history::INTERVAL_SECONDS;
 use crate::raft::Raft;
 use crate::shutdown::stopped;
 use crate::threads;
-use crate::tls::CertificateFile;
+use crate::tls::{CertificateFile, PeerAccess};
 
 /// The files of a member whose host is observed.
 #[derive(Debug)]
@@ -21,6 +23,8 @@ pub struct Host {
     pub data_dir: PathBuf,
     /// The certificates.
     pub certificates: Vec<CertificateFile>,
+    /// The access to the peer port.
+    pub peer_access: PeerAccess,
 }
 
 /// The last known condition of the disk and the certificates.
@@ -32,6 +36,8 @@ pub struct Condition {
     pub disk_bytes: u64,
     /// The certificates that could be read.
     pub certificates: Vec<Certificate>,
+    /// Whether clients can use the peer port.
+    pub peer_port: PeerPort,
 }
 
 impl Host {
@@ -52,6 +58,7 @@ impl Host {
             disk_free_bytes: disk.as_ref().map_or(0, |disk| disk.f_bavail * disk.f_frsize),
             disk_bytes: disk.as_ref().map_or(0, |disk| disk.f_blocks * disk.f_frsize),
             certificates: self.certificates.iter().filter_map(certificate).collect(),
+            peer_port: self.peer_access.check(),
         }
     }
 }
@@ -62,9 +69,10 @@ pub fn unix_time() -> Duration {
 }
 
 /// Records the load and the condition of the host at regular intervals, until the member stops.
-pub async fn run(host: Host, raft: Raft, mut stop: watch::Receiver<bool>) {
+pub async fn run(host: Host, raft: Raft, reader: Reader, mut stop: watch::Receiver<bool>) {
     let host = Arc::new(host);
     let mut reading: Option<tokio::task::JoinHandle<()>> = None;
+    let mut has_warned = false;
     loop {
         // A disk that hangs must not stop the loop. Until it answers, the last known condition stays.
         if reading.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
@@ -81,5 +89,14 @@ pub async fn run(host: Host, raft: Raft, mut stop: watch::Receiver<bool>) {
             () = stopped(&mut stop) => return,
         }
         INSIGHT.history.record(end, &raft.status());
+        let peer_port = INSIGHT.condition.lock().peer_port;
+        let is_open = reader.auth_enabled() && peer_port != PeerPort::Closed;
+        if is_open && !has_warned {
+            warn!(
+                reason = peer_port.as_str_name(),
+                "authentication is on, but clients can bypass it through the peer port; run `etcdctl doctor`"
+            );
+        }
+        has_warned = is_open;
     }
 }

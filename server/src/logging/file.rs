@@ -35,9 +35,27 @@ impl LogFile {
         self.file.metadata().map_or(0, |metadata| metadata.len())
     }
 
-    /// Writes a line.
+    /// Writes a line. If the disk takes only its beginning, that is removed: it would spoil the next line.
     pub fn write(&mut self, line: &str) -> io::Result<()> {
-        self.file.write_all(line.as_bytes())
+        let mut rest = line.as_bytes();
+        while !rest.is_empty() {
+            match self.file.write(rest) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => rest = &rest[written..],
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => {
+                    let written = (line.len() - rest.len()) as u64;
+                    if written > 0
+                        && let Ok(metadata) = self.file.metadata()
+                    {
+                        // A pipe cannot be shortened.
+                        self.file.set_len(metadata.len().saturating_sub(written)).ok();
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn is_at_path(&self, ours: &Metadata) -> bool {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use proto::authpb::Permission;
 use proto::command::Caller;
+use proto::command::command::Op;
 use state::KeyRange;
 use state::auth::{Access, AuthError, Users};
 use state::mvcc::View;
@@ -93,15 +94,46 @@ impl Node {
     ///
     /// Users and roles may change before the entry is applied. Then all members refuse it, and it changes nothing. So it
     /// is proposed again with the new revision, unless the client's token names the old one.
-    pub(super) async fn propose_by_caller(&self, command: Encoded) -> Result<Applied, Failure> {
+    pub(super) async fn propose_by_caller(&self, mut command: Encoded) -> Result<Applied, Failure> {
         loop {
-            let caller = self.caller().await?;
+            let caller = match command.caller.take() {
+                Some(caller) => *caller,
+                None => self.caller().await?,
+            };
             let applied = self.submit(command.clone().by(&caller)).await;
             let is_old = applied.as_ref().err() == Some(&AuthError::OldRevision.into());
             if !is_old || self.caller().await?.revision == caller.revision {
                 return applied;
             }
         }
+    }
+
+    /// Refuses a write for which the client lacks the rights, before it costs a log entry. `op` is the decoded command.
+    /// The state machine still checks each write that passes.
+    ///
+    /// # Errors
+    /// The error that the proposal would have.
+    pub async fn authorize(&self, command: &mut Encoded, op: &Op) -> Result<(), Failure> {
+        if self.auth_enabled() {
+            command.caller = Some(Box::pin(self.authorized(command.size(), op)).await?.into());
+        }
+        Ok(())
+    }
+
+    async fn authorized(&self, size: usize, op: &Op) -> Result<Caller, Failure> {
+        let users = self.reader().users();
+        let caller = self.caller_among(&users).await?;
+        if size > self.settings().request_bytes_max {
+            return Err(Invalid::TooLarge.into());
+        }
+        // The state machine reports an alarm before missing rights.
+        if users.check_command(&caller, op).is_ok() || !self.reader().alarms().is_empty() {
+            return Ok(caller);
+        }
+        // This member may not have applied a new right yet.
+        let (users, caller) = self.latest_users().await?;
+        users.check_command(&caller, op)?;
+        Ok(caller)
     }
 
     /// Proposes a command of the member itself, which needs no rights.

@@ -1,144 +1,109 @@
 //! Limits the memory for requests and their responses (`--request-memory`), and divides it fairly between connections.
 //!
-//! Each connection may always have 256 short requests open. These take nothing that others could need, so they never
-//! wait. Further ones, and requests with long responses, take their memory from the pool of their [`Class`]. If there
-//! is none, they wait, and are refused after 30 seconds. `decisions/0020-admission.md` names all limits for memory.
+//! ```text
+//!   stream ─► long message ─► long response        a request takes memory in this order, so waiting never forms a cycle
+//!   Short     Message         Read
+//! ```
 //!
-//! A request waits only after the member has read its message. Otherwise the message would fill the window of the
-//! connection, and other requests could not send theirs. So long messages and new watches never wait. Each connection
-//! has a reserve for them. Beyond it, they take their memory from a pool at once, or are refused.
+//! A request that gets no memory waits, and flow control stops its client meanwhile. While requests wait, the streams
+//! that take nothing are reset. Only a watch cannot wait: nothing else would free its memory. `decisions/0020-admission.md`
+//! names all limits for memory.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use prometheus::{IntCounter, IntGauge};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use http2::Space;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use super::pool::{Asked, Permit, Pool};
-use super::{Failure, Invalid, Node, long_read};
+use super::pool::{Demand, Gauges, Permit, Pool};
+use super::{Invalid, Node, long_read};
+use crate::auth::Passwords;
 use crate::metrics::METRICS;
-use crate::stages::{self, Stage};
 
-/// A request and a response up to this length are short, in bytes.
+/// A message up to this length is short, in bytes. It counts as a part of its stream.
 pub const SHORT_BYTES: usize = 16 << 10;
-/// The number of short requests that each connection may always have open.
-const SHORT_REQUESTS: usize = 256;
-/// The memory that each further short request takes.
-const SHORT_REQUEST_BYTES: usize = 8 << 10;
+/// Each connection may always have this many bytes of long messages, and as many of long responses.
+const MODEST_BYTES: usize = 64 << 10;
+/// Each connection may always have this many bytes of streams, and as many of watches.
+const MODEST_LASTING_BYTES: usize = 256 << 10;
+/// Streams and watches may last for days. So one connection may have this many times the free memory for them.
+const LASTING_PER_FREE: usize = 7;
+/// A connection whose streams have fewer bytes is only asked to open no further ones. They are not refused.
+const REFUSED_FROM_BYTES: usize = 4 << 20;
+/// The memory of a watch without its keys, in bytes.
+const WATCH_BYTES: usize = 640;
+/// How long a client may take nothing while other connections wait: a repeated TCP segment and some round trips of 300 ms.
+const STALL_MAX: Duration = Duration::from_secs(2);
+/// The same limit while only its own requests wait. These may belong to other clients of a proxy.
+const OWN_STALL_MAX: Duration = Duration::from_secs(8);
 /// The number of pieces of long responses that one connection reads at the same time. On 2 cores, four are hardly faster,
 /// and short requests wait twice as long for a processor.
 const PIECES_MAX: usize = 2;
-/// The bytes of long messages that each connection may always have open: 42 puts of the largest default size.
-const MESSAGE_RESERVE: usize = 64 << 20;
-/// The bytes that the watches of each connection may always have: more than 20,000 watches.
-const WATCH_RESERVE: usize = 16 << 20;
-/// The memory of a watch without its keys, in bytes.
-const WATCH_BYTES: usize = 640;
-/// How long a request waits for memory.
-const WAIT_MAX: Duration = Duration::from_secs(30);
-/// The number of requests of one connection and one class that may wait at the same time.
-const WAITING_MAX: usize = 10_000;
+/// How many snapshot streams may have a thread. A stream that waits for its client needs little more than the thread.
+const SNAPSHOTS_MAX: usize = 16;
 
-/// The kinds of requests. Each one has its own part of the memory. So long lists cannot stop writes.
+/// The uses of memory. Each one has its own part. So long lists cannot stop writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
-    /// Short requests, beyond those that are always allowed.
+    /// Open streams, with their headers, their unread data and their short messages.
     Short,
-    /// Requests with long responses.
+    /// Long responses, and decoded transactions.
     Read,
-    /// Requests with long messages, beyond the reserve of their connection.
+    /// Long messages of requests.
     Message,
-    /// Watches, beyond the reserve of their connection.
+    /// Watches.
     Watch,
 }
 
-/// The classes, with their names in the metrics and their parts of the memory, in eighths.
-const CLASSES: [(Class, &str, usize); 4] = [
-    (Class::Short, "short", 2),
-    (Class::Read, "read", 4),
-    (Class::Message, "message", 1),
-    (Class::Watch, "watch", 1),
+/// The classes: their names in the metrics, their parts of the memory in eighths, and their least size in bytes.
+const CLASSES: [(Class, &str, usize, usize); 4] = [
+    (Class::Short, "short", 2, 16 << 20),
+    (Class::Read, "read", 3, 1),
+    (Class::Message, "message", 1, 1),
+    (Class::Watch, "watch", 2, 32 << 20),
 ];
 
-/// The memory for all requests.
-pub(super) struct Memory([Budget; CLASSES.len()]);
-
-/// The memory for one class.
-struct Budget {
-    pool: Arc<Pool>,
-    waiting: IntGauge,
-    refused: IntCounter,
+/// The memory and the threads that all connections share.
+pub(super) struct Pools {
+    memory: [Arc<Pool>; CLASSES.len()],
+    snapshots: Arc<Pool>,
+    passwords: Arc<Pool>,
 }
 
-impl Memory {
+impl Pools {
     /// Divides this number of bytes between the classes.
-    pub(super) fn new(bytes: usize) -> Self {
-        Self(CLASSES.map(|(_, name, eighths)| {
+    pub(super) fn new(bytes: usize) -> Arc<Self> {
+        let memory = CLASSES.map(|(_, name, eighths, least)| {
             let taken = METRICS.own.request_bytes.with_label_values(&[name]);
-            Budget {
-                pool: Pool::new(bytes / 8 * eighths, WAITING_MAX, Some(taken)),
-                waiting: METRICS.own.requests_waiting.with_label_values(&[name]),
-                refused: METRICS.own.requests_refused.with_label_values(&[name]),
-            }
-        }))
+            let waiting = METRICS.own.requests_waiting.with_label_values(&[name]);
+            METRICS.own.requests_refused.with_label_values(&[name]);
+            Pool::new(least.max(bytes / 8 * eighths), MODEST_BYTES, Some(Gauges { taken, waiting }))
+        });
+        let (snapshots, passwords) =
+            (Pool::of_threads(SNAPSHOTS_MAX), Pool::of_threads(Passwords::threads()));
+        Arc::new(Self { memory, snapshots, passwords })
+    }
+
+    fn of(&self, class: Class) -> &Arc<Pool> {
+        &self.memory[class as usize]
+    }
+
+    /// The number of requests that wait for memory, and for how long the oldest one has waited.
+    pub(super) fn waiting(&self) -> (usize, Duration) {
+        let waiting = self.memory.iter().map(|pool| pool.waiting());
+        waiting.fold(Default::default(), |(sum, longest), (count, time)| (sum + count, time.max(longest)))
     }
 }
 
-impl Budget {
-    async fn take(&self, connection: u64, bytes: usize) -> Result<Permit, Failure> {
-        let granted = match self.pool.ask(connection, bytes) {
-            Asked::Taken(permit) => return Ok(permit),
-            Asked::Waits(turn) => {
-                let _waiting = Waiting::new(&self.waiting);
-                queued(timeout(WAIT_MAX, turn)).await.ok().flatten()
-            }
-            Asked::Refused => None,
-        };
-        Ok(granted.ok_or_else(|| self.refuse())?)
-    }
-
-    fn refuse(&self) -> Invalid {
-        self.refused.inc();
-        Invalid::NoMemory
-    }
-}
-
-/// Waits for a turn, and counts the time for the current request.
-async fn queued<T>(turn: impl Future<Output = T>) -> T {
-    stages::enter(Stage::Queue);
-    let granted = turn.await;
-    stages::enter(Stage::Handling);
-    granted
-}
-
-/// Counts a request while it waits.
-struct Waiting<'a>(&'a IntGauge);
-
-impl<'a> Waiting<'a> {
-    fn new(gauge: &'a IntGauge) -> Self {
-        gauge.inc();
-        Self(gauge)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
-}
-
-/// A connection of a client.
-pub(super) struct Connection {
+/// The share of one client's connection.
+pub struct Connection {
     /// Different for each connection of this process.
     id: u64,
-    /// The number of open requests.
-    requests: AtomicUsize,
-    /// The free bytes of [`MESSAGE_RESERVE`].
-    messages: Arc<Semaphore>,
-    /// The free bytes of [`WATCH_RESERVE`].
-    watches: Arc<Semaphore>,
+    pools: Arc<Pools>,
+    /// The memory of its streams.
+    streams: Mutex<Permit>,
     /// The free turns of [`PIECES_MAX`].
     pieces: Arc<Semaphore>,
     /// The threads for long reads of the thread that serves this connection.
@@ -146,118 +111,68 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(readers: Arc<Pool>) -> Arc<Self> {
+    /// The first connection of a thread.
+    pub(super) fn first(pools: Arc<Pools>) -> Arc<Self> {
+        Self::new(pools, Pool::of_threads(long_read::LISTS_MAX))
+    }
+
+    /// Another connection of the same thread.
+    pub(super) fn next(&self) -> Arc<Self> {
+        Self::new(Arc::clone(&self.pools), Arc::clone(&self.readers))
+    }
+
+    fn new(pools: Arc<Pools>, readers: Arc<Pool>) -> Arc<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Arc::new(Self {
-            id: NEXT.fetch_add(1, Ordering::Relaxed),
-            requests: AtomicUsize::new(0),
-            messages: Arc::new(Semaphore::new(MESSAGE_RESERVE)),
-            watches: Arc::new(Semaphore::new(WATCH_RESERVE)),
-            pieces: Arc::new(Semaphore::new(PIECES_MAX)),
-            readers,
-        })
+        let id = NEXT.fetch_add(1, Ordering::Relaxed);
+        let streams = Mutex::new(pools.of(Class::Short).book(id, 0));
+        Arc::new(Self { id, pools, streams, pieces: Arc::new(Semaphore::new(PIECES_MAX)), readers })
     }
 
-    pub(super) fn readers(&self) -> &Arc<Pool> {
-        &self.readers
-    }
-}
-
-/// An open request. Keep it until the client has received the response.
-pub struct OpenRequest {
-    connection: Arc<Connection>,
-    _memory: Option<Permit>,
-}
-
-impl Drop for OpenRequest {
-    fn drop(&mut self) {
-        self.connection.requests.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// The memory of a long message or of a watch. It is free again when this value is dropped.
-pub enum Held {
-    /// A part of the connection's reserve.
-    Reserved(OwnedSemaphorePermit),
-    /// A part of the pool that all connections share.
-    Shared(Permit),
-}
-
-impl Node {
-    /// Counts a new request. If the connection has too many and `may_wait` is true, it first needs memory.
-    ///
-    /// # Errors
-    /// [`Invalid::NoMemory`]
-    pub async fn open_request(&self, may_wait: bool) -> Result<OpenRequest, Failure> {
-        let others = self.connection.requests.fetch_add(1, Ordering::Relaxed);
-        let mut request = OpenRequest { connection: Arc::clone(&self.connection), _memory: None };
-        if others >= SHORT_REQUESTS && may_wait {
-            let memory = self.budget(Class::Short).take(self.connection.id, SHORT_REQUEST_BYTES);
-            request._memory = Some(Box::pin(memory).await?);
-        }
-        Ok(request)
+    /// Takes memory until the returned value is dropped. Waits if there is none.
+    pub async fn take(&self, class: Class, bytes: usize) -> Permit {
+        // Boxed, so that the future of a short request stays small.
+        Box::pin(self.pools.of(class).take(self.id, bytes)).await
     }
 
-    /// Takes memory for a long response, until the returned value is dropped. Waits if there is none. Returns `None` if
-    /// the response is short.
-    ///
-    /// # Errors
-    /// [`Invalid::NoMemory`]
-    pub async fn take_memory(&self, class: Class, bytes: usize) -> Result<Option<Permit>, Failure> {
-        if bytes <= SHORT_BYTES {
-            return Ok(None);
-        }
-        Box::pin(self.budget(class).take(self.connection.id, bytes)).await.map(Some)
+    /// Like [`Connection::take`], for a response. Returns `None` if the response is short.
+    pub async fn take_for_response(&self, bytes: usize) -> Option<Permit> {
+        if bytes > SHORT_BYTES { Some(self.take(Class::Read, bytes).await) } else { None }
     }
 
-    /// Takes the memory for a long message of this length in bytes, without waiting.
-    ///
-    /// # Errors
-    /// [`Invalid::NoMemory`]
-    pub fn hold_message(&self, bytes: usize) -> Result<Held, Invalid> {
-        // `--max-request-bytes` may allow more than the reserve. Such a message is still accepted if it comes alone.
-        self.hold(&self.connection.messages, Class::Message, bytes.min(MESSAGE_RESERVE))
+    /// Books the memory of a response that exists already.
+    pub fn book_response(&self, bytes: usize) -> Permit {
+        self.pools.of(Class::Read).book(self.id, bytes)
     }
 
     /// Takes the memory for a watch whose keys have this length in bytes, without waiting.
     ///
     /// # Errors
     /// [`Invalid::NoMemory`]
-    pub fn hold_watch(&self, key_bytes: usize) -> Result<Held, Invalid> {
-        self.hold(&self.connection.watches, Class::Watch, WATCH_BYTES + key_bytes)
+    pub fn take_for_watch(&self, key_bytes: usize) -> Result<Permit, Invalid> {
+        let pool = self.pools.of(Class::Watch);
+        let permit = pool.book(self.id, WATCH_BYTES + key_bytes);
+        if is_within(pool.usage(self.id), MODEST_LASTING_BYTES, LASTING_PER_FREE) {
+            return Ok(permit);
+        }
+        METRICS.own.requests_refused.with_label_values(&["watch"]).inc();
+        Err(Invalid::NoMemory)
     }
 
-    fn hold(&self, reserve: &Arc<Semaphore>, class: Class, bytes: usize) -> Result<Held, Invalid> {
-        let reserved = Arc::clone(reserve).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-        reserved.map(Held::Reserved).or_else(|_used_up| {
-            let budget = self.budget(class);
-            budget.pool.take_now(self.connection.id, bytes).map(Held::Shared).ok_or_else(|| budget.refuse())
-        })
+    /// Waits until a snapshot stream may start its thread.
+    pub async fn snapshot_turn(&self) -> Permit {
+        self.pools.snapshots.take(self.id, 1).await
     }
 
-    fn budget(&self, class: Class) -> &Budget {
-        &self.shared.memory.0[class as usize]
+    /// Waits for a turn, and then hashes or checks a password. So the logins of one connection delay no others.
+    pub async fn in_password_turn<T>(&self, work: impl Future<Output = T>) -> T {
+        let _turn = self.pools.passwords.take(self.id, 1).await;
+        work.await
     }
 
-    /// The threads for long reads, as this connection may use them.
-    pub fn readers(&self) -> Readers {
-        Readers(Arc::clone(&self.connection))
-    }
-}
-
-/// The threads for long reads, as one connection may use them.
-#[derive(Clone)]
-pub struct Readers(Arc<Connection>);
-
-impl Readers {
     /// Like [`long_read::blocking`], but waits for its turn first. So the lists of one connection do not occupy all
     /// threads.
     pub async fn blocking<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = match self.0.readers.ask(self.0.id, 1) {
-            Asked::Taken(turn) => Some(turn),
-            Asked::Waits(turn) => queued(turn).await,
-            Asked::Refused => None,
-        };
+        let turn = self.readers.take(self.id, 1).await;
         long_read::blocking(move || {
             let _turn = turn;
             read()
@@ -265,76 +180,124 @@ impl Readers {
         .await
     }
 
-    /// Like [`Readers::blocking`], for one piece of a long response. The next piece follows at once, so such a response
-    /// keeps a processor busy. A connection reads only two pieces at the same time.
+    /// Like [`Connection::blocking`], for one piece of a long response. The next piece follows at once, so such a
+    /// response keeps a processor busy. A connection reads only two pieces at the same time.
     pub async fn piece<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = Arc::clone(&self.0.pieces).acquire_owned().await.expect("the semaphore is never closed");
+        let turn = Arc::clone(&self.pieces).acquire_owned().await.expect("the semaphore is never closed");
         self.blocking(move || {
             let _turn = turn;
             read()
         })
         .await
     }
+
+    fn space(&self) -> Space {
+        match self.pools.of(Class::Short).usage(self.id) {
+            usage if is_within(usage, MODEST_LASTING_BYTES, LASTING_PER_FREE) => Space::Enough,
+            // Streams are under way until the client knows the limit.
+            usage if is_within(usage, REFUSED_FROM_BYTES, 8 * LASTING_PER_FREE) => Space::Scarce,
+            _ => Space::Exhausted,
+        }
+    }
+}
+
+/// Whether a connection has no more than `modest`, or no more than `per_free` times the free memory.
+fn is_within((taken, free): (usize, usize), modest: usize, per_free: usize) -> bool {
+    taken <= modest.max(free.saturating_mul(per_free))
+}
+
+impl http2::Memory for Connection {
+    fn book(&self, bytes: usize) -> Space {
+        self.streams.lock().resize(bytes);
+        self.space()
+    }
+
+    fn stall_max(&self) -> Option<Duration> {
+        let pools = [self.pools.of(Class::Read), self.pools.of(Class::Message), &self.pools.snapshots];
+        match pools.map(|pool| pool.demand(self.id)).into_iter().max() {
+            Some(Demand::Others) => Some(STALL_MAX),
+            Some(Demand::Own) => Some(OWN_STALL_MAX),
+            _ => (self.space() != Space::Enough).then_some(OWN_STALL_MAX),
+        }
+    }
+
+    fn count_reset(&self) {
+        METRICS.own.streams_reset.inc();
+    }
+}
+
+impl Node {
+    /// The share of the connection whose requests this handle serves.
+    pub fn connection(&self) -> &Arc<Connection> {
+        &self.connection
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
+    use http2::Memory;
 
     use super::*;
-    use crate::node::test_member::TestMember;
+
+    fn connections(bytes: usize) -> (Arc<Connection>, Arc<Connection>) {
+        let first = Connection::first(Pools::new(bytes));
+        (first.next(), first)
+    }
 
     #[test]
     fn each_class_has_its_place() {
         assert!(CLASSES.iter().enumerate().all(|(at, (class, ..))| *class as usize == at));
-        assert_eq!(CLASSES.iter().map(|(.., eighths)| eighths).sum::<usize>(), 8);
+        assert_eq!(CLASSES.iter().map(|(_, _, eighths, _)| eighths).sum::<usize>(), 8);
     }
 
     /// A client with thousands of open requests must not delay the requests of others.
-    #[tokio::test]
-    async fn a_flood_of_short_requests_stops_only_its_own_connection() {
-        let two_more = 4 * 4 * SHORT_REQUEST_BYTES;
-        let member = TestMember::leading(|settings| settings.request_memory = two_more).await;
-        let (greedy, modest) = (member.node.for_connection(), member.node.for_connection());
-        let mut open = Vec::new();
-        for _ in 0..SHORT_REQUESTS + 2 {
-            open.push(greedy.open_request(true).now_or_never().expect("at once").expect("there is memory"));
-        }
-        assert!(greedy.open_request(true).now_or_never().is_none(), "it waits");
-        assert!(greedy.open_request(false).now_or_never().is_some(), "it may not wait");
-        assert!(modest.open_request(true).now_or_never().is_some());
-        tokio::time::pause();
-        assert_eq!(greedy.open_request(true).await.err(), Some(Invalid::NoMemory.into()));
-        tokio::time::resume();
-        drop(open);
-        assert!(greedy.open_request(true).now_or_never().is_some());
-        member.end().await;
+    #[test]
+    fn a_flood_of_streams_stops_only_its_own_connection() {
+        let (greedy, modest) = connections(256 << 20);
+        let spaces = [56 << 20, 57 << 20, 64 << 20].map(|bytes| greedy.book(bytes));
+        assert_eq!(spaces, [Space::Enough, Space::Scarce, Space::Exhausted]);
+        assert_eq!([256 << 10, 1 << 20].map(|bytes| modest.book(bytes)), [Space::Enough, Space::Scarce]);
+        assert_eq!(greedy.stall_max(), Some(OWN_STALL_MAX));
+        drop(greedy);
+        assert_eq!((modest.book(1 << 20), modest.stall_max()), (Space::Enough, None));
     }
 
-    /// Lists of a client that reads nothing keep their memory. Writes and the lists of other clients continue.
+    #[test]
+    fn long_lists_leave_memory_for_others_and_must_be_read_while_others_wait() {
+        let (greedy, modest) = connections(32 << 20);
+        let lists: Vec<_> = std::iter::from_fn(|| greedy.take(Class::Read, 1 << 20).now_or_never()).collect();
+        assert_eq!((lists.len(), greedy.stall_max()), (6, None), "half of the class");
+        let mut own = Box::pin(greedy.take(Class::Read, 1 << 20));
+        assert!((&mut own).now_or_never().is_none());
+        assert_eq!(greedy.stall_max(), Some(OWN_STALL_MAX));
+        let _first = modest.take(Class::Read, 3 << 20).now_or_never().expect("there is memory");
+        let mut second = Box::pin(modest.take(Class::Read, 3 << 20));
+        assert!((&mut second).now_or_never().is_none());
+        assert_eq!(greedy.stall_max(), Some(STALL_MAX));
+        drop(lists);
+        assert!(second.now_or_never().is_some());
+    }
+
+    /// Regression: root waited behind all wrong logins of another connection.
     #[tokio::test]
-    async fn long_lists_leave_memory_for_others() {
-        let member = TestMember::leading(|settings| settings.request_memory = 8 << 20).await;
-        let (greedy, modest) = (member.node.for_connection(), member.node.for_connection());
-        let mut lists = Vec::new();
-        while let Some(list) = greedy.take_memory(Class::Read, 1 << 20).now_or_never() {
-            lists.push(list.expect("there is memory"));
-        }
-        assert_eq!(lists.len(), 2, "half of the class, which has half of the memory");
-        assert!(modest.take_memory(Class::Read, 1 << 20).now_or_never().is_some());
-        assert!(greedy.open_request(true).now_or_never().is_some());
-        tokio::time::pause();
-        let refused = greedy.take_memory(Class::Read, 1 << 20).await;
-        tokio::time::resume();
-        assert_eq!(refused.err(), Some(Invalid::NoMemory.into()));
-        member.end().await;
+    async fn logins_take_turns() {
+        let (greedy, modest) = connections(1);
+        let order = Mutex::new(Vec::new());
+        let login = async |connection: &Connection, name| {
+            connection.in_password_turn(tokio::task::yield_now()).await;
+            order.lock().push(name);
+        };
+        let wrong = futures::future::join_all((0..25).map(|_| login(&greedy, "wrong")));
+        tokio::join!(biased; wrong, login(&modest, "root"));
+        let place = order.lock().iter().position(|name| *name == "root").expect("root has logged in");
+        assert!(place <= Passwords::threads() + 1, "{place}");
     }
 
     #[test]
     fn the_lists_of_a_connection_leave_threads_for_others() {
         crate::threads::runtime("read", long_read::LISTS_MAX).expect("a runtime").block_on(async {
-            let readers = Pool::new(long_read::LISTS_MAX, usize::MAX, None);
-            let (greedy, modest) = [(); 2].map(|()| Readers(Connection::new(Arc::clone(&readers)))).into();
+            let (greedy, modest) = connections(1);
             let endless = || {
                 while state::wanted::is_wanted() {
                     std::thread::sleep(Duration::from_millis(1));

@@ -36,6 +36,8 @@ pub enum Field {
 pub struct Encoded {
     bytes: Bytes,
     log_version: u32,
+    /// The client, if its rights have been checked already.
+    pub(super) caller: Option<Box<Caller>>,
 }
 
 impl Encoded {
@@ -58,7 +60,7 @@ impl Encoded {
         let command =
             Command::decode(bytes.clone()).map_err(|error| Invalid::Malformed(error.to_string()))?;
         let op = command.op.ok_or_else(|| Invalid::Malformed("empty".to_owned()))?;
-        Ok((Self { log_version: log_version(&op), bytes }, op))
+        Ok((Self { log_version: log_version(&op), bytes, caller: None }, op))
     }
 
     /// Adds the client that sent the request. The state machine checks its rights.
@@ -102,7 +104,7 @@ impl Encoded {
 impl From<Command> for Encoded {
     fn from(command: Command) -> Self {
         let log_version = command.op.as_ref().map(log_version).unwrap_or_default();
-        Self { bytes: command.encode_to_vec().into(), log_version }
+        Self { bytes: command.encode_to_vec().into(), log_version, caller: None }
     }
 }
 

@@ -221,6 +221,15 @@ pub enum Invalid {
     /// The message is compressed with an unsupported method.
     #[error("compressed message ({0:?})")]
     Compressed(String),
+    /// The flag before a message is neither 0 nor 1.
+    #[error("message with the flag {0}")]
+    MessageFlag(u8),
+    /// The HTTP method of a call is not POST.
+    #[error("call with the method {0}")]
+    NotPost(String),
+    /// The header `grpc-timeout` is not a time.
+    #[error("malformed grpc-timeout: {0}")]
+    MalformedTimeout(String),
     /// The message is marked as gzip, but has another format.
     #[error("malformed gzip: {0}")]
     NotGzip(String),
@@ -233,7 +242,7 @@ pub enum Invalid {
     /// The system cannot start a thread for the request.
     #[error("no thread for the request")]
     NoThread,
-    /// Other requests use all the memory that this one may take.
+    /// Other watches use all the memory that this one may take.
     #[error("no memory for the request")]
     NoMemory,
     /// The new storage quota is so small that it can only be a mistake.
@@ -242,6 +251,9 @@ pub enum Invalid {
     /// The client read nothing of a long response for too long.
     #[error("no part of the answer was received for too long")]
     NotTaken,
+    /// The client did not continue a long message, while other requests needed the memory.
+    #[error("no part of the request was sent for too long")]
+    NotSent,
     /// The client read no response of a watch stream for too long, while other streams needed the memory.
     #[error("no response of the watch stream was received for too long")]
     WatchNotTaken,

@@ -3,10 +3,10 @@
 //! Each thread that serves clients has only a few of these threads ([`THREADS`]), and every long list needs one. So:
 //!
 //!  1. A read whose caller has gone ends early (`state::wanted`), or never begins.
-//!  2. Reads of the whole state take turns, and do not occupy a thread while they wait. So do lists ([`Readers`]).
+//!  2. Reads of the whole state take turns, and do not occupy a thread while they wait. So do lists ([`Connection`]).
 //!  3. These threads wait only for the disk.
 //!
-//! [`Readers`]: super::admission::Readers
+//! [`Connection`]: super::admission::Connection
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

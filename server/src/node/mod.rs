@@ -148,7 +148,7 @@ struct Inner {
     auth: Auth,
     quota: Quota,
     leadership: leadership::Monitor,
-    memory: admission::Memory,
+    pools: Arc<admission::Pools>,
     settings: Settings,
     whole_reads: long_read::WholeReads,
     defragmentation: long_read::Defragmentation,
@@ -162,7 +162,7 @@ impl Node {
     pub fn new(raft: Raft, reader: Reader, hub: Hub, lessor: Lessor, auth: Auth, settings: Settings) -> Self {
         let quota = Quota::new(settings.quota_bytes, reader.clone());
         let leadership = leadership::Monitor::new();
-        let memory = admission::Memory::new(settings.request_memory);
+        let pools = admission::Pools::new(settings.request_memory);
         let shared = Arc::new(Inner {
             raft,
             reader,
@@ -171,7 +171,7 @@ impl Node {
             auth,
             quota,
             leadership,
-            memory,
+            pools,
             settings,
             whole_reads: long_read::WholeReads::new(),
             defragmentation: long_read::Defragmentation::default(),
@@ -182,13 +182,8 @@ impl Node {
     }
 
     fn for_a_thread(shared: Arc<Inner>) -> Self {
-        let readers = pool::Pool::new(long_read::LISTS_MAX, usize::MAX, None);
-        Self {
-            shared,
-            reads: reads::Reads::default(),
-            connection: admission::Connection::new(readers),
-            credentials: Credentials::default(),
-        }
+        let connection = admission::Connection::first(Arc::clone(&shared.pools));
+        Self { shared, reads: reads::Reads::default(), connection, credentials: Credentials::default() }
     }
 
     /// A handle for a thread that serves many requests. They share their read indexes and the threads for long reads.
@@ -198,8 +193,7 @@ impl Node {
 
     /// A handle for a new connection of the same thread.
     pub fn for_connection(&self) -> Self {
-        let connection = admission::Connection::new(Arc::clone(self.connection.readers()));
-        Self { connection, ..self.clone() }
+        Self { connection: self.connection.next(), ..self.clone() }
     }
 
     /// Starts the regular tasks of this module: the checks of the quota and of the leader. They run on the current

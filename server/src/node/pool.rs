@@ -1,69 +1,85 @@
 //! Divides something between connections: memory, or threads.
 //!
 //! A connection gets another part only if it then has no more than is still free. So one connection alone gets half of
-//! the pool, two get a third each, and a new one finds something free for its small requests. (Choudhury and Hahne 1998
-//! divide the buffers of a switch in this way.)
+//! the pool, two get a third each, and a new one finds something free. (Choudhury and Hahne 1998 divide the buffers of a
+//! switch in this way.) The last quarter is for connections without a part, and half of it also for small requests.
 //!
-//! Waiting requests get the last quarter of the pool only if their connection has little or nothing. Otherwise a few
-//! clients that stop reading their lists would keep the whole pool, because each one takes half of the rest.
+//! Requests that do not get their part wait. The connections take turns, whatever number of requests each one has. A
+//! request waits for at most a quarter of the pool. So even the largest one gets its part while others use the pool.
 //!
-//! Requests that do not get their part wait. The connections take turns, whatever number of requests each one has. No
-//! part is larger than a quarter of the pool. So even the largest requests get theirs while others use the pool.
+//! A part that is already in use is booked without waiting, also beyond the size of the pool.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-/// A connection with up to this part of the pool may use its last quarter.
-const MODEST_PART: usize = 512;
+use crate::stages::{self, Stage};
+
+/// A request is small up to this many times the amount that each connection may always have.
+const SMALL_PER_MODEST: usize = 4;
+/// After a connection's first request has waited for this time, its newest requests go first. The clients of a proxy
+/// share one connection, and the backlog of one of them must not stop the others.
+const BACKLOG_AGE: Duration = Duration::from_secs(5);
 
 /// A pool of bytes or threads.
 pub(super) struct Pool {
     size: usize,
-    /// The number of requests of one connection that may wait. Further ones are refused.
-    waiting_max: usize,
-    /// Shows how much is taken.
-    taken: Option<IntGauge>,
+    /// Each connection may always have this much.
+    modest: usize,
+    gauges: Option<Gauges>,
     state: Mutex<State>,
 }
 
+/// The metrics of a pool.
+pub(super) struct Gauges {
+    pub taken: IntGauge,
+    pub waiting: IntGauge,
+}
+
+#[derive(Default)]
 struct State {
-    free: usize,
+    taken: usize,
     /// The connections that have a part or wait for one.
     connections: BTreeMap<u64, Share>,
     /// The connections with waiting requests, in the order of their turns.
     turns: VecDeque<u64>,
+    /// The number of the next waiting request.
+    ticket: u64,
+    waiting: usize,
 }
 
 #[derive(Default)]
 struct Share {
     taken: usize,
-    waiting: VecDeque<Waiter>,
+    waiting: BTreeMap<u64, Waiter>,
 }
 
 struct Waiter {
     amount: usize,
-    permit: oneshot::Sender<Permit>,
+    since: Instant,
+    granted: oneshot::Sender<Permit>,
 }
 
-/// The answer to a request for a part of a pool.
-pub(super) enum Asked {
-    Taken(Permit),
-    Waits(Turn),
-    /// Too many requests of this connection wait already.
-    Refused,
+/// The requests that need the parts of one connection, in the order of their urgency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Demand {
+    None,
+    /// Only requests of the same connection wait, or the pool is overdrawn.
+    Own,
+    /// Requests of other connections wait.
+    Others,
 }
 
-/// A request that waits. It ends with the permit when the request has its turn. The request leaves the queue when this
-/// value is dropped.
-pub(super) struct Turn {
-    pool: Arc<Pool>,
-    granted: oneshot::Receiver<Permit>,
+/// A waiting request. It leaves the queue when this value is dropped.
+struct Queued<'a> {
+    pool: &'a Arc<Pool>,
+    connection: u64,
+    ticket: u64,
 }
 
 /// A part of a pool. It is free again when this value is dropped.
@@ -74,67 +90,84 @@ pub struct Permit {
 }
 
 impl Pool {
-    pub(super) fn new(size: usize, waiting_max: usize, taken: Option<IntGauge>) -> Arc<Self> {
-        let state = State { free: size, connections: BTreeMap::new(), turns: VecDeque::new() };
-        Arc::new(Self { size, waiting_max, taken, state: Mutex::new(state) })
+    pub(super) fn new(size: usize, modest: usize, gauges: Option<Gauges>) -> Arc<Self> {
+        Arc::new(Self { size, modest, gauges, state: Mutex::default() })
     }
 
-    /// Asks for a part. More than a quarter of the pool counts as a quarter.
-    pub(super) fn ask(self: &Arc<Self>, connection: u64, amount: usize) -> Asked {
-        let amount = amount.min(self.size.div_ceil(4));
-        let mut state = self.state.lock();
-        let State { free, connections, turns } = &mut *state;
-        let share = connections.entry(connection).or_default();
-        share.forget_ended();
-        if share.waiting.is_empty() && self.allows(share, amount, *free) {
-            share.taken += amount;
-            *free -= amount;
-            self.show(*free);
-            return Asked::Taken(self.permit(connection, amount));
-        }
-        if share.waiting.len() >= self.waiting_max {
-            // Some clients may have given up.
-            share.waiting.retain(|waiter| !waiter.permit.is_closed());
-            if share.waiting.len() >= self.waiting_max {
-                return Asked::Refused;
+    /// A pool of threads.
+    pub(super) fn of_threads(threads: usize) -> Arc<Self> {
+        Self::new(threads, 0, None)
+    }
+
+    /// Takes a part. Waits until the connection has its turn.
+    pub(super) async fn take(self: &Arc<Self>, connection: u64, amount: usize) -> Permit {
+        let (ticket, permit) = {
+            let mut state = self.state.lock();
+            let free = self.size.saturating_sub(state.taken);
+            let share = state.connections.entry(connection).or_default();
+            let is_first = share.waiting.is_empty();
+            let is_small = amount <= SMALL_PER_MODEST * self.modest && free >= amount + self.size / 8;
+            if is_small
+                || share.taken + amount <= self.modest
+                || is_first && self.allows(share.taken, amount, free)
+            {
+                share.taken += amount;
+                state.taken += amount;
+                self.show(&state);
+                return self.permit(connection, amount);
             }
-        }
-        if !turns.contains(&connection) {
-            turns.push_back(connection);
-        }
-        let (permit, granted) = oneshot::channel();
-        share.waiting.push_back(Waiter { amount, permit });
-        Asked::Waits(Turn { pool: Arc::clone(self), granted })
+            let (granted, permit) = oneshot::channel();
+            let waiter = Waiter { amount, since: Instant::now(), granted };
+            let ticket = state.ticket;
+            state.connections.entry(connection).or_default().waiting.insert(ticket, waiter);
+            (state.ticket, state.waiting) = (ticket + 1, state.waiting + 1);
+            state.turns.extend(is_first.then_some(connection));
+            self.show(&state);
+            (ticket, permit)
+        };
+        let _queued = Queued { pool: self, connection, ticket };
+        stages::enter(Stage::Queue);
+        let permit = permit.await.expect("only its permit or its own end takes a request from the queue");
+        stages::enter(Stage::Handling);
+        permit
     }
 
-    /// Takes a part without waiting. `None`: the connection has its share.
-    pub(super) fn take_now(self: &Arc<Self>, connection: u64, amount: usize) -> Option<Permit> {
-        let mut state = self.state.lock();
-        let taken = state.connections.get(&connection).map_or(0, |share| share.taken);
-        if taken + amount > state.free {
-            return None;
-        }
-        state.connections.entry(connection).or_default().taken += amount;
-        state.free -= amount;
-        self.show(state.free);
-        Some(self.permit(connection, amount))
+    /// Books a part that is already in use.
+    pub(super) fn book(self: &Arc<Self>, connection: u64, amount: usize) -> Permit {
+        let mut permit = self.permit(connection, 0);
+        permit.resize(amount);
+        permit
     }
 
-    /// Returns true if a connection may take another part now.
-    fn allows(&self, share: &Share, amount: usize, free: usize) -> bool {
-        let is_modest = share.taken == 0 || share.taken + amount <= self.size / MODEST_PART;
-        share.taken + amount <= free && (is_modest || free - amount >= self.size / 4)
+    /// How much a connection has, and how much is free.
+    pub(super) fn usage(&self, connection: u64) -> (usize, usize) {
+        let state = self.state.lock();
+        (state.taken_by(connection), self.size.saturating_sub(state.taken))
     }
 
-    fn give_back(self: &Arc<Self>, connection: u64, amount: usize) {
-        let mut state = self.state.lock();
-        state.free += amount;
-        if let Some(share) = state.connections.get_mut(&connection) {
-            share.taken -= amount;
+    /// The requests that need the parts of this connection.
+    pub(super) fn demand(&self, connection: u64) -> Demand {
+        let state = self.state.lock();
+        match state.taken_by(connection) {
+            0 => Demand::None,
+            _ if state.turns.iter().any(|other| *other != connection) => Demand::Others,
+            _ if state.waiting > 0 || state.taken > self.size => Demand::Own,
+            _ => Demand::None,
         }
-        state.forget_idle(connection);
-        self.grant(&mut state);
-        self.show(state.free);
+    }
+
+    /// The number of waiting requests, and for how long the oldest one has waited.
+    pub(super) fn waiting(&self) -> (usize, Duration) {
+        let state = self.state.lock();
+        let first = |connection| state.connections.get(connection)?.waiting.values().next();
+        let longest = state.turns.iter().filter_map(first).map(|waiter| waiter.since.elapsed()).max();
+        (state.waiting, longest.unwrap_or_default())
+    }
+
+    /// Returns true if a connection that has `taken` may take another part when it has its turn.
+    fn allows(&self, taken: usize, amount: usize, free: usize) -> bool {
+        let amount = amount.min(self.size.div_ceil(4));
+        taken + amount <= free && (taken == 0 || free - amount >= self.size / 4)
     }
 
     /// Gives waiting requests their parts, in turns, until nothing more fits.
@@ -144,24 +177,19 @@ impl Pool {
             && let Some(connection) = state.turns.pop_front()
         {
             let Some(share) = state.connections.get_mut(&connection) else { continue };
-            share.forget_ended();
-            match share.waiting.pop_front() {
-                Some(waiter) if !self.allows(share, waiter.amount, state.free) => {
-                    skipped += 1;
-                    share.waiting.push_front(waiter);
+            let is_backlog =
+                share.waiting.values().next().is_some_and(|first| first.since.elapsed() > BACKLOG_AGE);
+            let next = if is_backlog { share.waiting.last_entry() } else { share.waiting.first_entry() };
+            let free = self.size.saturating_sub(state.taken);
+            skipped += 1;
+            if let Some(next) = next.filter(|next| self.allows(share.taken, next.get().amount, free)) {
+                let Waiter { amount, granted, .. } = next.remove();
+                (skipped, state.waiting) = (0, state.waiting - 1);
+                match granted.send(self.permit(connection, amount)) {
+                    Ok(()) => (share.taken, state.taken) = (share.taken + amount, state.taken + amount),
+                    // The client has given up. Nothing was taken, so nothing must be given back.
+                    Err(mut unused) => unused.amount = 0,
                 }
-                Some(waiter) => {
-                    skipped = 0;
-                    match waiter.permit.send(self.permit(connection, waiter.amount)) {
-                        Ok(()) => {
-                            share.taken += waiter.amount;
-                            state.free -= waiter.amount;
-                        }
-                        // The client has given up. Nothing was taken, so nothing must be given back.
-                        Err(mut unused) => unused.amount = 0,
-                    }
-                }
-                None => {}
             }
             if share.waiting.is_empty() {
                 state.forget_idle(connection);
@@ -169,20 +197,26 @@ impl Pool {
                 state.turns.push_back(connection);
             }
         }
+        self.show(state);
     }
 
     fn permit(self: &Arc<Self>, connection: u64, amount: usize) -> Permit {
         Permit { pool: Arc::clone(self), connection, amount }
     }
 
-    fn show(&self, free: usize) {
-        if let Some(taken) = &self.taken {
-            taken.set(i64::try_from(self.size - free).unwrap_or(i64::MAX));
+    fn show(&self, state: &State) {
+        if let Some(Gauges { taken, waiting }) = &self.gauges {
+            taken.set(state.taken as i64);
+            waiting.set(state.waiting as i64);
         }
     }
 }
 
 impl State {
+    fn taken_by(&self, connection: u64) -> usize {
+        self.connections.get(&connection).map_or(0, |share| share.taken)
+    }
+
     fn forget_idle(&mut self, connection: u64) {
         let is_idle = |share: &Share| share.taken == 0 && share.waiting.is_empty();
         if self.connections.get(&connection).is_some_and(is_idle) {
@@ -191,95 +225,128 @@ impl State {
     }
 }
 
-impl Share {
-    /// Removes the first requests if they no longer wait. They would delay the ones behind them.
-    fn forget_ended(&mut self) {
-        while self.waiting.front().is_some_and(|waiter| waiter.permit.is_closed()) {
-            self.waiting.pop_front();
-        }
-    }
-}
-
-impl Future for Turn {
-    type Output = Option<Permit>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Permit>> {
-        Pin::new(&mut self.granted).poll(context).map(Result::ok)
-    }
-}
-
-impl Drop for Turn {
+impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        self.granted.close();
-        // The requests behind this one may need less.
         let mut state = self.pool.state.lock();
+        let Some(share) = state.connections.get_mut(&self.connection) else { return };
+        if share.waiting.remove(&self.ticket).is_none() {
+            return;
+        }
+        if share.waiting.is_empty() {
+            state.turns.retain(|connection| *connection != self.connection);
+            state.forget_idle(self.connection);
+        }
+        state.waiting -= 1;
+        // The requests behind this one may need less.
         self.pool.grant(&mut state);
-        self.pool.show(state.free);
+    }
+}
+
+impl Permit {
+    /// The size of this part.
+    pub fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Replaces an estimate by the real size. Never waits.
+    pub fn resize(&mut self, amount: usize) {
+        let before = std::mem::replace(&mut self.amount, amount);
+        if before == amount {
+            return;
+        }
+        let mut state = self.pool.state.lock();
+        state.taken = state.taken - before + amount;
+        let share = state.connections.entry(self.connection).or_default();
+        share.taken = share.taken - before + amount;
+        state.forget_idle(self.connection);
+        self.pool.grant(&mut state);
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        if self.amount > 0 {
-            self.pool.give_back(self.connection, self.amount);
-        }
+        self.resize(0);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
+    use futures::future::BoxFuture;
 
     use super::*;
 
     fn take(pool: &Arc<Pool>, connection: u64, amount: usize) -> Option<Permit> {
-        match pool.ask(connection, amount) {
-            Asked::Taken(permit) => Some(permit),
-            Asked::Waits(_) | Asked::Refused => None,
-        }
+        pool.take(connection, amount).now_or_never()
     }
 
-    fn wait(pool: &Arc<Pool>, connection: u64, amount: usize) -> Turn {
-        match pool.ask(connection, amount) {
-            Asked::Waits(granted) => granted,
-            Asked::Taken(_) | Asked::Refused => panic!("it should wait"),
-        }
+    fn wait(pool: &Arc<Pool>, connection: u64, amount: usize) -> BoxFuture<'_, Permit> {
+        let mut turn = pool.take(connection, amount).boxed();
+        assert!(granted(&mut turn).is_none(), "it should wait");
+        turn
     }
 
     /// The permit, if the request has had its turn.
-    fn granted(turn: &mut Turn) -> Option<Permit> {
-        turn.now_or_never().flatten()
+    fn granted(turn: &mut BoxFuture<'_, Permit>) -> Option<Permit> {
+        turn.now_or_never()
     }
 
-    /// Takes single units until the connection gets no more.
-    fn take_all(pool: &Arc<Pool>, connection: u64) -> Vec<Permit> {
-        std::iter::from_fn(|| take(pool, connection, 1)).collect()
+    /// Takes parts until the connection gets no more.
+    fn take_all(pool: &Arc<Pool>, connection: u64, amount: usize) -> Vec<Permit> {
+        std::iter::from_fn(|| take(pool, connection, amount)).collect()
+    }
+
+    fn assert_empty(pool: &Pool) {
+        let state = pool.state.lock();
+        assert_eq!((state.taken, state.waiting, state.connections.len(), state.turns.len()), (0, 0, 0, 0));
     }
 
     #[test]
     fn greedy_connections_always_leave_something() {
-        let pool = Pool::new(1200, 10, None);
-        let first = take_all(&pool, 1);
-        assert_eq!(first.len(), 600);
-        let second = take_all(&pool, 2);
-        assert_eq!(second.len(), 300);
-        let third = take_all(&pool, 3);
-        assert_eq!(third.len(), 2);
+        let pool = Pool::new(12_000, 2, None);
+        let parts: Vec<_> = (0..100).map(|connection| take_all(&pool, connection, 10)).collect();
+        assert_eq!((parts[0].len(), parts[1].len()), (600, 300));
         // Regression: each of them took half of the rest, and after a few connections nothing was left.
-        let others: Vec<_> = (4..100).map(|connection| take_all(&pool, connection)).collect();
-        assert!(others.iter().all(|parts| parts.len() == 2));
-        assert!(take(&pool, 200, 100).is_some(), "a new connection gets a part at once");
-        drop((first, second, third, others));
-        let state = pool.state.lock();
-        assert_eq!((state.free, state.connections.len(), state.turns.len()), (1200, 0, 0));
+        assert!(parts[2..].iter().all(|parts| parts.len() == 1));
+        assert!(take(&pool, 200, 1000).is_some(), "a new connection gets a part at once");
+        drop(parts);
+        assert_empty(&pool);
+    }
+
+    /// The clients of a proxy share one connection.
+    #[test]
+    fn small_requests_pass_the_backlog_of_their_connection() {
+        let pool = Pool::new(800, 2, None);
+        let _large = take_all(&pool, 1, 100);
+        let _backlog = wait(&pool, 1, 100);
+        let _small = take_all(&pool, 1, 4);
+        assert_eq!(pool.usage(1), (700, 100), "the last eighth stays free");
+        let _overdrawn = pool.book(2, 10_000);
+        assert_eq!(take_all(&pool, 3, 1).len(), 2, "a modest connection never waits");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_requests_pass_an_old_backlog() {
+        let pool = Pool::of_threads(1);
+        let taken = take(&pool, 1, 1).expect("free");
+        let [mut first, mut second, mut third] = [(); 3].map(|()| wait(&pool, 1, 1));
+        drop(taken);
+        let taken = granted(&mut first).expect("in order");
+        tokio::time::advance(2 * BACKLOG_AGE).await;
+        assert_eq!(pool.waiting(), (2, 2 * BACKLOG_AGE));
+        drop(taken);
+        assert!(granted(&mut second).is_none() && granted(&mut third).is_some());
+        assert!(granted(&mut second).is_some());
     }
 
     #[test]
     fn connections_take_turns() {
-        let pool = Pool::new(4, 10, None);
+        let pool = Pool::of_threads(4);
         let mut taken: Vec<_> =
             [1, 1, 2, 3].map(|connection| take(&pool, connection, 1).expect("free")).into();
+        assert_eq!(pool.demand(1), Demand::None);
         let mut greedy: Vec<_> = (0..5).map(|_| wait(&pool, 1, 1)).collect();
+        assert_eq!([1, 2, 4].map(|id| pool.demand(id)), [Demand::Own, Demand::Others, Demand::None]);
         let mut modest = wait(&pool, 4, 1);
         // The greedy connection was first, but has two units already.
         drop(taken.pop());
@@ -287,49 +354,41 @@ mod tests {
         let modest = granted(&mut modest).expect("its turn");
         drop((taken, modest));
         assert!(greedy.iter_mut().any(|turn| granted(turn).is_some()), "now there is enough for both");
+        drop(greedy);
+        assert_empty(&pool);
     }
 
-    #[test]
-    fn a_request_that_was_given_up_takes_nothing() {
-        let pool = Pool::new(2, 1, None);
-        let taken = take(&pool, 1, 1).expect("free");
-        drop(wait(&pool, 1, 1));
-        let mut next = wait(&pool, 1, 1);
-        assert!(matches!(pool.ask(1, 1), Asked::Refused), "one may wait");
-        drop(taken);
-        drop(granted(&mut next).expect("its turn"));
-        assert_eq!(pool.state.lock().free, 2);
-    }
-
-    /// Regression: a large request that had waited for too long stayed first. Its connection got nothing more.
+    /// Regression: a large request that was given up stayed first. Its connection got nothing more.
     #[test]
     fn a_request_that_was_given_up_delays_no_others() {
-        let pool = Pool::new(9, 10, None);
+        let pool = Pool::of_threads(9);
         let taken = [3, 1].map(|amount| take(&pool, 1, amount).expect("free"));
         let large = wait(&pool, 1, 3);
         let mut small = wait(&pool, 1, 1);
-        assert!(granted(&mut small).is_none(), "it is behind the large one");
         drop(large);
         assert!(granted(&mut small).is_some());
-        assert!(take(&pool, 1, 1).is_some());
-        drop(taken);
+        drop((taken, small));
+        assert_empty(&pool);
     }
 
     #[test]
     fn a_permit_that_nobody_receives_is_given_back() {
-        let pool = Pool::new(2, 1, None);
+        let pool = Pool::of_threads(2);
         let taken = take(&pool, 1, 1).expect("free");
         let granted = wait(&pool, 1, 1);
         drop(taken);
-        assert_eq!(pool.state.lock().free, 1);
+        assert_eq!(pool.usage(1), (1, 1));
         drop(granted);
-        assert_eq!(pool.state.lock().free, 2);
+        assert_empty(&pool);
     }
 
-    /// A request that needs more than the whole pool must not wait forever.
+    /// Regression: an estimate stayed booked until the client had read a much shorter response.
     #[test]
-    fn every_amount_fits_into_an_empty_pool() {
-        let pool = Pool::new(100, 1, None);
-        assert!(take(&pool, 1, 1000).is_some());
+    fn a_request_above_the_pool_gets_its_part_and_is_corrected() {
+        let pool = Pool::new(100, 0, None);
+        let mut estimate = take(&pool, 1, 1000).expect("it must not wait for ever");
+        let mut next = wait(&pool, 2, 10);
+        estimate.resize(5);
+        assert!(granted(&mut next).is_some());
     }
 }

@@ -38,6 +38,8 @@ impl Node {
     pub fn health(&self) -> insight::Health {
         let nanos = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let condition = INSIGHT.condition.lock().clone();
+        let (waiting, longest_wait) = self.shared.pools.waiting();
+        let peer_port = if self.auth_enabled() { condition.peer_port } else { insight::PeerPort::Closed };
         insight::Health {
             unix_nanos: nanos(host::unix_time()),
             running_nanos: nanos(INSIGHT.running()),
@@ -55,6 +57,9 @@ impl Node {
             round_trip_nanos: nanos(self.raft().longest_round_trip()),
             heartbeat_interval_ms: self.settings().timeouts.heartbeat.as_millis() as u64,
             election_timeout_ms: self.settings().timeouts.election.as_millis() as u64,
+            requests_waiting: waiting as u64,
+            longest_wait_nanos: nanos(longest_wait),
+            peer_port: peer_port.into(),
             silent_peers: self.raft().silent_peers().into_iter().map(silent_peer).collect(),
         }
     }

@@ -31,6 +31,7 @@ use bytes::Bytes;
 use datadir::url::Url;
 use futures::{Stream, StreamExt};
 use http_body_util::Full;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use server::api::body::{self, Body, Monitored, Pieces};
@@ -73,6 +74,8 @@ struct Proxy {
     /// `None`: clients see the members.
     proxies: Option<Arc<Proxies>>,
     own_client: OwnClient,
+    /// The caller of the last successful call with a token, if the endpoints are updated.
+    last_user: Option<Arc<Mutex<Caller>>>,
     request_bytes_max: usize,
     response_bytes_max: usize,
 }
@@ -175,10 +178,11 @@ async fn serve<F>(
         Err(error) => return debug!(%error, "a connection was closed before it was served"),
     };
     let first_request = stream.first_request();
+    let memory = Arc::new(http2::Unlimited);
     match tls {
-        None => serve_http(stream, first_request, transport, stop, answer).await,
+        None => serve_http(stream, first_request, transport, memory, stop, answer).await,
         Some(tls) => match tls.accept(stream, remote).await {
-            Ok(stream) => serve_http(stream, first_request, transport, stop, answer).await,
+            Ok(stream) => serve_http(stream, first_request, transport, memory, stop, answer).await,
             Err(rejected) => rejected.log("client", remote),
         },
     }
@@ -208,14 +212,25 @@ impl Proxy {
         if let Some(proxies) = proxies.clone().filter(|_| !flags.resolver_prefix.is_empty()) {
             tokio::spawn(proxies.register(flags.resolver_ttl, Arc::clone(&renewals)));
         }
-        if !flags.endpoints_auto_sync_interval.is_zero() {
-            tokio::spawn(sync_endpoints(upstream.clone(), flags.endpoints_auto_sync_interval));
+        let interval = flags.endpoints_auto_sync_interval;
+        let last_user = (!interval.is_zero()).then(Arc::default);
+        if let Some(last_user) = &last_user {
+            tokio::spawn(sync_endpoints(upstream.clone(), interval, Arc::clone(last_user)));
         }
         let own_client = OwnClient::new(flags.advertise_client_url.clone(), flags.own_client(config)?, pings);
         let (request_bytes_max, response_bytes_max) = flags.limits();
         let watches =
             Context { upstream: upstream.clone(), namespace, shared: Arc::new(SharedWatches::default()) };
-        Ok(Proxy { upstream, watches, renewals, proxies, own_client, request_bytes_max, response_bytes_max })
+        Ok(Proxy {
+            upstream,
+            watches,
+            renewals,
+            proxies,
+            own_client,
+            last_user,
+            request_bytes_max,
+            response_bytes_max,
+        })
     }
 
     async fn answer(&self, request: Request<RequestBody>, grpc: bool) -> Response<Body> {
@@ -235,7 +250,8 @@ impl Proxy {
         if let Some(series) = series {
             series.started.inc();
         }
-        let mut messages = Messages::new(&head.headers, body, self.request_bytes_max.max(REQUEST_BYTES_MAX));
+        let mut messages =
+            Messages::new(&head.headers, body, self.request_bytes_max.max(REQUEST_BYTES_MAX), None);
         let answered = match (head.uri.path(), &self.proxies) {
             ("/etcdserverpb.Watch/Watch", _) => {
                 Ok(watch::serve(self.watches.clone(), Caller::new(&head.headers), messages))
@@ -246,6 +262,11 @@ impl Proxy {
             ("/etcdserverpb.Cluster/MemberList", Some(proxies)) => {
                 messages.next().await;
                 Ok(body::reply(framed(&proxies.list().await)))
+            }
+            // These are about the keys of all namespaces.
+            ("/quorate.Insight/Sample", _) if !self.watches.namespace.prefix.is_empty() => {
+                messages.next().await;
+                Err(Status::unimplemented("a proxy with --namespace has no statistics: ask a member"))
             }
             _ => self.forward(head, messages).await,
         };
@@ -262,11 +283,7 @@ impl Proxy {
     }
 
     /// Forwards a call with one request message to a member.
-    async fn forward(
-        &self,
-        mut head: Parts,
-        mut messages: Messages<RequestBody>,
-    ) -> Result<Response<Body>, Status> {
+    async fn forward(&self, mut head: Parts, mut messages: Messages) -> Result<Response<Body>, Status> {
         let message = messages.next().await.unwrap_or(Err(Invalid::Truncated))?;
         let (length, max) = (message.len(), self.request_bytes_max);
         if length > max {
@@ -286,8 +303,16 @@ impl Proxy {
         for name in ["content-length", "grpc-encoding", "grpc-accept-encoding"] {
             head.headers.remove(name);
         }
+        // A login succeeds with any token.
+        let last_user = self.last_user.as_ref().filter(|_| head.uri.path().starts_with("/etcdserverpb.KV/"));
+        let caller = last_user.map(|_| Caller::new(&head.headers)).filter(Caller::has_token);
         let request = Request::from_parts(head, tonic::body::Body::new(Full::new(message)));
         let response = self.upstream.send(request).await?;
+        if let (Some(last_user), Some(caller)) = (last_user, caller)
+            && !response.headers().contains_key("grpc-status")
+        {
+            *last_user.lock() = caller;
+        }
         let max = self.response_bytes_max;
         let mut response = response.map(|body| Body::other(Relayed::new(body, convert, max)));
         response.headers_mut().remove("content-length");
@@ -298,7 +323,7 @@ impl Proxy {
     fn renew(
         &self,
         caller: Caller,
-        messages: Messages<RequestBody>,
+        messages: Messages,
     ) -> impl Stream<Item = Result<Bytes, Status>> + Send + use<> {
         let renewals = Arc::clone(&self.renewals);
         let requests = futures::stream::unfold(messages, |mut messages| async move {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ::http::header::CONTENT_TYPE;
 use ::http::{Request, Response, StatusCode, Version};
 use futures::FutureExt;
+use http2::Memory;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::Transport;
+use super::stalling::Stalling;
 use crate::api::{self, Body, Client, RequestBody};
 use crate::gateway;
 use crate::http::{self, HttpContext};
@@ -79,13 +81,17 @@ pub(super) async fn serve(
             async move { answer(request, encrypted, &port, &service).await }
         }
     };
+    let memory = Arc::clone(service.connection());
     match acceptor {
-        None => serve_http(stream, first_request, &transport, stop, answers(false, client)).await,
+        None => serve_http(stream, first_request, &transport, memory, stop, answers(false, client)).await,
         Some(acceptor) => match unless_stopped(&stop, acceptor.accept(stream, remote)).await {
             None => {}
             Some(Ok(stream)) => {
                 client.common_name = acceptor.common_name(&stream);
-                serve_http(stream, first_request, &transport, stop, answers(true, client)).await
+                // If a port has TLS and serves HTTP, etcd uses Go's HTTP/2 server, which allows any number of pings.
+                let ping_min_time = transport.ping_min_time.filter(|_| port.http.is_none());
+                let transport = Transport { ping_min_time, ..*transport };
+                serve_http(stream, first_request, &transport, memory, stop, answers(true, client)).await
             }
             Some(Err(rejected)) => rejected.log("client", remote),
         },
@@ -106,6 +112,7 @@ pub async fn serve_http<S, F>(
     stream: S,
     first_request: FirstRequest,
     transport: &Transport,
+    memory: Arc<dyn Memory>,
     mut stop: watch::Receiver<bool>,
     answer: impl Fn(Request<RequestBody>) -> F,
 ) where
@@ -122,7 +129,7 @@ pub async fn serve_http<S, F>(
         Ok(true) => {
             let answer = |request: Request<_>| answer(request.map(RequestBody::Http2));
             let settings = transport.http2();
-            match http2::serve(stream, &settings, stopped(&mut stop), answer).await {
+            match http2::serve(stream, &settings, &*memory, stopped(&mut stop), answer).await {
                 Ok(()) => {}
                 Err(http2::Error::TooManyPings) => {
                     warn!("got too many pings from a client, closing its connection");
@@ -133,7 +140,7 @@ pub async fn serve_http<S, F>(
         }
         Ok(false) => {
             let answer = |request: Request<_>| answer(request.map(RequestBody::Http1));
-            serve_http1(stream, stop, answer).await;
+            serve_http1(Stalling::new(stream, memory), stop, answer).await;
         }
         Err(error) => debug!(%error, "a connection ended before its first request"),
     }

@@ -10,6 +10,7 @@
 //! request than work stealing, because requests do not move between cores.
 
 mod connection;
+mod stalling;
 mod worker;
 
 use std::io;
@@ -48,8 +49,8 @@ pub struct Transport {
     pub threads: usize,
     /// How many streams a client may have open on one connection.
     pub streams_max: u32,
-    /// The shortest time between two pings of a client. Clients that ping more often are disconnected.
-    pub ping_min_time: Duration,
+    /// The shortest time between two pings of a client. Clients that ping more often are disconnected. `None`: no limit.
+    pub ping_min_time: Option<Duration>,
     /// The server pings a connection that was idle for this time …
     pub ping_interval: Duration,
     /// … and closes it if no reply comes within this time.
@@ -58,11 +59,11 @@ pub struct Transport {
     pub grace: Duration,
 }
 
-/// How many bytes a client may send on one stream before they are read: the largest message with default settings.
-const STREAM_WINDOW: u32 = 2 << 20;
-/// The same limit for all streams of a connection together.
-const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The largest metadata of a call, in bytes. A client that is not logged in can use this much memory for each open call.
+/// How many bytes a client may send on one stream before they are read. A longer message needs one more round trip.
+const STREAM_WINDOW: u32 = 128 << 10;
+/// How many bytes of all streams of a connection may be under way.
+const CONNECTION_WINDOW: u32 = 4 << 20;
+/// The largest metadata of a call, in bytes.
 const METADATA_BYTES_MAX: u32 = 128 << 10;
 
 impl Transport {
@@ -86,7 +87,7 @@ impl Default for Transport {
         Self {
             threads: cores.min(8),
             streams_max: u32::MAX,
-            ping_min_time: Duration::from_secs(5),
+            ping_min_time: Some(Duration::from_secs(5)),
             ping_interval: Duration::from_secs(2 * 3600),
             ping_timeout: Duration::from_secs(20),
             grace: Duration::from_secs(3),

@@ -1,5 +1,5 @@
 //! Access to the page. Without authentication, everybody sees it. With authentication, only users with the role `root` see
-//! it, and they log in by HTTP Basic.
+//! it, and they log in by their certificate or by HTTP Basic.
 //!
 //! A browser sends the password with every request, and each check of a password takes a tenth of a second of CPU time.
 //! So the last successful logins are remembered, as hashes with a random key, until users or roles change.
@@ -63,17 +63,28 @@ impl Logins {
         Self { key: rand::random(), known: Mutex::default(), check: Semaphore::new(1) }
     }
 
-    /// Checks the header `authorization`. Works without a leader, with the users that this member knows.
+    /// Checks the common name of the client's certificate, and else the header `authorization`. Works without a leader, with the users that this member knows.
     ///
     /// # Errors
     /// When authentication is enabled, and the client is not a user with the role `root`.
-    pub async fn check(&self, node: &Node, authorization: Option<&HeaderValue>) -> Result<(), Refused> {
+    pub async fn check(
+        &self,
+        node: &Node,
+        common_name: Option<&str>,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<(), Refused> {
         let users = node.reader().users();
         if !users.is_enabled() {
             return Ok(());
         }
+        if let Some(name) = common_name.filter(|name| is_root(&users, name)) {
+            if self.remember(self.hash(users.revision(), name, None)) {
+                Draft::of_login(node, "/ui", name).into_iter().for_each(|mut line| line.write(Code::Ok));
+            }
+            return Ok(());
+        }
         let (name, password) = authorization.and_then(credentials).ok_or(Refused::NoRoot)?;
-        let login = self.hash(users.revision(), &name, &password);
+        let login = self.hash(users.revision(), &name, Some(&password));
         if self.known.lock().contains(&login) {
             return Ok(());
         }
@@ -84,14 +95,12 @@ impl Logins {
             Ok(_) => verify(node, &users, &name, password).await,
             Err(_) => Code::ResourceExhausted,
         };
-        if let Some(line) = line {
-            line.finish(code);
+        if let Some(mut line) = line {
+            line.write(code);
         }
         match code {
             Code::Ok => {
-                let mut known = self.known.lock();
-                known.truncate(LOGINS_MAX - 1);
-                known.push_front(login);
+                self.remember(login);
                 Ok(())
             }
             Code::ResourceExhausted => Err(Refused::Busy),
@@ -105,13 +114,25 @@ impl Logins {
         }
     }
 
-    /// Identifies a login. It is different after each change of users or roles.
-    fn hash(&self, revision: u64, name: &str, password: &str) -> Hash {
+    /// Remembers a successful login. Returns true if it is new.
+    fn remember(&self, login: Hash) -> bool {
+        let mut known = self.known.lock();
+        let is_new = !known.contains(&login);
+        if is_new {
+            known.truncate(LOGINS_MAX - 1);
+            known.push_front(login);
+        }
+        is_new
+    }
+
+    /// Identifies a login, with a password or with a certificate. It is different after each change of users or roles.
+    fn hash(&self, revision: u64, name: &str, password: Option<&str>) -> Hash {
         let mut hasher = Sha256::new_with_prefix(self.key);
         hasher.update(revision.to_le_bytes());
         hasher.update((name.len() as u64).to_le_bytes());
         hasher.update(name);
-        hasher.update(password);
+        hasher.update([u8::from(password.is_some())]);
+        hasher.update(password.unwrap_or_default());
         hasher.finalize().into()
     }
 }
@@ -120,13 +141,16 @@ impl Logins {
 async fn verify(node: &Node, users: &Users, name: &str, password: String) -> Code {
     let Ok(hash) = users.password_hash(name) else { return Code::InvalidArgument };
     let hash = String::from_utf8_lossy(&hash).into_owned();
-    let caller = Caller { name: name.to_owned(), revision: users.revision(), member: false };
     match node.auth().passwords.verify(Password::new(password), hash).await {
         Err(_busy) => Code::ResourceExhausted,
         Ok(false) => Code::InvalidArgument,
-        Ok(true) if users.check_root(&caller).is_err() => Code::PermissionDenied,
+        Ok(true) if !is_root(users, name) => Code::PermissionDenied,
         Ok(true) => Code::Ok,
     }
+}
+
+fn is_root(users: &Users, name: &str) -> bool {
+    users.check_root(&Caller { name: name.to_owned(), revision: users.revision(), member: false }).is_ok()
 }
 
 /// The name and the password in `Basic bmFtZTpwYXNzd29yZA==`.

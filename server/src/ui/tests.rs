@@ -20,7 +20,7 @@ async fn get(ui: &Ui, path: &str, login: Option<&str>) -> (StatusCode, HeaderMap
     let basic = |login: &str| format!("Basic {}", BASE64_STANDARD.encode(login));
     let login = login.map(|login| (AUTHORIZATION, HeaderValue::try_from(basic(login)).expect("ASCII")));
     let headers = login.into_iter().collect();
-    let request = PageRequest { path, headers: &headers, encrypted: false, address: None };
+    let request = PageRequest { path, headers: &headers, common_name: None, encrypted: false, address: None };
     let (head, body) = ui.answer(request).await.into_parts();
     let body = body.collect().await.expect("a whole body").to_bytes();
     (head.status, head.headers, String::from_utf8(body.into()).expect("text"))
@@ -101,5 +101,26 @@ async fn names_of_keys_are_hidden_from_clients_without_a_certificate() {
         assert_eq!((data["keys"].as_u64(), data["prefixes"].is_array()), (Some(1), shown), "{body}");
         assert_eq!(body.contains("secret"), shown, "{body}");
     }
+    member.end().await;
+}
+
+/// Regression: the page asked a client with root's certificate for a password.
+#[tokio::test]
+async fn the_certificate_of_root_opens_the_page() {
+    let member = TestMember::leading(|_settings| {}).await;
+    let ui = ui(&[]);
+    ui.set(member.node.clone());
+    member.enable_auth().await;
+    for (name, status) in [("root", StatusCode::OK), ("alice", StatusCode::UNAUTHORIZED)] {
+        let headers = &HeaderMap::new();
+        let request =
+            PageRequest { path: "/ui", headers, common_name: Some(name), encrypted: true, address: None };
+        assert_eq!(ui.answer(request).await.status(), status, "{name}");
+    }
+    assert_eq!(
+        get(&ui, "/ui", Some("root:")).await.0,
+        StatusCode::UNAUTHORIZED,
+        "a password is still checked"
+    );
     member.end().await;
 }

@@ -315,5 +315,32 @@ async fn both_sides_can_use_tls_and_tokens_pass() -> Result<()> {
     assert_eq!(client.kv.range(root.request(request())).await?.into_inner().count, 1);
     let refused = client.kv.range(Caller::nobody().request(request())).await.expect_err("no token");
     assert_eq!(refused.message(), "etcdserver: user name is empty");
+    assert_eq!(http(port, "GET", "/health")?.2, r#"{"health":"true","reason":""}"#, "the proxy has no login");
+    Ok(())
+}
+
+/// Regression: the proxy could not list the members, and cancelled watches whose token had ended with a member.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn endpoints_and_watches_survive_with_users() -> Result<()> {
+    let options = Options::new(program()).arg("--bcrypt-cost=4");
+    let mut member = Member::start_with(options).await?;
+    let root = crate::calls::enable_auth(&member.connect().await?).await?;
+    let by_name = format!("http://localhost:{}", member.client_port());
+    let flags = ["--endpoints-auto-sync-interval=100ms", "--namespace=n/"];
+    let proxy = Proxy::start(&program(), "grpc-proxy", &by_name, &flags).await?;
+    let mut client = proxy.connect().await?;
+    client.kv.put(root.request(put("k", "v"))).await?;
+    proxy.wait_for("updated the endpoints").await?;
+    let url = format!("http://127.0.0.1:{}", proxy.port);
+    let sample = crate::raw::call(&url, "/quorate.Insight/Sample", &(), &[]).await?;
+    assert_eq!(sample.code(), tonic::Code::Unimplemented, "it would show other namespaces");
+
+    let requests = tokio_stream::once(pb::WatchRequest { request_union: Some(create(0)) });
+    let mut responses = client.watch.watch(root.request(requests)).await?.into_inner();
+    ensure!(responses.message().await?.is_some_and(|response| !response.canceled));
+    member.terminate().await?;
+    member.start_again().await?;
+    let ended = responses.message().await.expect_err("a client opens a new stream after this error");
+    assert_eq!(ended.code(), tonic::Code::Unavailable);
     Ok(())
 }

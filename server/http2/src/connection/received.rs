@@ -9,18 +9,21 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::{Connection, PartialHeaders, SHUTDOWN, TOO_MANY_PINGS, Violation};
-use crate::body::RequestBody;
+use crate::body::{COPIED_MAX, RequestBody};
 use crate::frame::{self, Head as FrameHead, Reason};
 use crate::head::{Head, Refused};
 use crate::hpack::Field;
 use crate::stream::{Stream, Work};
 
-/// Shorter data is copied, so that it does not keep the whole buffer in memory.
-const COPIED_MAX: usize = 4 << 10;
 /// The headers of a request may have at most this many frames. Each one can be almost empty.
 const HEADER_FRAMES_MAX: usize = 64;
 /// How often a client may do what an honest client does rarely, in addition to the number of its finished requests.
 const FAULTS_MAX: usize = 1024;
+/// How many frames without an effect a client may send between two finished requests. An honest client sends some
+/// thousands, if a stream is reset while a window full of short messages is under way.
+const IGNORED_MAX: usize = 100_000;
+const TOO_MUCH_WORK: Violation = (Reason::EnhanceYourCalm, "the client causes too much work");
+const OWN_PARENT: Violation = (Reason::Protocol, "a stream must not depend on itself");
 const WRONG_PADDING: Violation = (Reason::Protocol, "the padding is longer than the frame");
 const WINDOW_TOO_LARGE: Violation = (Reason::FlowControl, "a window is too large");
 
@@ -82,26 +85,30 @@ where
             frame::SETTINGS => self.on_settings(head, payload),
             frame::PUSH_PROMISE => Err((Reason::Protocol, "a client cannot push")),
             frame::PRIORITY => match payload.first_chunk().filter(|_| payload.len() == 5) {
-                None => self.fault(head.stream, Reason::FrameSize),
-                Some(parent) if is_same(*parent, head.stream) => self.fault(head.stream, Reason::Protocol),
+                None => Err((Reason::FrameSize, "PRIORITY must have 5 bytes")),
+                Some(parent) if is_same(*parent, head.stream) => Err(OWN_PARENT),
                 // Priorities have no effect.
-                Some(_) => Ok(()),
+                Some(_) => self.ignore(),
             },
             frame::RST_STREAM => {
                 if payload.len() != 4 {
                     return Err((Reason::FrameSize, "RST_STREAM must have 4 bytes"));
                 }
                 self.check_not_idle(head.stream)?;
-                if let Some(place) = self.places.get(&head.stream) {
-                    // This also drops the future of its response.
-                    self.remove(*place);
-                }
+                // Further frames for this stream are not just late.
+                self.resets.remove(head.stream);
+                let Some(place) = self.places.get(&head.stream) else { return self.ignore() };
+                // This also drops the future of its response.
+                self.remove(*place);
                 Ok(())
             }
             frame::PING => self.on_ping(head, payload),
             frame::WINDOW_UPDATE => self.on_window_update(head, payload),
+            frame::GOAWAY if payload.len() < 8 => {
+                Err((Reason::FrameSize, "GOAWAY must have at least 8 bytes"))
+            }
             // The client itself ends the connection after GOAWAY. Unknown frames must be ignored.
-            _ => Ok(()),
+            _ => self.ignore(),
         }
     }
 
@@ -116,7 +123,7 @@ where
             let (parent, rest) = block.split_first_chunk().ok_or(WRONG_PADDING)?;
             block = rest.get(1..).ok_or(WRONG_PADDING)?;
             if is_same(*parent, head.stream) {
-                return Err((Reason::Protocol, "a stream must not depend on itself"));
+                return Err(OWN_PARENT);
             }
         }
         let block = &block[..block.len().checked_sub(padding).ok_or(WRONG_PADDING)?];
@@ -154,7 +161,10 @@ where
                 .decode(block, |field, _| is_valid &= matches!(field, Field::Header(..)))
                 .map_err(undecodable)?;
             let ended = match self.places.get(&id) {
-                None => Err(Reason::StreamClosed),
+                None if self.resets.contains(id) => return self.ignore(),
+                None => {
+                    return Err((Reason::Protocol, "a new stream must have a higher number than all others"));
+                }
                 Some(place) if self.streams[*place].is_complete => Err(Reason::StreamClosed),
                 Some(_) if !is_valid => Err(Reason::Protocol),
                 Some(place) => self.streams[*place].complete(),
@@ -170,12 +180,16 @@ where
         self.last = id;
         if self.is_stop_confirmed {
             // The client knows that this stream gets no answer.
-            return Ok(());
+            self.resets.add(id);
+            return self.ignore();
         }
-        if self.places.len() >= self.settings.streams_max as usize {
-            self.output.reset(id, Reason::RefusedStream);
-            return Ok(());
+        self.book();
+        let open = self.places.len();
+        if open >= self.settings.streams_max as usize || self.limits.refuses(open) {
+            self.reset(id, Reason::RefusedStream);
+            return self.ignore();
         }
+        let headers_len = head.size();
         let (request, length) = match head.finish(max) {
             Ok(request) => request,
             Err(Refused::Malformed) => return self.fault(id, Reason::Protocol),
@@ -183,16 +197,17 @@ where
                 let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
                 self.put_headers(id, Some(status), &HeaderMap::new(), true);
                 if !is_complete {
-                    self.output.reset(id, Reason::NoError);
+                    self.reset(id, Reason::NoError);
                 }
-                return Ok(());
+                return self.count_fault();
             }
         };
-        let mut stream = Stream::new(id, length, self.settings.stream_window, self.client.window);
+        let mut stream = Stream::new(id, headers_len, length, self.stream_window(), self.client.window);
         stream.is_head = request.method() == Method::HEAD;
         if is_complete && let Err(reason) = stream.complete() {
             return self.fault(id, reason);
         }
+        self.limits.held += stream.bytes();
         self.places.insert(id, self.streams.insert(stream));
         self.new.push((id, request));
         Ok(())
@@ -210,23 +225,28 @@ where
             data = data.slice(1..end);
         }
         let Some(&place) = self.places.get(&head.stream) else {
-            // The response may have ended before the request.
-            self.credit.add(head.len);
-            self.output.reset(head.stream, Reason::StreamClosed);
-            return Ok(());
+            return match self.resets.contains(head.stream) {
+                true => self.ignore(),
+                false => self.fault(head.stream, Reason::StreamClosed),
+            };
         };
+        if data.is_empty() && !head.has(frame::END_STREAM) {
+            self.ignore()?;
+        }
+        let tolerated = if self.limits.is_shrinking() { self.settings.stream_window } else { 0 };
         let stream = &mut self.streams[place];
         let counted = match stream.is_complete {
             true => Err(Reason::StreamClosed),
-            false => stream.count(head.len, data.len()),
+            false => stream.count(head.len, data.len(), tolerated),
         };
         if let Err(reason) = counted {
-            self.credit.add(head.len);
             return self.fault(head.stream, reason);
+        }
+        if !matches!(stream.work, Work::Send(_)) {
+            stream.keep(stream.received as usize, &mut self.limits.held);
         }
         let padding = head.len - data.len();
         if padding > 0 {
-            self.credit.add(padding);
             stream.window_in += padding as i64;
             self.output.window_update(head.stream, padding);
         }
@@ -247,6 +267,8 @@ where
             return Err((Reason::FrameSize, "SETTINGS has a wrong length"));
         }
         if head.has(frame::ACK) {
+            let Some(unconfirmed) = self.limits.unconfirmed.checked_sub(1) else { return self.ignore() };
+            self.limits.unconfirmed = unconfirmed;
             return Ok(());
         }
         self.client.are_known = true;
@@ -275,7 +297,7 @@ where
         let more = window - std::mem::replace(&mut self.client.window, window);
         if more == 0 {
             self.output.frame(frame::SETTINGS, frame::ACK, 0, &[]);
-            return Ok(());
+            return self.ignore();
         }
         for (_, stream) in &mut self.streams {
             stream.window_out += more;
@@ -346,7 +368,7 @@ where
 
     /// Ends a stream because the client breaks the protocol.
     fn fault(&mut self, id: u32, reason: Reason) -> Result<(), Violation> {
-        self.output.reset(id, reason);
+        self.reset(id, reason);
         if let Some(place) = self.places.get(&id) {
             self.remove(*place);
         }
@@ -355,10 +377,13 @@ where
 
     fn count_fault(&mut self) -> Result<(), Violation> {
         self.faults += 1;
-        match self.faults > FAULTS_MAX {
-            true => Err((Reason::EnhanceYourCalm, "the client causes too much work")),
-            false => Ok(()),
-        }
+        if self.faults > FAULTS_MAX { Err(TOO_MUCH_WORK) } else { Ok(()) }
+    }
+
+    /// Counts a frame without an effect.
+    fn ignore(&mut self) -> Result<(), Violation> {
+        self.ignored += 1;
+        if self.ignored > IGNORED_MAX { Err(TOO_MUCH_WORK) } else { Ok(()) }
     }
 }
 

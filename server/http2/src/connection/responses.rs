@@ -12,7 +12,7 @@ use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Connection, FIRST, OUTPUT_MAX};
-use crate::body::{Credit, Inbox, RequestBody};
+use crate::body::{Inbox, RequestBody};
 use crate::frame::{self, Reason};
 use crate::stream::Work;
 
@@ -29,17 +29,11 @@ where
         for (id, request) in new.drain(..) {
             // The client may have cancelled the request already.
             let Some(&place) = self.places.get(&id) else { continue };
-            let first = self.streams[place].first.take();
-            let len = first.as_ref().map_or(0, Bytes::len);
-            self.credit.add(len);
             let rest = match self.streams[place].is_complete {
                 true => self.streams[place].inbox.clone(),
-                false => {
-                    let inbox = self.inbox(place);
-                    inbox.add_credit(len);
-                    Some(inbox)
-                }
+                false => Some(self.inbox(place)),
             };
+            let first = self.streams[place].first.take();
             let request = request.map(|()| RequestBody::new(first, rest));
             self.streams[place].work = Work::Call(Box::pin((self.handle)(request)));
             self.resume(place);
@@ -49,11 +43,11 @@ where
 
     /// The inbox of a stream, which gets one if it has none.
     pub(super) fn inbox(&mut self, place: usize) -> Arc<Inbox> {
-        let (ready, credit) = (&mut self.ready, &self.credit);
-        let window = self.settings.stream_window as usize;
-        let inbox = self.streams[place].inbox.get_or_insert_with(|| {
-            let stream_credit = Credit::new(window / 2, ready.waker(place + FIRST).clone());
-            Arc::new(Inbox::new(Arc::clone(credit), stream_credit))
+        let stream = &mut self.streams[place];
+        let inbox = stream.inbox.get_or_insert_with(|| {
+            let waker = self.ready.waker(place + FIRST).clone();
+            let read = stream.first.as_ref().map_or(0, Bytes::len) as i64;
+            Arc::new(Inbox::new(Arc::clone(&self.limits.unread), waker, read))
         });
         Arc::clone(inbox)
     }
@@ -61,14 +55,11 @@ where
     /// Continues a stream whose future was woken.
     pub(super) fn resume(&mut self, place: usize) {
         // The stream may have ended meanwhile.
-        let Some(stream) = self.streams.get_mut(place) else { return };
-        if !stream.is_complete
-            && let Some(bytes) = stream.inbox.as_ref().and_then(|inbox| inbox.take_credit())
-        {
-            stream.window_in += bytes as i64;
-            self.output.window_update(stream.id, bytes);
+        if !self.streams.contains(place) {
+            return;
         }
-        match &mut stream.work {
+        self.open_stream_window(place);
+        match &mut self.streams[place].work {
             Work::New => {}
             Work::Call(call) => {
                 let mut context = Context::from_waker(self.ready.waker(place + FIRST));
@@ -119,11 +110,15 @@ where
             let stream = &mut self.streams[place];
             let Work::Send(body) = &mut stream.work else { return };
             if self.output.len() >= OUTPUT_MAX {
-                return self.without_space.add(place);
+                self.without_space.add(place);
+                return self.block(place);
             }
             if stream.data.is_empty() && !stream.is_last {
                 let mut context = Context::from_waker(self.ready.waker(place + FIRST));
-                let Poll::Ready(next) = Pin::new(&mut *body).poll_frame(&mut context) else { return };
+                let Poll::Ready(next) = Pin::new(&mut *body).poll_frame(&mut context) else {
+                    stream.stalled = None;
+                    return stream.keep(0, &mut self.limits.held);
+                };
                 let id = stream.id;
                 match next.map(|frame| frame.map(http_body::Frame::into_data)) {
                     Some(Ok(Ok(data))) => {
@@ -140,7 +135,7 @@ where
                     }
                     Some(Err(_)) => {
                         // The response is incomplete.
-                        self.output.reset(id, Reason::Internal);
+                        self.reset(id, Reason::Internal);
                         return self.remove(place);
                     }
                     None => stream.is_last = true,
@@ -151,16 +146,19 @@ where
             if !stream.data.is_empty() {
                 if stream.window_out <= 0 {
                     // The next WINDOW_UPDATE for the stream continues.
-                    return;
+                    return self.block(place);
                 }
                 if self.window_out <= 0 {
-                    return self.without_window.add(place);
+                    self.without_window.add(place);
+                    return self.block(place);
                 }
                 let window = stream.window_out.min(self.window_out) as usize;
                 part = stream.data.split_to(stream.data.len().min(window).min(self.client.frame_max));
             }
             stream.window_out -= part.len() as i64;
             self.window_out -= part.len() as i64;
+            stream.sent += part.len();
+            self.limits.sent += part.len();
             self.pings.replied = true;
             let is_last = stream.is_last && stream.data.is_empty();
             self.output.data(if is_last { frame::END_STREAM } else { 0 }, stream.id, part);
@@ -168,6 +166,16 @@ where
                 return self.finish(place);
             }
         }
+    }
+
+    /// Records that a response waits for its client.
+    fn block(&mut self, place: usize) {
+        let stream = &mut self.streams[place];
+        let Work::Send(body) = &stream.work else { return };
+        let bytes = stream.data.len().saturating_add(body.size_hint().lower() as usize);
+        stream.keep(bytes, &mut self.limits.held);
+        stream.stalled.get_or_insert_default();
+        self.tick_later();
     }
 
     /// Continues the responses that waited for the connection, in turns.
@@ -189,18 +197,24 @@ where
     fn finish(&mut self, place: usize) {
         if !self.streams[place].is_complete {
             // The client need not send the rest of its request.
-            self.output.reset(self.streams[place].id, Reason::NoError);
+            self.reset(self.streams[place].id, Reason::NoError);
         }
-        self.faults = self.faults.saturating_sub(1);
+        (self.faults, self.ignored) = (self.faults.saturating_sub(1), 0);
         self.remove(place);
+    }
+
+    /// Tells the client that a stream has ended early.
+    pub(super) fn reset(&mut self, id: u32, reason: Reason) {
+        self.output.reset(id, reason);
+        self.resets.add(id);
     }
 
     pub(super) fn remove(&mut self, place: usize) {
         let stream = self.streams.remove(place);
         self.places.remove(&stream.id);
+        self.limits.held -= stream.bytes();
         if matches!(stream.work, Work::New) {
             // Nobody will read this request.
-            self.credit.add(stream.first.as_ref().map_or(0, Bytes::len));
             stream.inbox.as_ref().inspect(|inbox| inbox.close());
         }
     }

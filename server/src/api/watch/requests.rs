@@ -12,9 +12,8 @@ use state::KeyRange;
 use tonic::{Code, Status};
 
 use crate::api::interceptor::failed_to_receive;
-use crate::api::{Draft, Messages, Method, RequestBody, decode};
-use crate::node::admission::Held;
-use crate::node::{Failure, Invalid, Node};
+use crate::api::{Draft, Messages, Method, decode};
+use crate::node::{Failure, Invalid, Node, Permit};
 use crate::watch::{Create, Item};
 
 /// A request after its checks.
@@ -24,20 +23,20 @@ pub struct Checked {
     /// The reason why the client may not watch the keys.
     pub refusal: Option<String>,
     /// The memory for the new watch.
-    pub memory: Option<Held>,
+    pub memory: Option<Permit>,
 }
 
 /// The memory that the watches of a stream hold.
 #[derive(Default)]
 pub struct Memory {
     /// For each create request without a response, in order. Only the response has the id of the watch.
-    unanswered: VecDeque<Option<Held>>,
-    watches: BTreeMap<i64, Held>,
+    unanswered: VecDeque<Option<Permit>>,
+    watches: BTreeMap<i64, Permit>,
 }
 
 impl Memory {
     /// Keeps the memory of a create request. `None`: the request is refused.
-    pub fn requested(&mut self, memory: Option<Held>) {
+    pub fn requested(&mut self, memory: Option<Permit>) {
         self.unanswered.push_back(memory);
     }
 
@@ -57,16 +56,16 @@ impl Memory {
 /// The requests of a client, until it closes its side.
 pub fn requests(
     node: Node,
-    messages: Messages<RequestBody>,
+    messages: Messages,
     method: Method,
 ) -> impl Stream<Item = Result<Checked, Status>> + Send {
     futures::stream::unfold((node, messages), move |(node, mut messages)| async move {
-        let message = messages.next_admitted(&node).await?;
+        let message = messages.next().await?;
         let message = message.inspect_err(|invalid| failed_to_receive("watch", invalid));
         if let Some(series) = method.series() {
             series.received.inc();
         }
-        let request = message.and_then(|(message, _memory)| decode(message)).map_err(Status::from);
+        let request = message.and_then(decode).map_err(Status::from);
         let checked = match request {
             Ok(request) => Ok(check(&node, request).await),
             Err(status) => Err(status),
@@ -82,9 +81,9 @@ async fn check(node: &Node, request: pb::WatchRequest) -> Checked {
     };
     let admitted = admit(node, create).await;
     if node.auth().audit.is_some()
-        && let Some(draft) = Draft::new(node, Method::Watch, &create.encode_to_vec().into()).await
+        && let Some(mut draft) = Draft::new(node, Method::Watch, &create.encode_to_vec().into()).await
     {
-        draft.finish(match admitted {
+        draft.write(match admitted {
             Ok(_) => Code::Ok,
             Err(Failure::Invalid(Invalid::NoMemory)) => Code::ResourceExhausted,
             Err(_) => Code::PermissionDenied,
@@ -101,11 +100,11 @@ async fn check(node: &Node, request: pb::WatchRequest) -> Checked {
 }
 
 /// Checks the client's rights, and takes the memory for a watch. As in etcd, the rights count only at this moment.
-async fn admit(node: &Node, create: &pb::WatchCreateRequest) -> Result<Held, Failure> {
+async fn admit(node: &Node, create: &pb::WatchCreateRequest) -> Result<Permit, Failure> {
     if node.auth_enabled() {
         node.check_read(&range(create)).await?;
     }
-    Ok(node.hold_watch(create.key.len() + create.range_end.len())?)
+    Ok(node.connection().take_for_watch(create.key.len() + create.range_end.len())?)
 }
 
 /// Converts a create request. Keys are copied, because they live longer than the buffer with the request.

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request};
+use tonic::{Extensions, Request, Status};
 
 /// The headers by which a member identifies the caller, or changes its response.
 const HEADERS: [&str; 4] = ["token", "authorization", "hasleader", "client-api-version"];
@@ -20,6 +20,11 @@ impl Caller {
         Caller(known.map(|(name, value)| (name, value.clone())).collect())
     }
 
+    /// Whether it has logged in.
+    pub fn has_token(&self) -> bool {
+        self.0.contains_key("token") || self.0.contains_key("authorization")
+    }
+
     /// A request from this caller.
     pub fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(MetadataMap::from_headers(self.0.clone()), Extensions::default(), message)
@@ -35,4 +40,9 @@ impl Caller {
         }
         identity
     }
+}
+
+/// Whether a member has refused a request of the proxy itself, because the proxy has no login.
+pub fn is_refused_without_login(status: &Status) -> bool {
+    matches!(status.message(), "etcdserver: permission denied" | "etcdserver: user name is empty")
 }

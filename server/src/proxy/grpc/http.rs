@@ -17,6 +17,7 @@ use server::metrics::METRICS;
 use tokio::time::timeout;
 use tracing::warn;
 
+use super::caller::is_refused_without_login;
 use super::namespace::{HasKeys, Namespace};
 use super::upstream::{Pings, Upstream};
 
@@ -97,14 +98,14 @@ pub async fn answer<B>(
     }
 }
 
-/// Reads a key. A missing permission for it does not count as an error.
+/// Reads a key. The proxy has no login, so a refusal for that reason also shows that the cluster works.
 async fn check_read(upstream: &Upstream, namespace: &Namespace) -> Result<(), String> {
     let mut request = pb::RangeRequest { key: KEY.into(), ..Default::default() };
     request.convert(namespace);
     let mut client = KvClient::new(upstream.clone());
     match timeout(READ_TIMEOUT, client.range(request)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(status)) if status.message() == "etcdserver: permission denied" => Ok(()),
+        Ok(Err(status)) if is_refused_without_login(&status) => Ok(()),
         Ok(Err(status)) => Err(format!("GET ERROR:{}", status.message())),
         Err(_elapsed) => Err("GET ERROR:context deadline exceeded".to_owned()),
     }

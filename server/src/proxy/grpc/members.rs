@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::caller::Caller;
+use super::caller::{Caller, is_refused_without_login};
 use super::flags::Flags;
 use super::namespace::{HasKeys, Namespace};
 use super::renewals::Renewals;
@@ -152,12 +153,18 @@ fn host_name() -> String {
 }
 
 /// Regularly replaces the endpoints by the client URLs of all members.
-pub async fn sync_endpoints(upstream: Upstream, interval: Duration) {
+///
+/// With authentication, only a user may list the members, and the proxy is none. It then asks as the `last_user`.
+pub async fn sync_endpoints(upstream: Upstream, interval: Duration, last_user: Arc<Mutex<Caller>>) {
     loop {
         sleep(interval).await;
-        let listed = ClusterClient::new(upstream.clone())
-            .member_list(pb::MemberListRequest { linearizable: true })
-            .await;
+        let mut client = ClusterClient::new(upstream.clone());
+        let request = pb::MemberListRequest { linearizable: true };
+        let mut listed = client.member_list(request).await;
+        if listed.as_ref().is_err_and(is_refused_without_login) {
+            let request = last_user.lock().request(request);
+            listed = client.member_list(request).await;
+        }
         let members = match listed {
             Ok(response) => response.into_inner().members,
             Err(status) => {

@@ -23,7 +23,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use server::api::body::{self, Body, Pieces};
-use server::api::{Messages, RequestBody, framed};
+use server::api::{Messages, framed};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -60,7 +60,7 @@ pub struct Context {
 type Responses = mpsc::Sender<Result<Bytes, Status>>;
 
 /// Serves a watch stream.
-pub fn serve(context: Context, caller: Caller, requests: Messages<RequestBody>) -> Response<Body> {
+pub fn serve(context: Context, caller: Caller, requests: Messages) -> Response<Body> {
     let (responses, sent) = mpsc::channel(RESPONSES_MAX);
     let watchers = HashMap::new();
     let session = Session { context, caller, responses: responses.clone(), watchers, next_id: 0 };
@@ -97,7 +97,7 @@ impl Drop for Running {
 }
 
 impl Session {
-    async fn run(mut self, mut requests: Messages<RequestBody>) {
+    async fn run(mut self, mut requests: Messages) {
         while let Some(message) = requests.next().await {
             let request = message.map_err(Status::from).and_then(|message| {
                 pb::WatchRequest::decode(message).map_err(|error| Status::internal(error.to_string()))

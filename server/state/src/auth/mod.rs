@@ -154,26 +154,7 @@ impl Store {
 
     /// Checks whether the caller may execute a command. The checks that need no log entry come before the proposal.
     pub(crate) fn check(&self, caller: &Caller, op: &Op, first_key: FirstLeaseKey<'_>) -> Result<(), Stop> {
-        if !self.current.enabled || caller.member || mutants::on(Mutant::UncheckedWrite) {
-            return Ok(());
-        }
-        let mut rights = Rights { users: &self.current, caller, first_key, leases: BTreeSet::new() };
-        match op {
-            Op::Put(request) => rights.put(request),
-            Op::DeleteRange(request) => rights.delete_range(request),
-            Op::Txn(request) => rights.txn(request),
-            Op::LeaseRevoke(request) => rights.lease(request.id),
-            Op::Auth(_) | Op::Quota(_) => Ok(self.current.check_root(caller)?),
-            Op::Compaction(_)
-            | Op::LeaseGrant(_)
-            | Op::LeaseCheckpoint(_)
-            | Op::Alarm(_)
-            | Op::MemberAttributes(_)
-            | Op::ClusterVersion(_)
-            | Op::Downgrade(_)
-            | Op::Login(_)
-            | Op::Archived(_) => Ok(()),
-        }
+        self.current.check_with_leases(caller, op, first_key)
     }
 
     /// Gives a token to a user. The member that received the request has checked the password.
@@ -208,6 +189,40 @@ impl Store {
 struct Changed(Option<TokenChange>);
 
 impl Users {
+    /// Checks whether the caller may execute a command. The keys that are attached to its leases are left out.
+    ///
+    /// # Errors
+    /// When the caller may not.
+    pub fn check_command(&self, caller: &Caller, op: &Op) -> Result<(), AuthError> {
+        match self.check_with_leases(caller, op, &mut |_lease, _from| Ok(None)) {
+            Err(Stop::Refused(crate::Refusal::Auth(error))) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_with_leases(&self, caller: &Caller, op: &Op, first_key: FirstLeaseKey<'_>) -> Result<(), Stop> {
+        if !self.enabled || caller.member || mutants::on(Mutant::UncheckedWrite) {
+            return Ok(());
+        }
+        let mut rights = Rights { users: self, caller, first_key, leases: BTreeSet::new() };
+        match op {
+            Op::Put(request) => rights.put(request),
+            Op::DeleteRange(request) => rights.delete_range(request),
+            Op::Txn(request) => rights.txn(request),
+            Op::LeaseRevoke(request) => rights.lease(request.id),
+            Op::Auth(_) | Op::Quota(_) => Ok(self.check_root(caller)?),
+            Op::Compaction(_)
+            | Op::LeaseGrant(_)
+            | Op::LeaseCheckpoint(_)
+            | Op::Alarm(_)
+            | Op::MemberAttributes(_)
+            | Op::ClusterVersion(_)
+            | Op::Downgrade(_)
+            | Op::Login(_)
+            | Op::Archived(_) => Ok(()),
+        }
+    }
+
     /// Applies a change. `None`: nothing has changed.
     fn change(&mut self, batch: &mut Batch, change: Change) -> Result<Option<Changed>, AuthError> {
         let mut tokens = None;

@@ -139,6 +139,10 @@ impl Watcher {
     async fn reopen(&mut self) -> Result<Option<MemberWatch>, Status> {
         loop {
             match MemberWatch::open(&self.context, &self.caller, self.request.clone()).await {
+                // Simple tokens end with their member. On a new stream, the client logs in again and continues.
+                Ok((created, _)) if created.canceled && needs_login(&created.cancel_reason) => {
+                    return Err(Status::unavailable("the token of the watch stream is no longer valid"));
+                }
                 Ok((created, _)) if created.canceled => {
                     let canceled = pb::WatchResponse { watch_id: self.id, created: false, ..created };
                     self.send(canceled).await;
@@ -153,4 +157,9 @@ impl Watcher {
             }
         }
     }
+}
+
+/// Whether a member has refused a watch for a reason that a new token removes.
+fn needs_login(reason: &str) -> bool {
+    ["invalid auth token", "revision of auth store is old"].iter().any(|text| reason.ends_with(text))
 }
