@@ -49,6 +49,8 @@ pub struct Slowness {
 
 thread_local! {
     static SLOWNESS: Cell<Slowness> = const { Cell::new(Slowness { disk_min: 0, disk_max: 0, turn_max: 0 }) };
+    /// The longest operation of the disk that began in the current step.
+    static LONGEST: Cell<Nanos> = const { Cell::new(0) };
 }
 
 /// Delays the work of all hosts at random.
@@ -57,7 +59,11 @@ pub fn install_delays(seed: u64) {
     simulation::set_delays(Box::new(move |work| {
         let Slowness { disk_min, disk_max, turn_max } = SLOWNESS.get();
         let nanos = match work {
-            Work::Disk => random.random_range(disk_min..=disk_max),
+            Work::Disk => {
+                let nanos = random.random_range(disk_min..=disk_max);
+                LONGEST.set(nanos.max(LONGEST.get()));
+                nanos
+            }
             // Usually a thread runs immediately.
             Work::Thread if random.random_bool(0.8) => 0,
             Work::Thread => random.random_range(0..=turn_max),
@@ -94,6 +100,8 @@ pub struct Host {
     pub rate: f64,
     /// The delays of its work.
     pub slowness: Slowness,
+    /// When the operations of the disk that have begun end. One of them may outlast its fault.
+    disk_busy_until: Nanos,
     /// The process is paused until this time.
     pub paused_until: Nanos,
     /// When the process starts again; `None` if it is not scheduled to start.
@@ -127,6 +135,7 @@ impl Host {
             id,
             rate: 1.0,
             slowness: Slowness::default(),
+            disk_busy_until: 0,
             paused_until: 0,
             boots_at: Some(now),
             armed: false,
@@ -148,7 +157,9 @@ impl Host {
     pub fn is_sound(&self, now: Nanos, sync_max: Nanos) -> bool {
         let runs = |process: &Process| process.stopped.is_none() && process.member.lock().is_some();
         let steady = self.paused_until <= now && !self.armed && self.rate == 1.0;
-        self.process.as_ref().is_some_and(runs) && steady && self.slowness.disk_max <= sync_max
+        self.process.as_ref().is_some_and(runs)
+            && steady
+            && self.slowness.disk_max.max(self.disk_busy_until.saturating_sub(now)) <= sync_max
     }
 
     /// The member, if it has started and is not paused.
@@ -301,6 +312,7 @@ impl Host {
             }
             tokio::time::sleep_until(until).await;
         });
+        self.disk_busy_until = self.disk_busy_until.max(now + LONGEST.take());
         simulation::ended().or_else(|| process.failed.lock().take())
     }
 
@@ -323,7 +335,7 @@ impl Host {
             Death::Kill => End::Kill,
             Death::PowerCut => End::PowerCut,
         });
-        self.paused_until = 0;
+        (self.paused_until, self.disk_busy_until) = (0, 0);
         fs::remove_dir_all(old)?;
         Ok(())
     }

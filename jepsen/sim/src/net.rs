@@ -60,6 +60,8 @@ struct Inner {
     random: StdRng,
     link: Link,
     routes: BTreeMap<(Id, Id), Route>,
+    /// When the last bytes arrive that were sent while a route was narrow. The route counts as narrow until then.
+    narrow_until: BTreeMap<(Id, Id), Nanos>,
     next: u64,
     connections: BTreeMap<u64, Connection>,
     connecting: Vec<Attempt>,
@@ -135,6 +137,7 @@ impl Net {
             random: StdRng::seed_from_u64(seed),
             link,
             routes: BTreeMap::new(),
+            narrow_until: BTreeMap::new(),
             next: 0,
             connections: BTreeMap::new(),
             connecting: Vec::new(),
@@ -169,16 +172,17 @@ impl Net {
 
     /// Whether a link from this member carries few bytes per second.
     pub fn is_narrow(&self, from: Id) -> bool {
-        self.0.lock().routes.iter().any(|((its_from, _), route)| *its_from == from && route.byte_time > 0)
+        let inner = self.0.lock();
+        inner.routes.keys().chain(inner.narrow_until.keys()).any(|way| way.0 == from && inner.is_narrow(*way))
     }
 
     /// The longest round trip between two members. `None`: there is no limit.
     pub fn round_trip_max(&self, a: Id, b: Id) -> Option<Nanos> {
         let inner = self.0.lock();
         let one_way = |from, to| {
-            let Route { cut, delay, byte_time } = inner.route(from, to);
+            let Route { cut, delay, .. } = inner.route(from, to);
             let Link { latency, jitter, loss } = inner.link;
-            (!cut && byte_time == 0 && loss == 0.0).then_some(latency + jitter + delay)
+            (!cut && !inner.is_narrow((from, to)) && loss == 0.0).then_some(latency + jitter + delay)
         };
         Some(one_way(a, b)? + one_way(b, a)?)
     }
@@ -367,15 +371,24 @@ impl Inner {
         connected
     }
 
+    fn is_narrow(&self, (from, to): (Id, Id)) -> bool {
+        self.route(from, to).byte_time > 0
+            || self.narrow_until.get(&(from, to)).is_some_and(|until| *until > self.now)
+    }
+
     fn send(&mut self, connection: u64, side: usize, piece: Piece) {
         let at = self.now + self.delay();
         if let Some(connection) = self.connections.get_mut(&connection) {
-            let route = self.routes.get(&(connection.ends[side], connection.ends[1 - side]));
+            let way = (connection.ends[side], connection.ends[1 - side]);
             let pipe = &mut connection.pipes[side];
             let mut at = pipe.flight.back().map_or(at, |(last, _)| at.max(*last));
             if let Piece::Bytes(bytes) = &piece {
                 pipe.bytes += bytes.len();
-                at += bytes.len() as Nanos * route.map_or(0, |route| route.byte_time);
+                if let Some(route) = self.routes.get(&way).filter(|route| route.byte_time > 0) {
+                    at += bytes.len() as Nanos * route.byte_time;
+                    let until = self.narrow_until.entry(way).or_default();
+                    *until = at.max(*until);
+                }
             }
             pipe.flight.push_back((at, piece));
         }
