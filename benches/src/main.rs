@@ -134,12 +134,14 @@ const CASES: [Case; 13] = [
 ];
 
 /// The cases for clusters.
-const CLUSTER_CASES: [(Case, Via, &str); 8] = [
+const CLUSTER_CASES: [(Case, Via, &str); 10] = [
     (Case::Put(1), Via::Leader, "put, 1 client, leader"),
     (Case::Put(1), Via::Followers, "put, 1 client, follower"),
     (Case::Put(100), Via::All, "put, 100 clients"),
     (Case::Put(1000), Via::All, "put, 1,000 clients"),
     (Case::Txn, Via::All, "txn"),
+    (Case::KeepAlive, Via::Leader, "keep-alive, leader"),
+    (Case::KeepAlive, Via::Followers, "keep-alive, followers"),
     (Case::Range { serializable: false }, Via::Leader, "range, linearizable, leader"),
     (Case::Range { serializable: false }, Via::Followers, "range, linearizable, followers"),
     (Case::Range { serializable: true }, Via::Followers, "range, serializable, followers"),

@@ -11,11 +11,14 @@ mod leases;
 mod lists;
 pub mod recorder;
 pub mod report;
+mod unruly;
 mod watches;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
 use tests::{Disk, Member, Options, Program};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
@@ -46,6 +49,8 @@ pub enum Scenario {
     Connections,
     /// The data grows to 1 %, 10 % and 100 % of the loaded keys.
     Growth,
+    /// Twelve connections make up to 200 calls each, and behave badly. `SEED` chooses the calls and the manners.
+    Unruly,
 }
 
 /// Runs a scenario on a new member. `scale` multiplies the number in the scenario's description: the lists, the
@@ -55,8 +60,11 @@ pub enum Scenario {
 /// When the member does not start, or this machine cannot freeze a disk.
 pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -> Result<Recording> {
     let scaled = |number: u64| ((number as f64 * scale) as u64).max(1);
-    let mut member =
-        Member::prepare(Options::new(program).arg(format!("--quota-backend-bytes={}", 1_u64 << 40)))?;
+    let mut options = Options::new(program.clone()).arg(format!("--quota-backend-bytes={}", 1_u64 << 40));
+    if scenario == Scenario::Unruly && program.is_ours() {
+        options = options.arg(unruly::MEMORY_FLAG);
+    }
+    let mut member = Member::prepare(options)?;
     let disk = match scenario {
         Scenario::Disk => Some(Disk::mount(8 << 30)?.context("cannot mount and freeze a file system")?),
         _ => None,
@@ -76,6 +84,7 @@ pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -
         Scenario::Leases => leases::run(&recorder, &url, scaled(1_000_000)).await,
         Scenario::Watches => watches::run(&recorder, &url, scaled(100_000)).await,
         Scenario::Connections => connections::run(&recorder, &url, scaled(10_000)).await,
+        Scenario::Unruly => unruly::run(&recorder, &url, &program, scaled(200)).await,
         Scenario::Growth => growth::run(&recorder, &url, data).await,
     };
     if let Err(error) = result {
@@ -88,6 +97,15 @@ pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -
 async fn quiet(recorder: &Recorder, name: &str) {
     recorder.phase(name);
     sleep(QUIET).await;
+}
+
+/// A message with the prefix of gRPC.
+fn framed(message: &impl Message) -> Bytes {
+    let mut bytes = BytesMut::new();
+    bytes.put_u8(0);
+    bytes.put_u32(message.encoded_len() as u32);
+    bytes.put_slice(&message.encode_to_vec());
+    bytes.freeze()
 }
 
 /// Clients that send requests until this value is dropped.

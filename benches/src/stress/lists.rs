@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use h2::client::SendRequest;
-use prost::Message;
 use tokio::net::TcpStream;
 
-use super::{AFTER_LOAD, Background, Recorder, quiet};
+use super::{AFTER_LOAD, Background, Recorder, framed, quiet};
 use crate::cases::{Data, all, load};
 use crate::load::connect;
 
@@ -46,12 +45,7 @@ async fn list_again_and_again(
     url: String,
     received: Arc<AtomicU64>,
 ) -> Result<()> {
-    let request = all(0);
-    let mut message = BytesMut::new();
-    message.put_u8(0);
-    message.put_u32(request.encoded_len() as u32);
-    request.encode(&mut message)?;
-    let message = message.freeze();
+    let message = framed(&all(0));
     loop {
         client = client.ready().await?;
         let head = http::Request::post(format!("{url}/etcdserverpb.KV/Range"))
