@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use futures::future::join_all;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, CompactionRequest, DeleteRangeRequest, StatusRequest};
 use proto::v3electionpb::CampaignRequest;
 use tests::{Client, Cluster, Member, Options, Program, Shape, eventually};
@@ -107,6 +108,58 @@ async fn a_full_prefix_refuses_puts_and_campaigns() -> Result<()> {
     let status = connection.begin("/v3electionpb.Election/Campaign", &campaign, &[]).await?.finish().await?;
     ensure!(status.message().contains("/t/a/"), "{status}");
     Ok(())
+}
+
+/// Regression test: each member limited only its own clients and its first 1,000 tenants, by sizes that were not current.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_members_keep_the_limits_of_any_member_exactly() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::prepare(Shape::new(program(), 3)).await?;
+    cluster[0].options_mut().args.push("--prefix-quotas=/t/*/=10000".to_owned());
+    cluster.start_all().await?;
+    let is_full =
+        |status: &tonic::Status| status.message().contains("would exceed their quota of 10000 bytes");
+    for client in cluster.clients() {
+        eventually("the member knows the limit", || async {
+            ensure!(
+                client
+                    .put(format!("/t/probe/{}", rand::random::<u64>()), [0; 20_000])
+                    .await
+                    .is_err_and(|status| is_full(&status))
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    let put =
+        async |at: usize, (key, len): (String, usize)| cluster.client(at % 3).put(key, vec![0; len]).await;
+    for result in join_all((0..1100).map(|tenant| put(0, (format!("/t/{tenant}/k"), 0)))).await {
+        result?;
+    }
+    // Each of these needs 1,000 bytes.
+    let burst = join_all((100..200).map(|at| put(at, (format!("/t/last/{at}"), 989)))).await;
+    let stored: Vec<_> = (100..).zip(&burst).filter(|(_, result)| result.is_ok()).map(|(at, _)| at).collect();
+    ensure!(
+        stored.len() == 10 && burst.iter().all(|result| result.as_ref().err().is_none_or(is_full)),
+        "{burst:?}"
+    );
+    // Kubernetes adds a timestamp to an object before it deletes it.
+    let marked = format!("/t/last/{}", stored[0]);
+    put(1, (marked.clone(), 1089)).await?;
+    let delete = proto::etcdserverpb::DeleteRangeRequest { key: marked.into(), ..Default::default() };
+    cluster.client(1).kv.delete_range(delete).await?;
+    put(2, ("/t/last/new".to_owned(), 989)).await?;
+
+    cluster[0].terminate().await?;
+    cluster[0].options_mut().args.clear();
+    cluster[0].start_again().await?;
+    eventually("the limit ends with its flag", || async {
+        Ok(cluster.client(2).put("/t/last/big", [0; 20_000]).await?)
+    })
+    .await?;
+    cluster.finish().await
 }
 
 /// Regression test: a member raised no alarm when writes through other members exceeded its quota.

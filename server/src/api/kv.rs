@@ -40,7 +40,7 @@ pub async fn put(call: &Call<'_>, message: Bytes) -> Answer {
     node.check_quota(txn::put_cost(request)).await?;
     validate::put(request).map_err(Invalid::Request)?;
     node.authorize(&mut command, &op).await?;
-    node.admit_put(request).await?;
+    let command = node.limited(command, &op);
     let mut memory = None;
     if request.prev_kv {
         let estimate = cost::of_key(&node.serializable_view(), &request.key).map_err(read_failure)?;
@@ -113,14 +113,17 @@ pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
         return answer(&response, memory);
     }
     node.authorize(&mut command, &op).await?;
-    node.admit_txn(request).await?;
+    command = node.limited(command, &op);
     if long_answer::is_possible(request) {
         command = Box::pin(long_answer::guarded(node, command, request)).await?;
     }
+    let plenty =
+        cost::of_txn_at_most(node, request).and_then(|bytes| node.connection().take_of_plenty(bytes));
     // The state machine decodes the command again, and its reply has the same shape.
-    let estimate = size.decoded_bytes + cost::of_txn(node, request).await?;
+    let estimate =
+        if plenty.is_some() { 0 } else { size.decoded_bytes + cost::of_txn(node, request).await? };
     drop((op, decoded));
-    let memory = node.connection().take_for_response(estimate).await;
+    let memory = node.connection().take_for_response(estimate).await.or(plenty);
     let timed = timing::TXN.start();
     let applied = timed.end(node.propose(command).await)?;
     match applied.response {

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::auth::PasswordError;
 use crate::error::Unavailable;
-use crate::node::{DowngradeError, Failure, Invalid, LockOrElectionError, Reconfiguration};
+use crate::node::{DowngradeError, Failure, Invalid, LockOrElectionError, Reconfiguration, prefix_name};
 
 /// The largest message that a Go server can send with gRPC, in bytes. Clients do not expect a larger one.
 pub const ANSWER_BYTES_MAX: u64 = state::answer::BYTES_MAX as u64;
@@ -32,7 +32,7 @@ impl From<Invalid> for Status {
 /// The gRPC code and the text for a failure.
 pub fn code_and_text(failure: &Failure) -> (Code, Cow<'static, str>) {
     match failure {
-        Failure::Refusal(refusal) => plain(of_refusal(refusal)),
+        Failure::Refusal(refusal) => of_refusal(refusal),
         Failure::Unavailable(unavailable) => plain(of_unavailable(unavailable)),
         Failure::ApplyTimedOut => (
             Code::Unavailable,
@@ -61,8 +61,15 @@ fn plain((code, text): (Code, &'static str)) -> (Code, Cow<'static, str>) {
     (code, text.into())
 }
 
-fn of_refusal(refusal: &Refusal) -> (Code, &'static str) {
-    match refusal {
+fn of_refusal(refusal: &Refusal) -> (Code, Cow<'static, str>) {
+    plain(match refusal {
+        Refusal::PrefixFull { prefix, limit } => {
+            let prefix = prefix_name(prefix);
+            let text = format!(
+                "etcdserver: the keys with the prefix {prefix:?} would exceed their quota of {limit} bytes"
+            );
+            return (Code::ResourceExhausted, text.into());
+        }
         Refusal::Compacted => (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
         Refusal::FutureRevision => {
             (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision")
@@ -77,7 +84,7 @@ fn of_refusal(refusal: &Refusal) -> (Code, &'static str) {
         Refusal::NoSpace => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
         Refusal::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
         Refusal::Auth(error) => of_auth(*error),
-    }
+    })
 }
 
 fn of_auth(error: AuthError) -> (Code, &'static str) {
@@ -199,13 +206,6 @@ fn of_invalid(invalid: &Invalid) -> (Code, Cow<'static, str>) {
         Invalid::StreamRevisionFilter => {
             (Code::Unimplemented, "RangeStream does not support revision filters".into())
         }
-        Invalid::PrefixFull { prefix, limit } => (
-            Code::ResourceExhausted,
-            format!(
-                "etcdserver: the keys with the prefix {prefix:?} would exceed their quota of {limit} bytes"
-            )
-            .into(),
-        ),
         Invalid::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large".into()),
         Invalid::Learner => (Code::FailedPrecondition, "etcdserver: rpc not supported for learner".into()),
         Invalid::ClientApiVersion => (Code::InvalidArgument, "etcdserver: invalid client api version".into()),

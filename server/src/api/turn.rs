@@ -138,9 +138,11 @@ pub fn transaction(compare: pb::Compare, success: Vec<Request>, failure: Vec<Req
 pub async fn transact(node: &Node, request: pb::TxnRequest) -> Result<pb::TxnResponse, Failure> {
     node.check_quota(txn::cost(&request)).await?;
     validate::txn(&request, node.settings().txn_ops_max).map_err(Invalid::Request)?;
-    node.admit_txn(&request).await?;
+    let op = Op::Txn(request);
+    let mut command = Encoded::new(op.clone());
+    node.authorize(&mut command, &op).await?;
     let timed = timing::TXN.start();
-    let applied = timed.end(node.propose(Encoded::new(Op::Txn(request))).await)?;
+    let applied = timed.end(node.propose(node.limited(command, &op)).await)?;
     match applied.response {
         Response::Txn(mut response) => {
             response.header = Some(node.header(applied.revision));

@@ -179,13 +179,6 @@ impl Node {
         Ok(checked?)
     }
 
-    /// Checks whether the client may write a key. Only for early refusals: the state machine checks each write itself.
-    pub(super) async fn check_write(&self, key: &Bytes) -> Result<(), Failure> {
-        let users = self.reader().users();
-        let caller = self.caller_among(&users).await?;
-        Ok(users.check_keys(&caller, Access::Write, &KeyRange::Single(key.clone()))?)
-    }
-
     /// Checks whether the client may read a range.
     ///
     /// # Errors

@@ -139,6 +139,11 @@ impl Connection {
         if bytes > SHORT_BYTES { Some(self.take(Class::Read, bytes).await) } else { None }
     }
 
+    /// Takes memory for a response at once, if there is plenty. A rough limit for its size is then enough.
+    pub fn take_of_plenty(&self, bytes: usize) -> Option<Permit> {
+        self.pools.of(Class::Read).take_of_plenty(self.id, bytes)
+    }
+
     /// Books the memory of a response that exists already.
     pub fn book_response(&self, bytes: usize) -> Permit {
         self.pools.of(Class::Read).book(self.id, bytes)

@@ -9,7 +9,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message};
-use proto::command::{Caller, Command, command::Op};
+use proto::command::{Caller, Command, Limited, PrefixLimit, command::Op};
 use state::log_version::log_version;
 
 use super::Invalid;
@@ -19,6 +19,8 @@ const ENVELOPE: usize = 14;
 
 /// The number of the field `Command.caller`.
 const CALLER: u32 = 13;
+/// The number of the field `Command.limited`.
+const LIMITED: u32 = 20;
 
 /// The requests whose bytes become a command unchanged.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +38,8 @@ pub enum Field {
 pub struct Encoded {
     bytes: Bytes,
     log_version: u32,
+    /// The bytes for limits of prefixes. They do not count for the size of the request.
+    limits_len: usize,
     /// The client, if its rights have been checked already.
     pub(super) caller: Option<Box<Caller>>,
 }
@@ -60,7 +64,7 @@ impl Encoded {
         let command =
             Command::decode(bytes.clone()).map_err(|error| Invalid::Malformed(error.to_string()))?;
         let op = command.op.ok_or_else(|| Invalid::Malformed("empty".to_owned()))?;
-        Ok((Self { log_version: log_version(&op), bytes, caller: None }, op))
+        Ok((Self { log_version: log_version(&op), bytes, limits_len: 0, caller: None }, op))
     }
 
     /// Adds the client that sent the request. The state machine checks its rights.
@@ -70,6 +74,19 @@ impl Encoded {
         bytes.put_slice(&self.bytes);
         message::encode(CALLER, caller, &mut bytes);
         Self { bytes: bytes.freeze(), ..self }
+    }
+
+    /// Lets the state machine refuse a put or a transaction that would exceed one of these limits. This must be the first
+    /// change of the command. Its version stays: members of older builds have already stopped at the settings.
+    #[must_use]
+    pub(super) fn limited(self, limits: Vec<PrefixLimit>) -> Self {
+        let limits = Limited { write: None, limits }.encode_to_vec();
+        let mut bytes = BytesMut::with_capacity(self.bytes.len() + limits.len() + 16);
+        encode_key(LIMITED, WireType::LengthDelimited, &mut bytes);
+        encode_varint((self.bytes.len() + limits.len()) as u64, &mut bytes);
+        bytes.put_slice(&self.bytes);
+        bytes.put_slice(&limits);
+        Self { limits_len: bytes.len() - self.bytes.len(), bytes: bytes.freeze(), ..self }
     }
 
     /// Lets the state machine refuse the command if its whole answer would be too long.
@@ -87,7 +104,7 @@ impl Encoded {
 
     /// The length that is compared with the limit for requests.
     pub fn size(&self) -> usize {
-        self.bytes.len() + ENVELOPE
+        self.bytes.len() - self.limits_len + ENVELOPE
     }
 
     /// The first version of the log that has this command.
@@ -104,7 +121,7 @@ impl Encoded {
 impl From<Command> for Encoded {
     fn from(command: Command) -> Self {
         let log_version = command.op.as_ref().map(log_version).unwrap_or_default();
-        Self { bytes: command.encode_to_vec().into(), log_version, caller: None }
+        Self { bytes: command.encode_to_vec().into(), log_version, limits_len: 0, caller: None }
     }
 }
 

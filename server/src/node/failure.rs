@@ -152,14 +152,6 @@ pub enum Invalid {
     /// The command is longer than the limit.
     #[error("request too large")]
     TooLarge,
-    /// The keys with a prefix would exceed their limit.
-    #[error("the keys with the prefix {prefix:?} would exceed {limit} bytes")]
-    PrefixFull {
-        /// The prefix.
-        prefix: String,
-        /// Its limit in bytes.
-        limit: i64,
-    },
     /// This member is a learner, and learners answer only few requests.
     #[error("not served by a learner")]
     Learner,

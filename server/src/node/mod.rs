@@ -23,6 +23,7 @@ pub mod long_read;
 mod older_members;
 pub mod peer_service;
 mod pool;
+mod prefix_limits;
 mod prefixes;
 mod quota;
 mod reads;
@@ -48,7 +49,7 @@ pub use failure::{Failure, Invalid, LockOrElectionError, Reconfiguration};
 pub use leadership::EndSignal;
 pub use older_members::OlderMember;
 pub use pool::Permit;
-pub use prefixes::{Prefixes, Usage};
+pub use prefixes::{Prefixes, Usage, prefix_name};
 pub use sink::Sink;
 
 use crate::auth::Auth;

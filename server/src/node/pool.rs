@@ -111,10 +111,7 @@ impl Pool {
                 || share.taken + amount <= self.modest
                 || is_first && self.allows(share.taken, amount, free)
             {
-                share.taken += amount;
-                state.taken += amount;
-                self.show(&state);
-                return self.permit(connection, amount);
+                return self.hand_out(&mut state, connection, amount);
             }
             let (granted, permit) = oneshot::channel();
             let waiter = Waiter { amount, since: Instant::now(), granted };
@@ -130,6 +127,20 @@ impl Pool {
         let permit = permit.await.expect("only its permit or its own end takes a request from the queue");
         stages::enter(Stage::Handling);
         permit
+    }
+
+    /// Takes a part if half of the pool stays free, and no request waits.
+    pub(super) fn take_of_plenty(self: &Arc<Self>, connection: u64, amount: usize) -> Option<Permit> {
+        let mut state = self.state.lock();
+        (state.waiting == 0 && state.taken + amount <= self.size / 2)
+            .then(|| self.hand_out(&mut state, connection, amount))
+    }
+
+    fn hand_out(self: &Arc<Self>, state: &mut State, connection: u64, amount: usize) -> Permit {
+        state.connections.entry(connection).or_default().taken += amount;
+        state.taken += amount;
+        self.show(state);
+        self.permit(connection, amount)
     }
 
     /// Books a part that is already in use.

@@ -1,5 +1,4 @@
-//! The usage of the keys with some prefixes: their number, their size, and how often they change. Also limits their
-//! size.
+//! The usage of the keys with some prefixes: their number, their size, and how often they change.
 //!
 //! A prefix of `--prefix-quotas` can be a pattern. A `*` stands for any text that does not contain the character after
 //! the `*`. The pattern then stands for many prefixes, and each one has the limit:
@@ -8,35 +7,36 @@
 //!   /registry/*/   ─►  /registry/pods/, /registry/leases/, …
 //! ```
 //!
-//! Each member measures the sizes at most every ten seconds, and less often if the database is large. In between, it
-//! adds the changes that it applies. Requests that are not finished do not count, so together they can exceed a limit.
-//! Only a member's own clients are refused: what is in the log is always applied.
+//! Each member measures the sizes at most every ten seconds, and less often if the database is large. `prefix_limits` enforces the
+//! limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 use prometheus::{IntCounter, IntGauge};
-use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
-use state::mvcc::{Query, View};
-use state::{Block, Fault, KeyRange, Reader};
+use proto::command::PrefixLimit;
+use state::mvcc::View;
+use state::{Block, Fault, Reader};
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::{Failure, Invalid, Node, read_failure};
+use super::Node;
 use crate::insight::{end_of, keys_from};
 use crate::metrics::METRICS;
+use crate::repeats::Repeats;
 use crate::shutdown::stopped;
 
 /// The shortest pause between two measurements …
-const INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 10 });
+const INTERVAL: Duration = Duration::from_secs(10);
 /// … and how many times longer than the last measurement it is at least. A large database needs time for each one.
 const PAUSE_FACTOR: u32 = 20;
-/// The number of prefixes for which the patterns stand at most. Each one has its own series in the metrics.
+/// The same failure is logged at most once in this time.
+const REPEAT: Duration = Duration::from_secs(600);
+/// The number of prefixes that are measured at most. Each one has its own series in the metrics.
 const PREFIXES_MAX: usize = 1000;
 /// The number of reads that look for new prefixes in one measurement.
 const READS_MAX: usize = 2 * PREFIXES_MAX;
@@ -62,8 +62,6 @@ struct Pattern {
 struct Prefix {
     /// The lowest limit of its patterns in bytes. 0: there is none.
     limit: i64,
-    /// The last measured size, and the changes since.
-    used: AtomicI64,
     bytes: IntGauge,
     keys: IntGauge,
     writes: IntCounter,
@@ -84,79 +82,31 @@ pub struct Usage {
     pub writes: u64,
 }
 
-/// A prefix that has no space for a put.
-struct Full<'a> {
-    /// The key of the put.
-    key: &'a Bytes,
-    prefix: &'a [u8],
-    limit: i64,
-}
-
-impl Node {
-    /// Refuses a put that would exceed the limit of its prefix.
-    ///
-    /// # Errors
-    /// [`Invalid::PrefixFull`]. Instead, the usual error if the client may not write the key.
-    pub async fn admit_put(&self, put: &PutRequest) -> Result<(), Failure> {
-        match self.prefixes().0.patterns.is_empty() {
-            true => Ok(()),
-            false => Box::pin(self.admit_puts(&[put])).await,
-        }
-    }
-
-    /// Like [`Node::admit_put`], for both branches of a transaction. It is unknown which one will run.
-    ///
-    /// # Errors
-    /// The same errors as [`Node::admit_put`].
-    pub async fn admit_txn(&self, txn: &TxnRequest) -> Result<(), Failure> {
-        if !self.prefixes().0.patterns.is_empty() {
-            for branch in [&txn.success, &txn.failure] {
-                Box::pin(self.admit_puts(&puts_of(branch))).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn admit_puts(&self, puts: &[&PutRequest]) -> Result<(), Failure> {
-        let full = self.prefixes().find_full(puts, || self.serializable_view()).map_err(read_failure)?;
-        let Some(Full { key, prefix, limit }) = full else { return Ok(()) };
-        // Other clients must learn nothing about the prefix.
-        self.check_write(key).await?;
-        Err(Invalid::PrefixFull { prefix: name_of(prefix), limit }.into())
-    }
-}
-
-/// The puts among the operations, with those in both branches of nested transactions.
-fn puts_of(operations: &[RequestOp]) -> Vec<&PutRequest> {
-    let puts = operations.iter().flat_map(|operation| match &operation.request {
-        Some(Request::RequestPut(put)) => vec![put],
-        Some(Request::RequestTxn(inner)) => [puts_of(&inner.success), puts_of(&inner.failure)].concat(),
-        _ => Vec::new(),
-    });
-    puts.collect()
-}
-
 /// A prefix as text. Bytes that are not UTF-8 are escaped, so that such prefixes get different metrics.
-fn name_of(prefix: &[u8]) -> String {
+pub fn prefix_name(prefix: &[u8]) -> String {
     prefix.utf8_chunks().map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
 }
 
-impl Pattern {
-    /// The prefix of a key, if the pattern stands for one.
-    fn prefix_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
-        let mut end = 0;
-        let mut pattern = self.text.bytes().peekable();
-        while let Some(byte) = pattern.next() {
-            if byte == b'*' {
-                let next = pattern.peek()?;
-                end += key[end..].iter().position(|byte| byte == next).filter(|len| *len > 0)?;
-            } else if key.get(end) == Some(&byte) {
-                end += 1;
-            } else {
-                return None;
-            }
+/// The prefix of a key, if the pattern stands for one.
+pub(super) fn prefix_of<'k>(pattern: &[u8], key: &'k [u8]) -> Option<&'k [u8]> {
+    let mut end = 0;
+    let mut pattern = pattern.iter().copied().peekable();
+    while let Some(byte) = pattern.next() {
+        if byte == b'*' {
+            let next = pattern.peek()?;
+            end += key[end..].iter().position(|byte| byte == next).filter(|len| *len > 0)?;
+        } else if key.get(end) == Some(&byte) {
+            end += 1;
+        } else {
+            return None;
         }
-        Some(&key[..end])
+    }
+    Some(&key[..end])
+}
+
+impl Pattern {
+    fn prefix_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        prefix_of(self.text.as_bytes(), key)
     }
 }
 
@@ -187,12 +137,11 @@ impl Inner {
         if found.len() >= PREFIXES_MAX + self.patterns.len() {
             return None;
         }
-        let name = name_of(prefix);
+        let name = prefix_name(prefix);
         let limit = self.limit(prefix);
         METRICS.own.prefix_limit_bytes.with_label_values(&[&name]).set(limit);
         let new = Arc::new(Prefix {
             limit,
-            used: AtomicI64::new(0),
             bytes: METRICS.own.prefix_bytes.with_label_values(&[&name]),
             keys: METRICS.own.prefix_keys.with_label_values(&[&name]),
             writes: METRICS.own.prefix_writes.with_label_values(&[&name]),
@@ -203,12 +152,11 @@ impl Inner {
     /// Removes a prefix that has no keys any more, unless it was configured without a pattern.
     fn remove(&self, prefix: &[u8]) {
         let mut found = self.found.write();
-        let has_new_keys = found.get(prefix).is_some_and(|prefix| prefix.used.load(Ordering::Relaxed) != 0);
-        if has_new_keys || self.patterns.iter().any(|pattern| pattern.text.as_bytes() == prefix) {
+        if self.patterns.iter().any(|pattern| pattern.text.as_bytes() == prefix) {
             return;
         }
         found.remove(prefix);
-        let name = name_of(prefix);
+        let name = prefix_name(prefix);
         let own = &METRICS.own;
         for gauges in [&own.prefix_limit_bytes, &own.prefix_bytes, &own.prefix_keys] {
             drop(gauges.remove_label_values(&[&name]));
@@ -250,44 +198,14 @@ impl Prefixes {
         Self(Arc::new(inner))
     }
 
-    /// Finds a prefix whose limit these puts would exceed together. Puts that make no value longer are always allowed.
-    /// `view` is called only if a limit is near.
-    fn find_full<'a>(
-        &self,
-        puts: &[&'a PutRequest],
-        view: impl FnOnce() -> View,
-    ) -> Result<Option<Full<'a>>, Fault> {
-        if self.first_exceeded(puts.iter().map(|put| (*put, put.key.len() + put.value.len()))).is_none() {
-            return Ok(None);
-        }
-        let view = view();
-        let growth = |put: &&'a PutRequest| {
-            let new_key = put.key.len() + put.value.len();
-            Ok((*put, view.value_len(&put.key)?.map_or(new_key, |old| put.value.len().saturating_sub(old))))
+    /// The patterns that have a limit.
+    pub(super) fn limits(&self) -> Vec<PrefixLimit> {
+        let limited = self.0.patterns.iter().filter(|pattern| pattern.limit > 0);
+        let limit = |pattern: &Pattern| PrefixLimit {
+            prefix: Bytes::from(pattern.text.clone()),
+            bytes: pattern.limit.unsigned_abs(),
         };
-        let growths: Vec<_> = puts.iter().map(growth).collect::<Result<_, Fault>>()?;
-        Ok(self.first_exceeded(growths.into_iter().filter(|(_, bytes)| *bytes > 0)))
-    }
-
-    /// The first prefix that exceeds its limit, if each put adds the given bytes.
-    fn first_exceeded<'a>(&self, puts: impl Iterator<Item = (&'a PutRequest, usize)>) -> Option<Full<'a>> {
-        let mut added = BTreeMap::new();
-        for (put, bytes) in puts {
-            for prefix in self.0.prefixes_of(&put.key) {
-                let known = self.0.found.read().get(prefix).cloned();
-                // A prefix without keys gets its place only when a key is created: this client may lack the permission.
-                let (limit, used) = known.map_or_else(
-                    || (self.0.limit(prefix), 0),
-                    |known| (known.limit, known.used.load(Ordering::Relaxed)),
-                );
-                let added = added.entry(prefix).or_insert(0);
-                *added += bytes as i64;
-                if limit > 0 && used + *added > limit {
-                    return Some(Full { key: &put.key, prefix, limit });
-                }
-            }
-        }
-        None
+        limited.map(limit).collect()
     }
 
     /// Counts changes that were applied.
@@ -295,8 +213,6 @@ impl Prefixes {
         for event in blocks.iter().flat_map(|block| &block.events) {
             for prefix in self.0.prefixes_of(&event.key).filter_map(|prefix| self.0.usage_of(prefix)) {
                 prefix.writes.inc();
-                let len = if event.delete { 0 } else { event.kv.len() as i64 };
-                prefix.used.fetch_add(len - i64::from(event.previous_len), Ordering::Relaxed);
             }
         }
     }
@@ -318,23 +234,16 @@ impl Prefixes {
     }
 
     fn measure(&self, reader: &Reader) -> Result<(), Fault> {
-        let used = |prefix: &Prefix| prefix.used.load(Ordering::Relaxed);
-        // Changes from now on may not be in the view. They still count after the measurement.
-        let before: BTreeMap<_, _> =
-            self.0.found.read().iter().map(|(text, prefix)| (text.clone(), used(prefix))).collect();
         let view = reader.view();
         for pattern in &self.0.patterns {
             self.0.find(pattern, &view)?;
         }
         let found = self.0.found.read().clone();
         for (text, prefix) in found {
-            // The newest revision is never refused.
-            let Ok(rows) = view.range(&Query::all(KeyRange::with_prefix(&text)))? else { continue };
-            let bytes = i64::try_from(rows.encoded_len()).unwrap_or(i64::MAX);
-            prefix.used.fetch_add(bytes - before.get(&text).unwrap_or(&0), Ordering::Relaxed);
-            prefix.bytes.set(bytes);
-            prefix.keys.set(rows.count);
-            if rows.count == 0 {
+            let usage = view.usage(&text)?;
+            prefix.bytes.set(usage.bytes.cast_signed());
+            prefix.keys.set(usage.keys.cast_signed());
+            if usage.keys == 0 {
                 self.0.remove(&text);
             }
         }
@@ -348,15 +257,12 @@ impl fmt::Debug for Prefixes {
     }
 }
 
-/// Measures the sizes regularly.
+/// Measures the sizes regularly, and keeps the published limits current.
 pub(super) async fn run(node: Node, mut stop: watch::Receiver<bool>) {
-    if node.prefixes().0.patterns.is_empty() {
-        return;
-    }
-    let mut measured = None;
+    let (mut measured, logged) = (None, Repeats::every(REPEAT));
     loop {
         let (revision, began) = (node.revision(), Instant::now());
-        if measured != Some(revision) {
+        if measured != Some(revision) && !node.prefixes().0.patterns.is_empty() {
             let prefixes = node.prefixes().clone();
             match node.read_whole(move |reader| prefixes.measure(reader)).await {
                 Ok(()) => measured = Some(revision),
@@ -367,13 +273,18 @@ pub(super) async fn run(node: Node, mut stop: watch::Receiver<bool>) {
             () = tokio::time::sleep(INTERVAL.max(began.elapsed() * PAUSE_FACTOR)) => {}
             () = stopped(&mut stop) => return,
         }
+        if let Err(failure) = node.publish_prefix_limits().await
+            && logged.allow(&failure.to_string())
+        {
+            warn!(%failure, "the limits of --prefix-quotas are not in effect yet");
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use proto::command::command::Op;
-    use proto::etcdserverpb::DeleteRangeRequest;
+    use proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
     use super::*;
     use crate::node::Encoded;
@@ -383,70 +294,9 @@ mod tests {
         PutRequest { key: key.into(), value: vec![b'v'; len].into(), ..PutRequest::default() }
     }
 
+    /// A tenant is known by the second part of its keys.
     #[tokio::test]
-    async fn a_full_prefix_accepts_writes_again_after_a_delete() {
-        let limits = vec![("events/".to_owned(), 1000), ("pods/".to_owned(), 0)];
-        let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
-        let (node, prefixes) = (&member.node, member.node.prefixes());
-        let (stop, stopped) = watch::channel(false);
-        let running = tokio::spawn(run(node.clone(), stopped));
-        let full =
-            |result: Result<(), Failure>| matches!(result, Err(Failure::Invalid(Invalid::PrefixFull { .. })));
-
-        node.admit_put(&put("events/1", 900)).await.expect("there is space");
-        node.propose(Encoded::new(Op::Put(put("events/1", 900)))).await.expect("applied");
-        // A measurement may have begun before the put.
-        while prefixes.usage()[0].keys != 1 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        assert!(full(node.admit_put(&put("events/2", 900)).await));
-        let txn = |put| TxnRequest {
-            failure: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-            ..TxnRequest::default()
-        };
-        assert!(full(node.admit_txn(&txn(put("events/2", 900))).await));
-        node.admit_txn(&txn(put("pods/1", 9000))).await.expect("it is only measured");
-        node.admit_put(&put("event", 9000)).await.expect("another prefix");
-
-        let delete = DeleteRangeRequest { key: "events/1".into(), ..DeleteRangeRequest::default() };
-        node.propose(Encoded::new(Op::DeleteRange(delete))).await.expect("applied");
-        while full(node.admit_put(&put("events/2", 900)).await) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        stop.send_replace(true);
-        running.await.expect("no panic");
-        member.end().await;
-    }
-
-    /// Regression: overwrites and transactions passed the limit, and a full prefix refused shorter values.
-    #[tokio::test]
-    async fn the_limit_counts_the_growth_of_all_puts() {
-        let limits = vec![("t/".to_owned(), 1000)];
-        let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
-        let node = &member.node;
-        let write =
-            async |key, len| node.propose(Encoded::new(Op::Put(put(key, len)))).await.expect("applied");
-        let operation = |key| RequestOp { request: Some(Request::RequestPut(put(key, 600))) };
-        let txn = |success, failure| TxnRequest { compare: Vec::new(), success, failure };
-        assert!(node.admit_txn(&txn(vec![operation("t/1"), operation("t/2")], Vec::new())).await.is_err());
-        node.admit_txn(&txn(vec![operation("t/1")], vec![operation("t/2")])).await.expect("one branch runs");
-
-        for (key, len) in [("t/1", 0), ("t/2", 0), ("t/1", 600)] {
-            write(key, len).await;
-        }
-        assert!(node.admit_put(&put("t/2", 600)).await.is_err());
-        node.admit_put(&put("t/1", 900)).await.expect("it adds only 300 bytes");
-        write("t/2", 600).await;
-        node.admit_put(&put("t/1", 600)).await.expect("the prefix is overfull, but does not grow");
-        assert!(node.admit_put(&put("t/1", 601)).await.is_err());
-        write("t/2", 0).await;
-        node.admit_put(&put("t/3", 300)).await.expect("the shorter value has freed space");
-        member.end().await;
-    }
-
-    /// A tenant is known by the second part of its keys. One tenant must not fill the database.
-    #[tokio::test]
-    async fn a_pattern_measures_and_limits_each_of_its_prefixes() {
+    async fn a_pattern_measures_each_of_its_prefixes() {
         let limits = vec![("/tenants/*/".to_owned(), 1000)];
         let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
         let (node, prefixes) = (&member.node, member.node.prefixes());
@@ -461,27 +311,7 @@ mod tests {
             |usage: &Usage| (String::from_utf8_lossy(&usage.prefix).into_owned(), usage.keys, usage.writes);
         let expected = [("/tenants/a/".to_owned(), 2, 2), ("/tenants/b/".to_owned(), 1, 1)];
         assert_eq!(usage.iter().map(of).collect::<Vec<_>>(), expected);
-        assert!((500..700).contains(&usage[0].bytes), "{usage:?}");
-        assert!(node.admit_put(&put("/tenants/a/3", 900)).await.is_err());
-        node.admit_put(&put("/tenants/b/3", 900)).await.expect("another tenant");
-        node.admit_put(&put("/tenants/c/3", 900)).await.expect("a new tenant");
-        node.propose(Encoded::new(Op::Put(put("/tenants/c/3", 900)))).await.expect("applied");
-        assert!(node.admit_put(&put("/tenants/c/4", 900)).await.is_err());
-        member.end().await;
-    }
-
-    /// Regression: puts that were refused later, for example without permission, filled the limit of another tenant.
-    /// They also occupied the places for new prefixes.
-    #[tokio::test]
-    async fn only_applied_puts_count() {
-        let limits = [("/denied/*/".to_owned(), 1000)];
-        let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
-        let (node, prefixes) = (&member.node, member.node.prefixes());
-        for _ in 0..10 {
-            node.admit_put(&put("/denied/a/1", 900)).await.expect("nothing was written");
-        }
-        assert_eq!(prefixes.usage(), []);
-        assert!(node.admit_put(&put("/denied/a/1", 1000)).await.is_err());
+        assert_eq!(usage[0].bytes, 2 * 12 + 510, "keys and values, without their encoding");
         member.end().await;
     }
 
@@ -503,10 +333,7 @@ mod tests {
         for key in ["/o/a/1", "/o/b/1"] {
             write(Op::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() })).await;
         }
-        // The first measurement ends the count of the created keys.
-        for _ in 0..2 {
-            prefixes.measure(node.reader()).expect("no fault");
-        }
+        prefixes.measure(node.reader()).expect("no fault");
         assert_eq!(prefixes.usage().len(), 1);
         member.end().await;
     }

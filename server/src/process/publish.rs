@@ -33,6 +33,8 @@ pub async fn publish(node: &Node, config: &Config) {
         tokio::time::sleep(PAUSE).await;
     }
     info!(local_member_id, "published local member to cluster through raft");
+    // The first client must already find the limits. After a failure, a regular task tries again and logs the reason.
+    node.publish_prefix_limits().await.ok();
     // A single member decides the cluster version now, so that the first client already sees it.
     if node.reader().members().len() == 1 {
         version::decide(node, &[]).await;

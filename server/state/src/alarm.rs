@@ -80,6 +80,7 @@ impl Table {
             Op::Put(_)
             | Op::DeleteRange(_)
             | Op::Txn(_)
+            | Op::Limited(_)
             | Op::Compaction(_)
             | Op::LeaseGrant(_)
             | Op::LeaseRevoke(_) => true,
@@ -91,6 +92,7 @@ impl Table {
             | Op::Auth(_)
             | Op::Login(_)
             | Op::Archived(_)
+            | Op::PrefixQuotas(_)
             | Op::Quota(_) => false,
         };
         if writes && self.is_active(AlarmType::Corrupt) {

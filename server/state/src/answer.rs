@@ -134,7 +134,7 @@ fn len_max(request: &pb::TxnRequest, record_max: usize, all_max: usize) -> usize
 }
 
 /// The operations that run, in their order. A nested transaction comes before its own operations.
-fn on_path<'a>(request: &'a pb::TxnRequest, path: &[bool]) -> Vec<&'a Request> {
+pub(crate) fn on_path<'a>(request: &'a pb::TxnRequest, path: &[bool]) -> Vec<&'a Request> {
     let mut path = path.iter().copied();
     let mut branch = |txn: &'a pb::TxnRequest| {
         let operations = if txn::next_branch(&mut path) { &txn.success } else { &txn.failure };

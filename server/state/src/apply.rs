@@ -17,7 +17,7 @@ use bytes::Bytes;
 use mutants::Mutant;
 use parking_lot::Mutex;
 use prost::Message;
-use proto::command::{AuthChange, Caller, Command, command::Op};
+use proto::command::{AuthChange, Caller, Command, Limited, command::Op, limited::Write};
 use proto::etcdserverpb as pb;
 
 use crate::auth::{self, TokenChange};
@@ -31,7 +31,7 @@ use crate::storage::Storage;
 use crate::{
     Block, Entry, EntryBody, EntryHash, Fault, Fingerprint, LogId, Options, Refusal, Reply, Response, RowSum,
 };
-use crate::{alarm, archived, members, quota, txn};
+use crate::{alarm, archived, members, prefix_quota, quota, txn};
 
 /// A batch is written after this many entries …
 const ENTRIES_MAX: usize = 2048;
@@ -50,6 +50,7 @@ pub struct State {
     alarms: alarm::Table,
     members: members::Table,
     auth: auth::Store,
+    prefix_quotas: prefix_quota::Table,
     /// The last applied entry. During a call, it may be newer than the last entry written to the database.
     pub(crate) applied: LogId,
     /// The hash of all entries up to `applied` and of their results.
@@ -107,6 +108,7 @@ impl State {
         let leases = lease::Table::load(&storage)?;
         let alarms = alarm::Table::load(&storage)?;
         let auth = auth::Store::load(&storage, mvcc.applied().index)?;
+        let prefix_quotas = prefix_quota::Table::load(&storage)?;
         let mut members = members::Table::load(&storage)?;
         // The storage version can differ from the cluster's after a tool changed it, or if an older release wrote the
         // rows.
@@ -125,6 +127,7 @@ impl State {
             alarms: alarms.published(),
             cluster: members.published(),
             users: auth.published(),
+            prefix_quotas: prefix_quotas.clone(),
             marked: Mutex::default(),
         });
         Ok(Self {
@@ -136,6 +139,7 @@ impl State {
             alarms,
             members,
             auth,
+            prefix_quotas,
             applied,
             entry_hash,
             row_sum,
@@ -251,12 +255,26 @@ impl State {
                 let command = Command::decode(command)
                     .map_err(|e| unknown(format!("entry {} does not decode: {e}", log_id.index)))?;
                 let Command { op, lease_granted_at, caller, checks_whole_answer } = command;
-                let op = op.ok_or_else(|| {
-                    unknown(format!("entry {} holds a command of a newer version", log_id.index))
-                })?;
+                let (op, limits) = match op {
+                    Some(Op::Limited(Limited { write: Some(Write::Put(put)), limits })) => {
+                        (Op::Put(put), limits)
+                    }
+                    Some(Op::Limited(Limited { write: Some(Write::Txn(txn)), limits })) => {
+                        (Op::Txn(txn), limits)
+                    }
+                    Some(Op::Limited(_)) | None => {
+                        return Err(unknown(format!(
+                            "entry {} holds a command of a newer version",
+                            log_id.index
+                        ))
+                        .into());
+                    }
+                    Some(op) => (op, Vec::new()),
+                };
+                let checks = txn::Checks { whole_answer: checks_whole_answer, limits };
                 self.alarms.check(&op)?;
                 self.check_caller(&caller.unwrap_or_default(), &op)?;
-                self.command(log_id.index, op, lease_granted_at, checks_whole_answer, changes)
+                self.command(log_id.index, op, lease_granted_at, &checks, changes)
             }
         }
     }
@@ -278,16 +296,16 @@ impl State {
         index: u64,
         op: Op,
         lease_granted_at: u64,
-        whole_answer: bool,
+        checks: &txn::Checks,
         changes: &mut Changes<'_>,
     ) -> Result<Response, Stop> {
         let mvcc = &mut self.mvcc;
         Ok(match op {
-            Op::Put(request) => Response::Put(txn::put(mvcc, &self.leases, request)?),
+            Op::Put(request) => Response::Put(txn::put(mvcc, &self.leases, request, checks)?),
             Op::DeleteRange(request) => {
-                Response::DeleteRange(txn::delete_range(mvcc, request, whole_answer)?)
+                Response::DeleteRange(txn::delete_range(mvcc, request, checks.whole_answer)?)
             }
-            Op::Txn(request) => Response::Txn(txn::txn(mvcc, &self.leases, request, whole_answer)?),
+            Op::Txn(request) => Response::Txn(txn::txn(mvcc, &self.leases, request, checks)?),
             Op::Compaction(request) => {
                 mvcc.compact(request.revision)?;
                 Response::Compaction
@@ -336,6 +354,11 @@ impl State {
                 archived::put(mvcc.batch(), &progress);
                 Response::Done
             }
+            Op::PrefixQuotas(quotas) => {
+                self.prefix_quotas.set(mvcc.batch(), quotas);
+                Response::Done
+            }
+            Op::Limited(_) => unreachable!("`entry` has taken the write out"),
             Op::Quota(new) => {
                 quota::set(mvcc.batch(), new.bytes);
                 Response::Done

@@ -30,6 +30,14 @@ pub enum Refusal {
     /// The answer would exceed the largest message that gRPC can send.
     #[error("the answer would be too long, ask for less at once")]
     AnswerTooLong,
+    /// The keys with a prefix would exceed their limit.
+    #[error("the keys with the prefix {prefix:?} would exceed {limit} bytes")]
+    PrefixFull {
+        /// The prefix.
+        prefix: bytes::Bytes,
+        /// Its limit in bytes.
+        limit: u64,
+    },
     /// The NOSPACE alarm is active.
     #[error("no space")]
     NoSpace,

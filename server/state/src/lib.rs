@@ -38,6 +38,7 @@ mod moment;
 pub mod mvcc;
 mod options;
 pub mod preemption;
+pub mod prefix_quota;
 mod quota;
 mod reader;
 pub mod reply;

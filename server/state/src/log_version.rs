@@ -6,7 +6,7 @@
 use proto::command::command::Op;
 
 /// The newest version of the log that this build knows.
-pub const LOG_VERSION: u32 = WITH_WHOLE_ANSWER;
+pub const LOG_VERSION: u32 = WITH_PREFIX_QUOTAS;
 /// The first version with users, roles and logins.
 pub const WITH_AUTH: u32 = 1;
 /// The first version with the progress of the archive.
@@ -15,6 +15,8 @@ pub const WITH_ARCHIVE: u32 = 2;
 pub const WITH_QUOTA: u32 = 3;
 /// The first version that follows `Command.checks_whole_answer`. Older versions ignore the field.
 pub const WITH_WHOLE_ANSWER: u32 = 4;
+/// The first version with limits for prefixes.
+pub const WITH_PREFIX_QUOTAS: u32 = 5;
 
 /// The first version of the log that has this command. A new command gets a new version.
 pub fn log_version(op: &Op) -> u32 {
@@ -33,5 +35,6 @@ pub fn log_version(op: &Op) -> u32 {
         Op::Auth(_) | Op::Login(_) => WITH_AUTH,
         Op::Archived(_) => WITH_ARCHIVE,
         Op::Quota(_) => WITH_QUOTA,
+        Op::PrefixQuotas(_) | Op::Limited(_) => WITH_PREFIX_QUOTAS,
     }
 }

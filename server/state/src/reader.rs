@@ -16,7 +16,7 @@ use crate::lease::{self, Lease};
 use crate::mvcc::{self, View, Views};
 use crate::snapshot::Image;
 use crate::storage::{Column, Storage};
-use crate::{Checkpoint, Fault, LogId, Moment, Refusal, alarm, archived, members, quota};
+use crate::{Checkpoint, Fault, LogId, Moment, Refusal, alarm, archived, members, prefix_quota, quota};
 
 /// A flush is repeated up to this many times, with a pause of [`FLUSH_RETRY`] after each: ten seconds in total.
 const FLUSH_ATTEMPTS_MAX: u32 = 10_000;
@@ -42,6 +42,7 @@ pub(crate) struct Source {
     pub alarms: alarm::Published,
     pub cluster: members::Published,
     pub users: auth::Published,
+    pub prefix_quotas: prefix_quota::Table,
     /// The state at the last [marker](Moment::marker), until somebody takes it.
     pub marked: Mutex<Option<Moment>>,
 }
@@ -86,6 +87,12 @@ impl Reader {
     /// The newest committed state of the key space.
     pub fn view(&self) -> View {
         self.source.load().views.view()
+    }
+
+    /// The limits for prefixes that members have published. `None`: there are none.
+    pub fn prefix_quotas(&self) -> Option<Arc<prefix_quota::Settings>> {
+        let table = &self.source.load().prefix_quotas;
+        (!table.is_empty()).then(|| table.settings())
     }
 
     /// All leases, ordered by id.

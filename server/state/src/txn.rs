@@ -10,6 +10,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use mutants::Mutant;
 use prost::Message;
+use proto::command::PrefixLimit;
 use proto::etcdserverpb::{
     self as pb,
     compare::{CompareResult, CompareTarget, TargetUnion},
@@ -22,7 +23,7 @@ use crate::answer::{self, Budget};
 use crate::error::Stop;
 use crate::mvcc::{Mvcc, Query, Record, View};
 use crate::wanted::is_wanted;
-use crate::{Fault, KeyRange, Refusal, lease};
+use crate::{Fault, KeyRange, Refusal, lease, prefix_quota};
 
 /// The bytes that etcd's quota counts for a record in addition to its key and value.
 const RECORD_OVERHEAD: usize = 256;
@@ -110,13 +111,25 @@ pub fn read(view: &View, request: &pb::TxnRequest) -> Result<Result<pb::TxnRespo
     Ok(Ok(pb::TxnResponse { header: None, succeeded, responses }))
 }
 
+/// The checks that a command asks for, beside those of all commands.
+pub(crate) struct Checks {
+    /// See [`crate::answer`].
+    pub whole_answer: bool,
+    /// See [`crate::prefix_quota`].
+    pub limits: Vec<PrefixLimit>,
+}
+
 /// Executes a put.
 pub(crate) fn put(
     mvcc: &mut Mvcc,
     leases: &lease::Table,
     request: pb::PutRequest,
+    checks: &Checks,
 ) -> Result<pb::PutResponse, Stop> {
     check_put(mvcc, leases, &request)?;
+    if !checks.limits.is_empty() {
+        prefix_quota::check(mvcc, &checks.limits, &[&request])?;
+    }
     Ok(execute_put(mvcc, request)?)
 }
 
@@ -179,15 +192,22 @@ pub(crate) fn txn(
     mvcc: &mut Mvcc,
     leases: &lease::Table,
     request: pb::TxnRequest,
-    checks_whole_answer: bool,
+    checks: &Checks,
 ) -> Result<pb::TxnResponse, Stop> {
     let mut path = Vec::new();
     let ignores = mutants::on(Mutant::IgnoreCompare) && mvcc.revision() % 16 == 0;
     choose_branches(&request, &mut path, &mut |compare| Ok(ignores || compare_staged(mvcc, compare)?))?;
     let mut budget = Budget::of(mvcc, operations(&request));
     check(mvcc, leases, &request, &mut path.iter().copied(), &mut budget)?;
-    if checks_whole_answer {
+    if checks.whole_answer {
         answer::check_whole(mvcc, &request, &path)?;
+    }
+    if !checks.limits.is_empty() {
+        let puts = answer::on_path(&request, &path).into_iter().filter_map(|operation| match operation {
+            Request::RequestPut(put) => Some(put),
+            _ => None,
+        });
+        prefix_quota::check(mvcc, &checks.limits, &puts.collect::<Vec<_>>())?;
     }
     Ok(execute(mvcc, request, &mut path.into_iter())?)
 }

@@ -210,7 +210,8 @@ impl Users {
             Op::DeleteRange(request) => rights.delete_range(request),
             Op::Txn(request) => rights.txn(request),
             Op::LeaseRevoke(request) => rights.lease(request.id),
-            Op::Auth(_) | Op::Quota(_) => Ok(self.check_root(caller)?),
+            // The state machine checks the write inside of `Limited` instead.
+            Op::Auth(_) | Op::Quota(_) | Op::PrefixQuotas(_) | Op::Limited(_) => Ok(self.check_root(caller)?),
             Op::Compaction(_)
             | Op::LeaseGrant(_)
             | Op::LeaseCheckpoint(_)

@@ -36,6 +36,7 @@ mod query;
 mod rows;
 mod state_row;
 mod table;
+mod usage;
 mod view;
 mod writer;
 
@@ -43,6 +44,7 @@ pub(crate) use forecast::Forecast;
 pub use query::{Order, Query, Selection, Sort, Target};
 pub use rows::Rows;
 pub(crate) use state_row::{FIRST_REVISION, Progress, applied, persisted_applied};
+pub use usage::Usage;
 pub use view::{View, Views};
 pub(crate) use writer::import::{ImportedRecord, ImportedState};
 pub use writer::{Mvcc, Record};

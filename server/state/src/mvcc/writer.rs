@@ -25,6 +25,7 @@ use super::query::{Query, Selection};
 use super::rows::Hit;
 use super::state_row::{StateRow, finished};
 use super::table::{Place, Table};
+use super::usage::Usages;
 use super::view::{Shared, Snapshot, Views, check_revision};
 use crate::revision::KEY_LEN;
 use crate::storage::{Batch, Column, Storage};
@@ -277,6 +278,7 @@ pub struct Mvcc {
     entry_hash: EntryHash,
     /// The changes of the current command.
     events: Vec<Event>,
+    pub(super) usages: Usages,
 }
 
 impl Mvcc {
@@ -319,8 +321,18 @@ impl Mvcc {
         });
         let compactor = Compactor::start(shared.clone(), options);
         let views = Views { shared: shared.clone() };
-        let events = Vec::new();
-        let mvcc = Self { staged: None, compactor, shared, revision, compacted, applied, entry_hash, events };
+        let (events, usages) = Default::default();
+        let mvcc = Self {
+            staged: None,
+            compactor,
+            shared,
+            revision,
+            compacted,
+            applied,
+            entry_hash,
+            events,
+            usages,
+        };
         Ok((mvcc, views))
     }
 
@@ -427,6 +439,7 @@ impl Mvcc {
         };
         let entry =
             Entry { modified, created, version, lease, value_len: value.len() as u32, ..Entry::default() };
+        self.usages.change(&key, previous.map(|record| record.value_len), Some(entry.value_len));
         let kv = KeyValue {
             key: key.clone(),
             create_revision: created,
@@ -446,6 +459,7 @@ impl Mvcc {
         let Some(previous) = self.lookup(&key)? else { return Ok(None) };
         let before = self.take_entry(&key)?;
         let modified = self.next_revision();
+        self.usages.change(&key, Some(previous.value_len), None);
         let entry = Entry { modified, tombstone: true, ..Entry::default() };
         let mut kv = KeyValue { key: key.clone(), ..KeyValue::default() };
         let row = kv.encode_to_vec().into();

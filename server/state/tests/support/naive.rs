@@ -200,7 +200,8 @@ impl Naive {
                 self.token_changes.extend(self.users.change(change.expect("a generated command"))?);
                 Response::Done
             }
-            Op::Archived(_) | Op::Quota(_) => Response::Done,
+            Op::Archived(_) | Op::Quota(_) | Op::PrefixQuotas(_) => Response::Done,
+            Op::Limited(_) => unreachable!("`prefix_quota.rs` has the model of limits"),
             Op::Login(login) => {
                 self.token_changes.push(self.users.login(&login, index)?);
                 Response::Login { index }
