@@ -27,7 +27,7 @@ pub(super) const MEMORY_FLAG: &str = "--request-memory=268435456";
 const FLOOD: Duration = Duration::from_secs(30);
 const CONNECTIONS: u64 = 12;
 /// A lease with many keys.
-const LEASE: i64 = 7;
+const LEASE: i64 = 1;
 
 /// The way in which a client treats its calls.
 #[derive(Debug, Clone, Copy)]
@@ -139,7 +139,7 @@ fn calls() -> Vec<(&'static str, Bytes)> {
         ("etcdserverpb.Maintenance/Snapshot", framed(&())),
         ("etcdserverpb.Maintenance/HashKV", framed(&())),
         ("etcdserverpb.Cluster/MemberList", framed(&())),
-        ("v3lockpb.Lock/Lock", framed(&LockRequest { name: "lock".into(), lease: 1 })),
+        ("v3lockpb.Lock/Lock", framed(&LockRequest { name: "lock".into(), lease: LEASE + 1 })),
     ]
 }
 
