@@ -24,7 +24,7 @@ use std::time::Duration;
 
 pub use body::{Cancelled, RequestBody};
 pub use connection::serve;
-pub use memory::{Memory, Space, Unlimited};
+pub use memory::{Memory, SOCKET_STALL_FACTOR, Space, Unlimited};
 pub use ready::Group;
 
 /// The first bytes of every connection.

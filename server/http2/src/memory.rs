@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// A whole connection may stall this many times as long as one stream. The kernel of a slow reader opens its window only
+/// after some hundred kilobytes.
+pub const SOCKET_STALL_FACTOR: u32 = 3;
+
 /// Knows the memory of all connections.
 pub trait Memory: Send + Sync {
     /// Records how many bytes the streams of this connection need now, and returns whether they may need more.
@@ -13,6 +17,9 @@ pub trait Memory: Send + Sync {
 
     /// Counts a stream that was reset because of [`Memory::stall_max`].
     fn count_reset(&self);
+
+    /// Counts bytes of requests that have arrived.
+    fn count_received(&self, _bytes: usize) {}
 }
 
 /// Whether a connection may use more memory.
@@ -20,9 +27,9 @@ pub trait Memory: Send + Sync {
 pub enum Space {
     /// It may.
     Enough,
-    /// The client is asked to open no further streams, and gets small windows.
+    /// The client gets small windows. If it has many streams, it is asked to open no further ones.
     Scarce,
-    /// In addition, new streams are refused.
+    /// In addition, further streams of such a client are refused.
     Exhausted,
 }
 

@@ -82,9 +82,9 @@ impl<F, B> Stream<F, B> {
         }
     }
 
-    /// The memory of this stream, without its inbox.
+    /// The memory of this stream, without its data.
     pub fn bytes(&self) -> usize {
-        STREAM_BYTES + self.headers_len + self.kept
+        STREAM_BYTES + self.headers_len
     }
 
     /// Records the bytes of the request or the response that are in memory, and corrects the sum of all streams.

@@ -22,8 +22,10 @@ const COPIES: usize = 2;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A message is stalled until this many more bytes have arrived.
 const PROGRESS_BYTES: usize = 4 << 10;
-/// A client sends its messages in turns. So a message may stall this many times as long as a response.
-const STALL_FACTOR: u32 = 2;
+/// A connection may send nothing for this many times as long as it may take nothing of a response …
+const SILENCE_FACTOR: u32 = 2;
+/// … and one message while others arrive. A client first fills the windows of all its streams: 6 MiB, in turns.
+const STALL_FACTOR: u32 = 30;
 
 /// The body of a request, and the memory of its current message.
 pub struct Intake {
@@ -37,8 +39,24 @@ pub struct Intake {
 
 struct Admitted {
     memory: Permit,
-    /// When the message last made progress, and the bytes since then.
-    progress: (Instant, usize),
+    /// The bytes of the message that were read.
+    read: usize,
+    message: Progress,
+    connection: Progress,
+}
+
+/// When a count of bytes last made progress, and its value then.
+#[derive(Clone, Copy)]
+struct Progress(Instant, usize);
+
+impl Progress {
+    /// Returns for how long the count has made no progress.
+    fn stalled(&mut self, count: usize) -> Duration {
+        if count.wrapping_sub(self.1) >= PROGRESS_BYTES {
+            *self = Self(Instant::now(), count);
+        }
+        self.0.elapsed()
+    }
 }
 
 impl Intake {
@@ -73,7 +91,9 @@ impl Intake {
 
     /// Keeps memory while the next bytes are read. They must not stall then.
     pub fn keep(&mut self, memory: Option<Permit>) {
-        self.admitted = memory.map(|memory| Box::new(Admitted { memory, progress: (Instant::now(), 0) }));
+        let start = Progress(Instant::now(), 0);
+        self.admitted =
+            memory.map(|memory| Box::new(Admitted { memory, read: 0, message: start, connection: start }));
     }
 
     /// Returns the memory that was kept.
@@ -89,14 +109,14 @@ impl Intake {
         let (Some(admitted), Some(connection)) = (&mut self.admitted, &self.connection) else {
             return data(&mut self.body).await;
         };
-        let (since, bytes) = &mut admitted.progress;
         loop {
             // Boxed, so that the future of a short message stays small.
             let read = Box::pin(timeout(CHECK_INTERVAL, data(&mut self.body))).await;
-            *bytes += read.iter().flatten().flatten().map(Bytes::len).sum::<usize>();
-            if *bytes >= PROGRESS_BYTES {
-                (*since, *bytes) = (Instant::now(), 0);
-            } else if connection.stall_max().is_some_and(|max| since.elapsed() >= STALL_FACTOR * max) {
+            admitted.read += read.iter().flatten().flatten().map(Bytes::len).sum::<usize>();
+            let stalled = admitted.message.stalled(admitted.read);
+            let silent = admitted.connection.stalled(connection.received()).min(stalled);
+            let is_too_long = |max| silent >= SILENCE_FACTOR * max || stalled >= STALL_FACTOR * max;
+            if stalled >= CHECK_INTERVAL && connection.stall_max().is_some_and(is_too_long) {
                 connection.count_reset();
                 return Err(Invalid::NotSent);
             }

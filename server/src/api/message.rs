@@ -315,12 +315,17 @@ mod tests {
         let mut begun: Vec<_> = (0..100).map(|_| begin(&stalled, 1000)).collect();
         assert!(begun.iter_mut().all(|message| message.now_or_never().is_none()));
         assert_eq!(stalled.connection().stall_max(), None, "beginnings take no memory");
-        let third = member.node.for_connection();
-        let mut unfinished = [begin(&stalled, 5000), begin(&third, 5000)];
+        let mut unfinished = vec![begin(&stalled, 5000)];
+        unfinished.extend((0..7).map(|_| begin(&member.node.for_connection(), 5000)));
         assert!(unfinished.iter_mut().all(|message| message.now_or_never().is_none()));
         let mut whole = begin(&other, 1 << 20);
         assert_eq!((&mut whole).now_or_never(), None);
         tokio::time::pause();
+        for _ in 0..20 {
+            stalled.connection().count_received(10_000);
+            let waited = tokio::time::timeout(std::time::Duration::from_secs(1), &mut unfinished[0]).await;
+            assert!(waited.is_err(), "the client still sends its other messages");
+        }
         assert_eq!((&mut unfinished[0]).await, Some(Err(Invalid::NotSent)));
         tokio::time::resume();
         assert_eq!(whole.now_or_never(), Some(Some(Ok(1 << 20))));

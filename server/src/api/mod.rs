@@ -189,8 +189,11 @@ impl Service {
         deadline: Deadline,
     ) -> Result<Response<Body>, Failure> {
         let (parts, body) = request.into_parts();
-        // Authentication may be enabled during a long call.
         let is_long = method.is_stream() || matches!(method, Method::Lock | Method::Campaign);
+        if is_long && !matches!(method, Method::RangeStream | Method::Snapshot) {
+            self.connection().admit_endless()?;
+        }
+        // Authentication may be enabled during a long call.
         let identified = self.node.auth_enabled() || is_long || self.has_audit_log();
         let node = match identified {
             true => Cow::Owned(self.node.for_client(credentials(&parts))),

@@ -54,7 +54,7 @@ pub fn prefix_quotas(text: &str) -> Result<Vec<(String, i64)>, String> {
         let bytes = bytes.parse().ok().filter(|bytes| *bytes >= 0)?;
         (!prefix.is_empty()).then(|| (prefix.to_owned(), bytes))
     };
-    let parts = text.split(',').filter(|part| !part.is_empty()).map(|part| {
+    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(|part| {
         let parsed = parse(part).ok_or_else(|| format!("--prefix-quotas: {part:?} is not prefix=bytes"))?;
         match parsed.0.ends_with('*') || parsed.0.contains("**") {
             true => Err(format!("--prefix-quotas: {part:?} needs another character after a *")),
@@ -98,6 +98,11 @@ mod tests {
     fn prefixes_have_limits_in_bytes() {
         let limits = [("/events/".to_owned(), 500), ("a=b".to_owned(), 0)];
         assert_eq!(prefix_quotas("/events/=500,a=b=0"), Ok(limits.to_vec()));
+        assert_eq!(
+            prefix_quotas("/events/=500, a=b=0\n"),
+            Ok(limits.to_vec()),
+            "a space is no part of a prefix"
+        );
         assert_eq!(prefix_quotas(""), Ok(Vec::new()));
         for wrong in ["/events/", "=5", "a=-1", "a=1GB"] {
             assert!(prefix_quotas(wrong).unwrap_err().contains("is not prefix=bytes"), "{wrong}");

@@ -57,7 +57,8 @@ impl Objects {
                 return Some(Err(Status::resource_exhausted(text)));
             }
             let len = self.body_len.map_or(self.limit, |len| len.min(self.limit));
-            self.body.admit(self.received.len(), len, len).await;
+            // The limit for the message is half of that for its text.
+            self.body.admit(self.received.len(), len, len.min(self.limit / 2)).await;
             match self.body.read().await {
                 Ok(Some(data)) => self.received.extend_from_slice(&data),
                 Err(invalid) => return Some(Err(broken(invalid))),

@@ -145,6 +145,8 @@ pub fn set_tcp_options(stream: &impl AsFd) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
 }
 
+/// See [`Stream::limit_unsent`].
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 22;
 
@@ -179,6 +181,15 @@ impl Stream {
         };
         let first_request = FirstRequest::default();
         Ok((Self { socket, peeked: None, first_request, waiting: Some(waiting) }, remote))
+    }
+
+    /// Lets the kernel keep few bytes that it has not sent yet. Otherwise a write can block for many seconds while a client
+    /// on a slow link reads, and that client would look stalled.
+    pub fn limit_unsent(&self) {
+        if let Connected::Tcp(stream) = &self.socket {
+            // An error means that the connection is closed. The first read reports it.
+            SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
+        }
     }
 
     /// The address to which the client connected. `None`: a Unix socket.

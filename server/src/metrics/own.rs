@@ -23,7 +23,7 @@ metrics! {
         prefix_writes: counters "quorate_prefix_writes_total" ["Prefix"] "Changes of keys with a prefix of --prefix-quotas, by clients of all members.";
         request_bytes: gauges "quorate_request_memory_in_bytes" ["Class"] "Memory that open requests have taken, of --request-memory.";
         requests_waiting: gauges "quorate_requests_waiting" ["Class"] "Requests that wait for memory.";
-        requests_refused: counters "quorate_requests_refused_total" ["Class"] "Requests that were refused because they got no memory. All others wait, so only watches are counted.";
+        requests_refused: counters "quorate_requests_refused_total" ["Class"] "Requests that were refused because they got no memory. Only watches and other calls without an end are refused; the others wait.";
         streams_reset: counter "quorate_stalled_streams_reset_total" "Streams that were ended because their client took or sent nothing while other requests waited.";
         audit_lost_lines: counter "quorate_audit_lost_lines_total" "Lines that are missing in the audit log.";
         memtable_bytes: gauge "quorate_rocksdb_memtable_size_in_bytes" "Size of the changes of the state that are in memory, and on disk only in the Raft log.";

@@ -6,11 +6,12 @@
 //! ```
 //!
 //! A request that gets no memory waits, and flow control stops its client meanwhile. While requests wait, the streams
-//! that take nothing are reset. Only a watch cannot wait: nothing else would free its memory. `decisions/0020-admission.md`
+//! that take nothing are reset. Only watches and other calls without an end cannot wait: nothing would
+//! free their memory. `decisions/0020-admission.md`
 //! names all limits for memory.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http2::Space;
@@ -30,8 +31,11 @@ const MODEST_BYTES: usize = 64 << 10;
 const MODEST_LASTING_BYTES: usize = 256 << 10;
 /// Streams and watches may last for days. So one connection may have this many times the free memory for them.
 const LASTING_PER_FREE: usize = 7;
-/// A connection whose streams have fewer bytes is only asked to open no further ones. They are not refused.
-const REFUSED_FROM_BYTES: usize = 4 << 20;
+/// A connection gets no further call without an end if its streams have this many times the free memory. The rest is for
+/// its short calls: they would wait for ever behind such calls.
+const ENDLESS_PER_FREE: usize = 3;
+/// A connection may always begin calls without an end while its streams have fewer bytes.
+const MODEST_ENDLESS_BYTES: usize = 8 << 20;
 /// The memory of a watch without its keys, in bytes.
 const WATCH_BYTES: usize = 640;
 /// How long a client may take nothing while other connections wait: a repeated TCP segment and some round trips of 300 ms.
@@ -59,9 +63,9 @@ pub enum Class {
 
 /// The classes: their names in the metrics, their parts of the memory in eighths, and their least size in bytes.
 const CLASSES: [(Class, &str, usize, usize); 4] = [
-    (Class::Short, "short", 2, 16 << 20),
+    (Class::Short, "short", 2, 32 << 20),
     (Class::Read, "read", 3, 1),
-    (Class::Message, "message", 1, 1),
+    (Class::Message, "message", 1, 16 << 20),
     (Class::Watch, "watch", 2, 32 << 20),
 ];
 
@@ -104,6 +108,8 @@ pub struct Connection {
     pools: Arc<Pools>,
     /// The memory of its streams.
     streams: Mutex<Permit>,
+    /// The bytes of requests that have arrived over HTTP/2.
+    received: AtomicUsize,
     /// The free turns of [`PIECES_MAX`].
     pieces: Arc<Semaphore>,
     /// The threads for long reads of the thread that serves this connection.
@@ -125,7 +131,14 @@ impl Connection {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let id = NEXT.fetch_add(1, Ordering::Relaxed);
         let streams = Mutex::new(pools.of(Class::Short).book(id, 0));
-        Arc::new(Self { id, pools, streams, pieces: Arc::new(Semaphore::new(PIECES_MAX)), readers })
+        Arc::new(Self {
+            id,
+            pools,
+            streams,
+            received: AtomicUsize::new(0),
+            pieces: Arc::new(Semaphore::new(PIECES_MAX)),
+            readers,
+        })
     }
 
     /// Takes memory until the returned value is dropped. Waits if there is none.
@@ -159,8 +172,25 @@ impl Connection {
         if is_within(pool.usage(self.id), MODEST_LASTING_BYTES, LASTING_PER_FREE) {
             return Ok(permit);
         }
-        METRICS.own.requests_refused.with_label_values(&["watch"]).inc();
-        Err(Invalid::NoMemory)
+        Err(refuse(Class::Watch))
+    }
+
+    /// Checks whether a call may begin that only its client ends.
+    ///
+    /// # Errors
+    /// [`Invalid::NoMemory`]
+    pub fn admit_endless(&self) -> Result<(), Invalid> {
+        let usage = self.pools.of(Class::Short).usage(self.id);
+        if is_within(usage, MODEST_ENDLESS_BYTES, ENDLESS_PER_FREE) {
+            Ok(())
+        } else {
+            Err(refuse(Class::Short))
+        }
+    }
+
+    /// The bytes of requests that have arrived. The number wraps around.
+    pub fn received(&self) -> usize {
+        self.received.load(Ordering::Relaxed)
     }
 
     /// Waits until a snapshot stream may start its thread.
@@ -200,10 +230,15 @@ impl Connection {
         match self.pools.of(Class::Short).usage(self.id) {
             usage if is_within(usage, MODEST_LASTING_BYTES, LASTING_PER_FREE) => Space::Enough,
             // Streams are under way until the client knows the limit.
-            usage if is_within(usage, REFUSED_FROM_BYTES, 8 * LASTING_PER_FREE) => Space::Scarce,
+            usage if is_within(usage, MODEST_LASTING_BYTES, 8 * LASTING_PER_FREE) => Space::Scarce,
             _ => Space::Exhausted,
         }
     }
+}
+
+fn refuse(class: Class) -> Invalid {
+    METRICS.own.requests_refused.with_label_values(&[CLASSES[class as usize].1]).inc();
+    Invalid::NoMemory
 }
 
 /// Whether a connection has no more than `modest`, or no more than `per_free` times the free memory.
@@ -228,6 +263,10 @@ impl http2::Memory for Connection {
 
     fn count_reset(&self) {
         METRICS.own.streams_reset.inc();
+    }
+
+    fn count_received(&self, bytes: usize) {
+        self.received.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
@@ -262,10 +301,21 @@ mod tests {
         let (greedy, modest) = connections(256 << 20);
         let spaces = [56 << 20, 57 << 20, 64 << 20].map(|bytes| greedy.book(bytes));
         assert_eq!(spaces, [Space::Enough, Space::Scarce, Space::Exhausted]);
-        assert_eq!([256 << 10, 1 << 20].map(|bytes| modest.book(bytes)), [Space::Enough, Space::Scarce]);
+        assert_eq!(modest.book(256 << 10), Space::Enough);
+        assert_eq!([&greedy, &modest].map(|one| one.admit_endless()), [Err(Invalid::NoMemory), Ok(())]);
         assert_eq!(greedy.stall_max(), Some(OWN_STALL_MAX));
         drop(greedy);
         assert_eq!((modest.book(1 << 20), modest.stall_max()), (Space::Enough, None));
+    }
+
+    /// Regression: watch streams took all streams of their connection, and its puts waited for ever.
+    #[test]
+    fn calls_without_an_end_leave_streams_for_short_ones() {
+        let (connection, _) = connections(256 << 20);
+        assert_eq!(
+            (connection.book(50 << 20), connection.admit_endless()),
+            (Space::Enough, Err(Invalid::NoMemory))
+        );
     }
 
     #[test]

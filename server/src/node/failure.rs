@@ -234,7 +234,7 @@ pub enum Invalid {
     /// The system cannot start a thread for the request.
     #[error("no thread for the request")]
     NoThread,
-    /// Other watches use all the memory that this one may take.
+    /// Other watches or streams use all the memory that this one may take.
     #[error("no memory for the request")]
     NoMemory,
     /// The new storage quota is so small that it can only be a mistake.

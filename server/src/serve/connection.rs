@@ -51,6 +51,7 @@ pub(super) async fn serve(
         Ok(opened) => opened,
         Err(error) => return debug!(%error, "a connection was closed before it was served"),
     };
+    stream.limit_unsent();
     let acceptor = match &port.tls {
         Some(acceptor) if acceptor.is_optional() => {
             match unless_stopped(&stop, stream.begins_with_tls()).await {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use http2::Memory;
+use http2::{Memory, SOCKET_STALL_FACTOR};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -33,7 +33,7 @@ impl<S> Stalling<S> {
         }
         let (since, check) =
             self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(CHECK_INTERVAL))));
-        while self.memory.stall_max().is_none_or(|max| since.elapsed() < max) {
+        while self.memory.stall_max().is_none_or(|max| since.elapsed() < SOCKET_STALL_FACTOR * max) {
             ready!(check.as_mut().poll(context));
             check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
         }

@@ -1,7 +1,8 @@
 //! Keeps a connection within its [`Memory`](crate::Memory).
 //!
 //! ```text
-//!   memory is scarce   ─►  SETTINGS: no further streams, and small windows for all
+//!   much unread data   ─►  SETTINGS: small windows for all streams
+//!   memory is scarce   ─►  the same, and no further streams if there are many
 //!   others wait        ─►  RST_STREAM for the responses that the client does not take, oldest first
 //! ```
 //!
@@ -23,14 +24,19 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Sleep, sleep};
 
 use super::{Connection, TICK};
-use crate::Space;
 use crate::body::RequestBody;
 use crate::frame::{self, Reason};
+use crate::{SOCKET_STALL_FACTOR, Space};
 
 /// The memory is booked in steps of this many bytes. So a connection with few requests books nothing.
 const STEP_BYTES: usize = 64 << 10;
-/// The window of each stream while memory is scarce.
-const SCARCE_WINDOW: u32 = 2 << 10;
+/// With more unread bytes, the streams get small windows, until half of them are read.
+const UNREAD_MAX: usize = 2 << 20;
+/// The size of these windows.
+const SMALL_WINDOW: u32 = 2 << 10;
+/// The number of streams is limited only if they need more bytes without their data, and they are refused only above
+/// twice as many. Small windows are enough for the others, and some clients cope badly with a lowered limit.
+const STREAM_BYTES_UNLIMITED: usize = 2 << 20;
 /// The time between two checks for stalled responses, and for free memory.
 const TICK_TIME: Duration = Duration::from_millis(500);
 /// A response is stalled until its client has taken this many more bytes.
@@ -39,13 +45,14 @@ const PROGRESS_BYTES: usize = 4 << 10;
 /// The memory of a connection, and the limits that its client has been told.
 pub(super) struct Limits {
     /// The sum of `Stream::bytes`.
+    pub streams: usize,
+    /// The bytes of the streams' requests and responses (`Stream::keep`).
     pub held: usize,
     /// The bytes in the inboxes.
     pub unread: Arc<AtomicUsize>,
     booked: usize,
     space: Space,
-    /// While memory is scarce: the number of streams that the client may have.
-    streams_max: Option<u32>,
+    told: Told,
     /// The number of SETTINGS frames that the client has not confirmed.
     pub unconfirmed: usize,
     /// The bytes of responses since the last tick.
@@ -53,15 +60,23 @@ pub(super) struct Limits {
     tick: Option<Pin<Box<Sleep>>>,
 }
 
+/// The limits beyond those of the settings.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Told {
+    small_windows: bool,
+    streams_max: Option<u32>,
+}
+
 impl Limits {
     /// The limits after the first SETTINGS frame.
     pub fn new() -> Self {
         Self {
+            streams: 0,
             held: 0,
             unread: Arc::default(),
             booked: 0,
             space: Space::Enough,
-            streams_max: None,
+            told: Told::default(),
             unconfirmed: 1,
             sent: 0,
             tick: None,
@@ -70,13 +85,25 @@ impl Limits {
 
     /// Whether the client may still send by the large windows, although it was told the small ones.
     pub fn is_shrinking(&self) -> bool {
-        self.streams_max.is_some() && self.unconfirmed > 0
+        self.told.small_windows && self.unconfirmed > 0
     }
 
     /// Whether a client with this many open streams gets no further one.
     pub fn refuses(&self, open: usize) -> bool {
         let is_told = |max| self.unconfirmed == 0 && open >= max as usize;
-        self.space == Space::Exhausted || self.streams_max.is_some_and(is_told)
+        self.space == Space::Exhausted && self.streams > 2 * STREAM_BYTES_UNLIMITED
+            || self.told.streams_max.is_some_and(is_told)
+    }
+
+    /// The limits that a client with this many open streams needs.
+    fn needed(&self, open: usize) -> Told {
+        let is_scarce = self.space != Space::Enough;
+        let unread_max = if self.told.small_windows { UNREAD_MAX / 2 } else { UNREAD_MAX };
+        let has_many = (self.streams > STREAM_BYTES_UNLIMITED).then_some(open as u32);
+        Told {
+            small_windows: is_scarce || self.unread.load(Ordering::Relaxed) > unread_max,
+            streams_max: self.told.streams_max.or(has_many).filter(|_| is_scarce),
+        }
     }
 }
 
@@ -89,18 +116,24 @@ where
 {
     /// The window of a stream, as the client has been told.
     pub(super) fn stream_window(&self) -> u32 {
-        if self.limits.streams_max.is_some() { SCARCE_WINDOW } else { self.settings.stream_window }
+        if self.limits.told.small_windows { SMALL_WINDOW } else { self.settings.stream_window }
     }
 
     /// Books the memory, if it has changed by a step.
     pub(super) fn book(&mut self) {
-        let bytes = (self.limits.held + self.limits.unread.load(Ordering::Relaxed)) / STEP_BYTES * STEP_BYTES;
+        let bytes = (self.limits.streams + self.limits.held + self.limits.unread.load(Ordering::Relaxed))
+            / STEP_BYTES
+            * STEP_BYTES;
         if bytes == self.limits.booked {
             return;
         }
         (self.limits.booked, self.limits.space) = (bytes, self.memory.book(bytes));
-        if self.limits.space != Space::Enough && self.limits.streams_max.is_none() {
-            self.announce(Some(self.places.len().max(1) as u32));
+        let (told, needed) = (self.limits.told, self.limits.needed(self.places.len()));
+        // Only a tick lifts a limit.
+        if needed.small_windows && !told.small_windows
+            || needed.streams_max.is_some() && told.streams_max.is_none()
+        {
+            self.announce(needed);
             self.tick_later();
         }
     }
@@ -128,13 +161,13 @@ where
         }
     }
 
-    /// Tells the client the limits for scarce memory. `None`: the usual limits.
-    fn announce(&mut self, streams_max: Option<u32>) {
+    /// Tells the client its new limits.
+    fn announce(&mut self, told: Told) {
         let before = i64::from(self.stream_window());
-        self.limits.streams_max = streams_max;
+        self.limits.told = told;
         self.limits.unconfirmed += 1;
         self.output.settings(&[
-            (frame::MAX_CONCURRENT_STREAMS, streams_max.unwrap_or(self.settings.streams_max)),
+            (frame::MAX_CONCURRENT_STREAMS, told.streams_max.unwrap_or(self.settings.streams_max)),
             (frame::INITIAL_WINDOW_SIZE, self.stream_window()),
         ]);
         let more = i64::from(self.stream_window()) - before;
@@ -153,20 +186,21 @@ where
     }
 
     /// Resets stalled responses, and lifts the limits if there is memory again. Runs regularly while a response is
-    /// blocked, or memory is scarce.
+    /// blocked, or the client has limits.
     pub(super) fn tick(&mut self) {
         let mut context = Context::from_waker(self.ready.waker(TICK));
         if self.limits.tick.take_if(|tick| tick.as_mut().poll(&mut context).is_ready()).is_none() {
             return;
         }
         let is_blocked = self.reset_stalled();
-        if self.limits.streams_max.is_some() {
+        if self.limits.told.small_windows {
             self.limits.space = self.memory.book(self.limits.booked);
-            if self.limits.space == Space::Enough && self.limits.unconfirmed == 0 {
-                self.announce(None);
+            let needed = self.limits.needed(self.places.len());
+            if needed != self.limits.told && self.limits.unconfirmed == 0 {
+                self.announce(needed);
             }
         }
-        if is_blocked || self.limits.streams_max.is_some() {
+        if is_blocked || self.limits.told.small_windows {
             self.tick_later();
         }
     }
@@ -180,6 +214,7 @@ where
             let moves = stream.sent >= PROGRESS_BYTES || stream.window_out > 0 && connection_moves;
             let time = stream.stalled.filter(|_| !moves).map_or(Duration::ZERO, |time| time + TICK_TIME);
             (stream.stalled, stream.sent) = (Some(time), if moves { 0 } else { stream.sent });
+            let time = if stream.window_out > 0 { time / SOCKET_STALL_FACTOR } else { time };
             stalled.push((Reverse(time), stream.id, place));
         }
         stalled.sort_unstable();

@@ -207,7 +207,7 @@ where
         if is_complete && let Err(reason) = stream.complete() {
             return self.fault(id, reason);
         }
-        self.limits.held += stream.bytes();
+        self.limits.streams += stream.bytes();
         self.places.insert(id, self.streams.insert(stream));
         self.new.push((id, request));
         Ok(())
@@ -233,6 +233,7 @@ where
         if data.is_empty() && !head.has(frame::END_STREAM) {
             self.ignore()?;
         }
+        self.memory.count_received(data.len());
         let tolerated = if self.limits.is_shrinking() { self.settings.stream_window } else { 0 };
         let stream = &mut self.streams[place];
         let counted = match stream.is_complete {

@@ -210,9 +210,10 @@ where
     }
 
     pub(super) fn remove(&mut self, place: usize) {
-        let stream = self.streams.remove(place);
+        let mut stream = self.streams.remove(place);
         self.places.remove(&stream.id);
-        self.limits.held -= stream.bytes();
+        self.limits.streams -= stream.bytes();
+        stream.keep(0, &mut self.limits.held);
         if matches!(stream.work, Work::New) {
             // Nobody will read this request.
             stream.inbox.as_ref().inspect(|inbox| inbox.close());

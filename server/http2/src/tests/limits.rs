@@ -150,29 +150,45 @@ async fn a_fast_sender_is_slowed_down_and_not_refused() {
             text(request.into_body().collect().await.unwrap().to_bytes().len().to_string())
         }
     };
-    let (stream, memory) = start_within(2 << 20, handle);
+    let (stream, memory) = start_within(1 << 30, handle);
     let client = connect(stream).await;
     let open: Vec<_> =
         (0..200).map(|_| tokio::spawn(exchange(client.clone(), "/", vec![1; 300_000], false))).collect();
     for open in open {
         assert_eq!(timeout(Duration::from_secs(600), open).await.expect("no hang").unwrap().1, b"300000");
     }
-    assert!((2 << 20..4 << 20).contains(&memory.most.load(Relaxed)), "{:?}", memory.most);
+    assert!((2 << 20..6 << 20).contains(&memory.most.load(Relaxed)), "{:?}", memory.most);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_wait_in_the_client_while_memory_is_scarce() {
+    let handle = |_| async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        text("done")
+    };
+    let (stream, memory) = start_within(3 << 20, handle);
+    let client = connect(stream).await;
+    let open: Vec<_> =
+        (0..3000).map(|_| tokio::spawn(exchange(client.clone(), "/", Vec::new(), false))).collect();
+    for open in open {
+        assert_eq!(timeout(Duration::from_secs(600), open).await.expect("no hang").unwrap().1, b"done");
+    }
+    assert!((3 << 20..6 << 20).contains(&memory.most.load(Relaxed)), "{:?}", memory.most);
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(client.current_max_send_streams(), u32::MAX as usize, "the limit is lifted");
 }
 
 #[tokio::test]
 async fn a_client_that_ignores_the_limit_for_streams_is_refused() {
-    let (stream, memory) = start_within(1 << 20, hang);
+    let (stream, memory) = start_within(3 << 20, hang);
     let mut client = Raw::open(stream).await;
     let mut refused = Vec::new();
-    for stream in 0..1000 {
+    for stream in 0..2000 {
         client.send(frame::HEADERS, OPEN, 2 * stream + 1, HEADERS).await;
         refused.extend(client.resets().await.into_iter().map(|(_, reason)| reason));
     }
     assert!(refused.len() > 400 && refused.iter().all(|reason| *reason == Reason::RefusedStream as u32));
-    assert_eq!(memory.most.load(Relaxed), 2 << 20);
+    assert_eq!(memory.most.load(Relaxed), 6 << 20);
 }
 
 #[tokio::test(start_paused = true)]
