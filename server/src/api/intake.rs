@@ -33,7 +33,7 @@ pub struct Intake {
     /// `None`: there is no limit.
     connection: Option<Arc<Connection>>,
     admitted: Option<Box<Admitted>>,
-    /// Whether the client may send the whole current message.
+    /// Whether the current message is admitted, so that the client may send the rest of it.
     is_expected: bool,
 }
 

@@ -112,7 +112,7 @@ impl Messages {
         }
     }
 
-    /// Whether the next message is compressed, and its length. `None`: its prefix has not arrived.
+    /// The compression flag and the length of the next message. `None`: its prefix has not arrived.
     fn prefix(&self) -> Result<Option<(bool, usize)>, Invalid> {
         let seen = if self.partial.is_empty() { &self.piece[..] } else { &self.partial[..] };
         let Some([flag, len @ ..]) = seen.first_chunk::<PREFIX_LEN>() else { return Ok(None) };

@@ -139,7 +139,7 @@ impl Node {
     /// Proposes a command of the member itself, which needs no rights.
     ///
     /// # Errors
-    /// Those of [`Node::propose`].
+    /// The same errors as [`Node::propose`].
     pub async fn propose_as_member(&self, command: Encoded) -> Result<Applied, Failure> {
         self.submit(command.of_member()).await
     }

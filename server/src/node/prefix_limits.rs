@@ -35,7 +35,7 @@ impl Node {
     /// Publishes this member's limits if the cluster has other ones for it. Removes those of former members.
     ///
     /// # Errors
-    /// Those of [`Node::propose`].
+    /// The same errors as [`Node::propose`].
     pub async fn publish_prefix_limits(&self) -> Result<(), Failure> {
         let published = self.reader().prefix_quotas().unwrap_or_default();
         let members = self.reader().members();

@@ -1,4 +1,4 @@
-//! Whether clients can use the peer port. It knows no users, so such a client can read and change everything.
+//! Checks whether clients can use the peer port. That port checks no users, so they could read and change all data.
 
 use std::path::PathBuf;
 

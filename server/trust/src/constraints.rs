@@ -185,7 +185,7 @@ fn is_domain(name: &str) -> bool {
         || name.split('.').all(|label| !label.is_empty() && label.bytes().all(|b| b.is_ascii_graphic()))
 }
 
-/// Whether a host is in a domain. The domain itself counts too, unless it begins with a dot.
+/// Whether a host is in a domain. A domain without a leading dot also matches the host of that exact name.
 fn is_below(host: &str, domain: &str) -> bool {
     let (host, domain) = (host.to_ascii_lowercase(), domain.to_ascii_lowercase());
     let Some(rest) = host.strip_suffix(&domain) else { return false };

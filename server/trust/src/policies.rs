@@ -20,11 +20,11 @@ pub(crate) struct Policies {
     pub require_explicit: Option<u32>,
     pub inhibit_mapping: Option<u32>,
     pub inhibit_any: Option<u32>,
-    /// Whether subject and issuer are the same.
+    /// Whether the certificate is self-issued: its subject equals its issuer.
     pub is_self_issued: bool,
 }
 
-/// Whether a chain has the policies that its authorities demand. It begins with the leaf, and lacks the root.
+/// Whether a chain has the policies that its CAs require. The chain starts at the leaf and excludes the root.
 pub(crate) fn are_valid(chain: &[&Policies]) -> bool {
     let Some((leaf, authorities)) = chain.split_first() else { return true };
     let mut expected = BTreeSet::from([ANY]);

@@ -88,7 +88,7 @@ impl Limits {
         self.told.small_windows && self.unconfirmed > 0
     }
 
-    /// Whether a client with this many open streams gets no further one.
+    /// Whether the server refuses a new stream while this many streams are open.
     pub fn refuses(&self, open: usize) -> bool {
         let is_told = |max| self.unconfirmed == 0 && open >= max as usize;
         self.space == Space::Exhausted && self.streams > 2 * STREAM_BYTES_UNLIMITED

@@ -20,7 +20,7 @@ impl Caller {
         Caller(known.map(|(name, value)| (name, value.clone())).collect())
     }
 
-    /// Whether it has logged in.
+    /// Whether the caller has logged in.
     pub fn has_token(&self) -> bool {
         self.0.contains_key("token") || self.0.contains_key("authorization")
     }
@@ -42,7 +42,7 @@ impl Caller {
     }
 }
 
-/// Whether a member has refused a request of the proxy itself, because the proxy has no login.
+/// Whether a member refused the proxy's own request because the proxy is not logged in.
 pub fn is_refused_without_login(status: &Status) -> bool {
     matches!(status.message(), "etcdserver: permission denied" | "etcdserver: user name is empty")
 }

@@ -159,7 +159,7 @@ impl Watcher {
     }
 }
 
-/// Whether a member has refused a watch for a reason that a new token removes.
+/// Whether a member refused a watch because of its token. A new token may succeed.
 fn needs_login(reason: &str) -> bool {
     ["invalid auth token", "revision of auth store is old"].iter().any(|text| reason.ends_with(text))
 }
