@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "etcd/v3lockpb.proto",
         "etcd/v3electionpb.proto",
         "etcd/leasepb.proto",
+        "etcd/raftpb.proto",
         "quorate/command.proto",
         "quorate/data_check.proto",
         "quorate/insight.proto",

@@ -71,6 +71,9 @@ struct Args {
     /// Instead of the cases: puts and reads with and without authentication, on each server.
     #[arg(long)]
     auth: bool,
+    /// Instead of the cases: a learner joins three members of etcd that take 2,000 puts in a second.
+    #[arg(long)]
+    learner: bool,
     /// Instead of the cases: this many logins begin in each second while 10 clients put.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     logins: Option<u32>,
@@ -430,6 +433,9 @@ async fn main() -> Result<()> {
         let outcomes = auth_cost(&sides, args.pairs, args.scale).await?;
         println!("{}", table(&outcomes, "with / without authentication"));
         return Ok(());
+    }
+    if args.learner {
+        return benches::learner::run(etcd, args.keys, args.value, args.pairs).await;
     }
     if let Some(per_second) = args.logins {
         let storm = Storm { per_second, cost: args.bcrypt_cost, clients: 10 };

@@ -12,6 +12,7 @@
 mod access;
 mod conditions;
 mod members;
+mod shape;
 mod site;
 
 use std::collections::HashMap;
@@ -28,11 +29,12 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::client::{Address, ask, outcome_of};
 use crate::clock::Clock;
-use crate::disk::{Disk, Loss, Lost, NameSync};
+use crate::disk::{Disk, Loss, Lost};
 use crate::history::{Action, Conditions, End, Outcome};
 use crate::monitor::leads;
 use crate::net::{CLIENTS, Counts, Link, Namespaces};
 
+pub use shape::Shape;
 use site::Site;
 
 /// The longest time a healthy member takes to answer.
@@ -40,56 +42,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The longest time a cluster with a quorum may be without a leader, even on a busy machine.
 const ELECTION_MAX: Duration = Duration::from_secs(20);
-
-/// The settings of a cluster.
-#[derive(Debug, Clone)]
-pub struct Shape {
-    /// The server to run.
-    pub program: Program,
-    /// The number of members: usually 1, 3 or 5.
-    pub members: usize,
-    /// The seed for packet loss, delays and reordering.
-    pub seed: u64,
-    /// Additional flags for every member.
-    pub args: Vec<String>,
-    /// Environment variables for every member.
-    pub env: Vec<(String, String)>,
-    /// `--heartbeat-interval`.
-    pub heartbeat_ms: u64,
-    /// `--election-timeout`.
-    pub election_ms: u64,
-    /// Whether members use the loopback interface even if namespaces are available.
-    pub loopback: bool,
-    /// If set, each member has a disk that can lose unsynced data; the value tells when file names are durable.
-    pub disks: Option<NameSync>,
-    /// Whether each member has its own clock.
-    pub clocks: bool,
-    /// The most files that a member may have open; by default the limit of this process.
-    pub open_files: Option<u64>,
-    /// Whether clients need a certificate. [`Cluster::client`] has one of the user `root`: so it still has all rights
-    /// when a test enables authentication.
-    pub certificates: bool,
-}
-
-impl Shape {
-    /// A cluster of this program and size, with etcd's default settings.
-    pub fn new(program: Program, members: usize) -> Shape {
-        Shape {
-            program,
-            members,
-            seed: 0,
-            args: Vec::new(),
-            env: Vec::new(),
-            heartbeat_ms: 100,
-            election_ms: 1000,
-            loopback: false,
-            disks: None,
-            clocks: false,
-            open_files: None,
-            certificates: false,
-        }
-    }
-}
 
 /// A write by the nemesis.
 #[derive(Debug)]
@@ -121,6 +73,8 @@ pub struct Cluster {
     site: Arc<Site>,
     network: String,
     program: Program,
+    /// The member that stays a learner.
+    learner: Option<usize>,
     /// Whether each member should be running.
     wanted: Vec<bool>,
     /// Whether each member is part of the cluster.
@@ -158,6 +112,8 @@ impl Cluster {
         let site = Arc::new(site);
         let mut inner = tests::Shape::new(shape.program.clone(), shape.members).without_turn();
         inner.args = shape.args;
+        // Nemeses add a learner too.
+        inner.args.extend(shape.learner.as_ref().map(|_| "--max-learners=2".to_owned()));
         inner.heartbeat_ms = shape.heartbeat_ms;
         inner.election_ms = shape.election_ms;
         inner.network = site.namespaces.is_none();
@@ -170,6 +126,7 @@ impl Cluster {
             site,
             network,
             program: shape.program,
+            learner: None,
             wanted,
             belongs,
             deaths: Vec::new(),
@@ -189,6 +146,9 @@ impl Cluster {
             cluster.inner[at].ready().await?;
         }
         cluster.inner.ready().await?;
+        if let Some(program) = shape.learner {
+            cluster.start_learner(program).await?;
+        }
         Ok(cluster)
     }
 
@@ -227,7 +187,7 @@ impl Cluster {
 
     /// The most members that may fail while the others still form a quorum.
     pub fn minority(&self) -> usize {
-        (self.len() - 1) / 2
+        (self.voters().len() - 1) / 2
     }
 
     /// The address of a member.

@@ -71,6 +71,9 @@ struct Common {
     /// Number of members.
     #[arg(long, default_value_t = 3)]
     members: usize,
+    /// The Quorate server of one more member, which stays a learner and serves clients.
+    #[arg(long, value_name = "PATH")]
+    learner: Option<PathBuf>,
     /// Number of clients; each sends one request at a time.
     #[arg(long, default_value_t = 8)]
     clients: u32,
@@ -260,6 +263,13 @@ impl Common {
             time: Duration::from_secs(seconds),
             members: self.members,
             program: self.server.program()?,
+            learner: self
+                .learner
+                .as_ref()
+                .map(std::fs::canonicalize)
+                .transpose()
+                .context("--learner")?
+                .map(|path| Program::at(path, true)),
             load: Load {
                 clients: self.clients,
                 rate: self.rate,

@@ -54,6 +54,8 @@ pub struct Settings {
     pub members: usize,
     /// The server to test.
     pub program: Program,
+    /// The server of one more member, which stays a learner.
+    pub learner: Option<Program>,
     /// Number and rate of the clients.
     pub load: Load,
     /// Additional flags for every member.
@@ -114,6 +116,9 @@ impl Settings {
         option("--rate", self.load.rate.to_string());
         option("--patience", self.load.patience.as_secs_f64().to_string());
         option(program, self.program.path().display().to_string());
+        if let Some(learner) = &self.learner {
+            option("--learner", learner.path().display().to_string());
+        }
         if let Some(mutant) = self.mutant {
             option("--mutant", mutant.name().to_owned());
         }
@@ -161,7 +166,8 @@ impl Settings {
         // Lasting faults are multiples of the election timeout, so short ones save time. Other workloads keep the
         // processor busy, and need longer ones.
         timing::choose(&mut shape, if probing { 500..=1000 } else { 800..=1200 })?;
-        let (members, heartbeat_ms) = (shape.members, shape.heartbeat_ms);
+        let (members, heartbeat_ms) =
+            (shape.members + usize::from(shape.learner.is_some()), shape.heartbeat_ms);
         let mut cluster = Cluster::start(shape).await.context("the cluster does not start")?;
         if let Some(why) = nemesis.unfit(&cluster) {
             bail!(Unfit(why));
@@ -245,6 +251,7 @@ impl Settings {
         let mut shape = Shape::new(self.program.clone(), self.members);
         shape.seed = rand::RngExt::random(rng);
         shape.loopback = self.loopback;
+        shape.learner.clone_from(&self.learner);
         // Watchers that ask for progress then get enough notifications to check.
         shape.args.push("--watch-progress-notify-interval=1s".to_owned());
         shape.args.extend(self.flags.iter().cloned());

@@ -24,6 +24,7 @@ fn settings(workload: &str) -> Settings {
         loopback: true,
         mutant: None,
         control: false,
+        learner: None,
     }
 }
 

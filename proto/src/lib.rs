@@ -39,6 +39,11 @@ pub mod leasepb {
     tonic::include_proto!("leasepb");
 }
 
+/// The messages between etcd's members, and their log entries.
+pub mod raftpb {
+    tonic::include_proto!("raftpb");
+}
+
 /// Commands in the Raft log.
 pub mod command {
     tonic::include_proto!("command");

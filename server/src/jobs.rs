@@ -7,6 +7,7 @@ pub mod cluster_version;
 pub mod compactor;
 pub mod corruption;
 pub mod data_check;
+pub mod etcd_check;
 pub mod expiry;
 pub mod full_disk;
 pub mod host;

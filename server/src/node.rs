@@ -12,6 +12,7 @@
 mod access;
 pub mod admission;
 pub mod auth;
+mod beside_etcd;
 pub mod calls;
 pub mod cluster;
 mod command;
@@ -104,6 +105,8 @@ pub struct Settings {
     pub strict_reconfig: bool,
     /// The most learners in the cluster.
     pub learners_max: usize,
+    /// Whether this member serves all calls also while it is a learner.
+    pub serves_as_learner: bool,
 }
 
 impl Settings {
@@ -115,12 +118,6 @@ impl Settings {
     /// The timeout of a proposal or a read index.
     pub fn request_timeout(&self) -> Duration {
         self.timeouts.request()
-    }
-
-    /// The shortest time to live of a lease in seconds: one and a half election timeouts, rounded up.
-    pub fn lease_ttl_min(&self) -> i64 {
-        let milliseconds = self.timeouts.election.as_millis() * 3 / 2;
-        i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 }
 
@@ -319,6 +316,9 @@ impl Node {
         }
         let command = command.into_bytes();
         let raft = &self.shared.raft;
+        if let Some(etcd) = raft.etcd() {
+            return Box::pin(self.submit_to_etcd(etcd, command)).await;
+        }
         self.applied(ask(raft, || raft.propose(command.clone()))).await
     }
 

@@ -26,6 +26,7 @@ mod debug;
 mod delays;
 mod divergence;
 mod elections;
+pub mod etcd;
 mod first_election;
 mod fitness;
 mod forward;
@@ -136,6 +137,8 @@ pub struct RaftConfig {
     /// The last entry that the archive has; 0 for none. The log keeps the entries after it, but no more than 1 GiB. `None`:
     /// there is no archive.
     pub archived: Option<u64>,
+    /// `Some` if this member is a learner in a cluster of etcd.
+    pub etcd: Option<etcd::Settings>,
 }
 
 /// A change of the membership. The caller checks whether it is allowed now.
@@ -194,6 +197,7 @@ struct Context {
     peers: Peers,
     status: Arc<Shared>,
     heartbeats: Arc<Heartbeats>,
+    etcd: Option<Arc<etcd::Etcd>>,
 }
 
 struct Handle {
@@ -290,6 +294,11 @@ impl Raft {
         self.shared.requests.read_index()
     }
 
+    /// The cluster of etcd that this member follows. Its proposals go there, and not to [`Raft::propose`].
+    pub fn etcd(&self) -> Option<&Arc<etcd::Etcd>> {
+        self.shared.context.etcd.as_ref()
+    }
+
     /// A read index without a call of consensus. `None`: there are other members, or this one does not lead.
     pub fn read_index_alone(&self) -> Option<u64> {
         self.shared.context.status.read_index_alone()
@@ -372,7 +381,11 @@ impl Raft {
         let (log, range) = (self.shared.log.clone(), after..last.min(self.status().committed));
         let read = threads::blocking(move || log.read(range, bytes_max)).await.map_err(io::Error::other)?;
         let entries = read.map_err(raftlog::Error::into_io)?;
-        entries.into_iter().map(|entry| Ok(codec::state_entry(codec::decode_entry(entry)?))).collect()
+        let for_archive = |entry| if self.etcd().is_some() { etcd::without_login(entry) } else { entry };
+        entries
+            .into_iter()
+            .map(|entry| Ok(for_archive(codec::state_entry(codec::decode_entry(entry)?))))
+            .collect()
     }
 
     /// Records that the archive has all entries up to this index. The log may purge them now.
@@ -402,7 +415,10 @@ impl Raft {
     /// The newest version of the log that another member knows. Asks the member only if it has not yet reported version
     /// `needed`. `None`: the member has not answered since this one started.
     pub async fn log_version(&self, member: u64, needed: u32) -> Option<u32> {
-        self.shared.context.peers.log_version(member, needed).await
+        match self.etcd() {
+            Some(_) => Some(state::log_version::WITH_AUTH),
+            None => self.shared.context.peers.log_version(member, needed).await,
+        }
     }
 
     /// Calls a method on another member. `body` is the encoded request, the result is the encoded response.
@@ -410,7 +426,14 @@ impl Raft {
     /// # Errors
     /// When the other member refuses the request or cannot be reached.
     pub async fn call(&self, member: u64, method: Method, body: Bytes) -> Result<Bytes, tonic::Status> {
-        self.shared.context.peers.call(member, method, body, self.timeouts().request()).await
+        let limit = self.timeouts().request();
+        let Some(etcd) = self.etcd() else {
+            return self.shared.context.peers.call(member, method, body, limit).await;
+        };
+        let answer = Box::pin(tokio::time::timeout(limit, etcd.call(member, method, body))).await;
+        answer.map_err(|_elapsed| {
+            tonic::Status::deadline_exceeded(format!("no answer from member {member:x}"))
+        })?
     }
 
     /// Refuses new requests, waits until all queued entries are applied, and writes state and log to disk.

@@ -12,6 +12,7 @@
 //! `server/docs/differences.md` lists the deliberate differences.
 
 mod accounts;
+mod beside_etcd;
 mod generate;
 mod same;
 mod side;

@@ -7,6 +7,7 @@ mod archive;
 mod auth;
 mod bad_input;
 mod basics;
+mod beside_etcd;
 mod calls;
 mod cluster;
 mod completion;

@@ -297,6 +297,16 @@ impl Cluster {
         Ok(added.member.context("the response has no new member")?.id)
     }
 
+    /// Adds a learner that runs this program with these further flags, without starting it. Returns its index.
+    pub async fn add_learner(&mut self, program: Program, flags: &[&str]) -> Result<usize> {
+        let at = self.create_member().await?;
+        let options = self.members[at].options_mut();
+        options.program = program;
+        options.args.extend(flags.iter().map(ToString::to_string));
+        self.add(at, true, 0).await?;
+        Ok(at)
+    }
+
     /// Removes a member through the member `via`. Retries, because a cluster refuses changes until its members have
     /// been connected for 5 s.
     pub async fn remove(&self, id: u64, via: usize) -> Result<pb::MemberRemoveResponse> {

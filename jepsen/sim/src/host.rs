@@ -250,6 +250,7 @@ impl Host {
             snapshot_count: common.plan.snapshot_count,
             catchup_entries: 0,
             archived: None,
+            etcd: None,
         };
         let settings = Settings {
             cluster_id: CLUSTER,
@@ -264,6 +265,7 @@ impl Host {
             slow_request: Duration::ZERO,
             strict_reconfig: false,
             learners_max: 1,
+            serves_as_learner: false,
         };
         // Small files, so that they are changed and read back often.
         let log = raftlog::Options {

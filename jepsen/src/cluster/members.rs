@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::{self as pb, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest};
-use tests::eventually;
+use tests::{Program, eventually};
 use tokio::time::timeout;
 
 use super::{ANSWER_MAX, Cluster};
@@ -13,6 +13,20 @@ use super::{ANSWER_MAX, Cluster};
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
 impl Cluster {
+    /// The numbers of all members but the one that stays a learner.
+    pub fn voters(&self) -> Vec<usize> {
+        self.all().into_iter().filter(|at| Some(*at) != self.learner).collect()
+    }
+
+    pub(super) async fn start_learner(&mut self, program: Program) -> Result<()> {
+        let at = self.create_member().await?;
+        let options = self.inner[at].options_mut();
+        options.program = program;
+        options.args.push("--serve-as-learner".to_owned());
+        self.learner = Some(at);
+        self.add(at, true).await
+    }
+
     /// The member list of the cluster, from the first member that answers.
     pub async fn member_list(&self) -> Result<Vec<pb::Member>> {
         eventually("a member lists the members", || async {
@@ -59,14 +73,18 @@ impl Cluster {
 
     /// Adds a removed or new member to the cluster, starts it, and waits until it votes.
     pub async fn add(&mut self, at: usize, learner: bool) -> Result<()> {
+        let stays_learner = self.learner == Some(at);
         if self.member_entry(at).await?.is_none() {
             let via = self.leader().await.or_else(|| self.others(at).first().copied());
             self.kill(at).await?;
             self.inner[at].wipe()?;
-            self.inner.add(at, learner, via.context("there are others")?).await?;
+            self.inner.add(at, learner || stays_learner, via.context("there are others")?).await?;
         }
         self.belongs[at] = true;
         self.start_again(at).await?;
+        if stays_learner {
+            return Ok(());
+        }
         eventually("a new member votes", || async {
             let member = self.member_entry(at).await?.context("it was added")?;
             if !member.is_learner {

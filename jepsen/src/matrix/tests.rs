@@ -94,6 +94,7 @@ impl Stage {
             loopback: false,
             mutant: None,
             control: false,
+            learner: None,
         }
     }
 

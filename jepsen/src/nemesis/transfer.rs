@@ -20,7 +20,7 @@ impl Nemesis for Transfer {
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {
         // Waits for a leader: after the previous transfer, the election may still be under way.
         let leader = cluster.some_leader().await?;
-        let others: Vec<usize> = cluster.all().into_iter().filter(|&at| at != leader).collect();
+        let others: Vec<usize> = cluster.voters().into_iter().filter(|&at| at != leader).collect();
         let to = *one_of(&others, rng);
         let from = cluster.move_leader(to).await?;
         Ok(Injected::new("transfer", format!("from member {from} to member {to}")))

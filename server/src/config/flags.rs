@@ -174,6 +174,8 @@ flags! {
         /// A member without data founds --initial-cluster if no member has data. Otherwise it joins, in place of any
         /// member with its URL. With --initial-cluster-state=existing it only joins.
         auto_membership: bool = "false",
+        /// Serves all calls of clients also while this member is a learner.
+        serve_as_learner: bool = "false",
         /// Token that distinguishes clusters with the same URLs.
         initial_cluster_token: String = "etcd-cluster",
         /// Client URLs at which clients reach this member.

@@ -4,7 +4,7 @@ use super::flags::{ALIASES, Alias, FLAGS, Flag, IGNORED, find};
 use super::gates::Gate;
 
 /// The flags that etcd lacks. An integration test compares their section of the page with etcd's help.
-const OWN: [&str; 15] = [
+const OWN: [&str; 16] = [
     "adopt",
     "archive",
     "archive-base-interval",
@@ -20,6 +20,7 @@ const OWN: [&str; 15] = [
     "memory-budget",
     "prefix-quotas",
     "request-memory",
+    "serve-as-learner",
 ];
 
 const INTRODUCTION: &str = "\

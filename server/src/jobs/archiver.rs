@@ -20,6 +20,7 @@
 //! A snapshot does not contain the progress: a restored cluster begins a new branch.
 
 mod leader;
+mod ledger;
 mod moments;
 mod progress;
 mod resume;

@@ -54,9 +54,9 @@ const FIRST_ROUND_DIVISOR: u32 = 60;
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The pause between two rounds. Zero: this member takes no part.
-    interval: Duration,
+    pub(super) interval: Duration,
     /// Bytes per second.
-    rate: u64,
+    pub(super) rate: u64,
     /// The file with the progress.
     file: PathBuf,
 }

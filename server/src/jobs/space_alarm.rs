@@ -45,7 +45,11 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
         let puts = METRICS.storage.puts.get();
         let in_use = quota.sizes().in_use;
         warn_of_size(quota, in_use, &mut warned);
-        let raised = if logged.is_empty() { Vec::new() } else { ended_by_this_member(&node, &logged) };
+        let raised = if logged.is_empty() || node.raft().etcd().is_some() {
+            Vec::new()
+        } else {
+            ended_by_this_member(&node, &logged)
+        };
         if recovery.is_complete(!raised.is_empty(), quota.used_percent(in_use), Instant::now()) {
             end_no_space(&node, raised).await;
         }

@@ -150,11 +150,13 @@ impl Node {
         let token = std::str::from_utf8(token.as_bytes()).map_err(|_| Invalid::Token)?;
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         let tokens = &self.auth().tokens;
-        let mut user = tokens.user(token, self.status().applied);
+        // A token of etcd names the entry before its login.
+        let known = || self.status().applied.saturating_sub(self.raft().etcd().is_some().into());
+        let mut user = tokens.user(token, known());
         if user == User::NotYet {
             // Another member may have issued the token, and this member has not applied its entry yet.
             self.linearizable_view().await?;
-            user = tokens.user(token, self.status().applied);
+            user = tokens.user(token, known());
         }
         match user {
             User::Known(name, revision) => Ok((name, revision)),

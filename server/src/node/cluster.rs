@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use datadir::ids::{self, hex};
 use datadir::url::Url;
+use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
 use tracing::{info, warn};
@@ -23,6 +24,7 @@ use super::calls::at_leader;
 use super::{Failure, Node, Reconfiguration};
 use crate::base::clock::unix_time;
 use crate::observe::metrics::METRICS;
+use crate::raft::etcd::Proposal;
 use crate::raft::{Change, Contact};
 
 /// How long a member must have answered to count as healthy, as in etcd. No answer must arrive within this time.
@@ -47,7 +49,7 @@ pub async fn add(node: &Node, mut request: pb::MemberAddRequest) -> Result<pb::M
     let strict = node.settings().strict_reconfig;
     let method = if strict { Method::MemberAdd } else { Method::MemberAddUnchecked };
     let here = || add_here(node, &request, strict);
-    let mut answer: pb::MemberAddResponse = at_leader(node, method, &request, false, here).await?;
+    let mut answer: pb::MemberAddResponse = decide(node, method, &request, here).await?;
     answer.members = members_now(node, answer.members).await;
     answer.header = Some(node.header(0));
     Ok(answer)
@@ -64,7 +66,7 @@ pub async fn remove(
     let strict = node.settings().strict_reconfig;
     let method = if strict { Method::MemberRemove } else { Method::MemberRemoveUnchecked };
     let here = || remove_here(node, &request, strict);
-    let answer: pb::MemberRemoveResponse = at_leader(node, method, &request, false, here).await?;
+    let answer: pb::MemberRemoveResponse = decide(node, method, &request, here).await?;
     let members = match request.id == node.member_id() {
         // A removed member gets no more entries.
         true => answer.members,
@@ -82,8 +84,7 @@ pub async fn update(
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Failure> {
     let here = || update_here(node, &request);
-    let answer: pb::MemberUpdateResponse =
-        at_leader(node, Method::MemberUpdate, &request, false, here).await?;
+    let answer: pb::MemberUpdateResponse = decide(node, Method::MemberUpdate, &request, here).await?;
     let members = members_now(node, answer.members).await;
     Ok(pb::MemberUpdateResponse { header: Some(node.header(0)), members })
 }
@@ -97,10 +98,32 @@ pub async fn promote(
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, Failure> {
     let here = || promote_here(node, &request);
-    let answer: pb::MemberPromoteResponse =
-        at_leader(node, Method::MemberPromote, &request, false, here).await?;
+    let answer: pb::MemberPromoteResponse = decide(node, Method::MemberPromote, &request, here).await?;
     let members = members_now(node, answer.members).await;
     Ok(pb::MemberPromoteResponse { header: Some(node.header(0)), members })
+}
+
+/// Lets the leader decide. In a cluster of etcd, each member decides for its own clients.
+async fn decide<A: Message + Default, F: Future<Output = Result<A, Failure>>>(
+    node: &Node,
+    method: Method,
+    request: &impl Message,
+    here: impl Fn() -> F,
+) -> Result<A, Failure> {
+    if node.raft().etcd().is_none() {
+        return at_leader(node, method, request, false, here).await;
+    }
+    node.linearizable_view().await?;
+    here().await
+}
+
+async fn commit(node: &Node, change: Change) -> Result<(), Failure> {
+    match node.raft().etcd() {
+        Some(etcd) => {
+            node.propose_to_etcd(etcd, Proposal::of_change(change, &node.reader().members())?).await.map(drop)
+        }
+        None => Ok(node.raft().change(change).await?),
+    }
 }
 
 /// The members, read when this member has applied the change. If that takes too long, the leader's list.
@@ -151,7 +174,7 @@ pub(super) async fn add_here(
         peer_urls: request.peer_ur_ls.clone(),
         learner: request.is_learner,
     });
-    node.raft().change(change).await?;
+    commit(node, change).await?;
     info!("added-peer-id" = hex(id), "added-peer-peer-urls" = ?member.peer_ur_ls, "added-peer-is-learner" = member.is_learner, "added member");
     Ok(pb::MemberAddResponse { header: None, member: Some(member), members: node.reader().members() })
 }
@@ -170,7 +193,7 @@ pub(super) async fn remove_here(
     if !members.iter().any(|member| member.id == request.id) {
         return Err(Reconfiguration::NotFound.into());
     }
-    node.raft().change(Change::Remove(request.id)).await?;
+    commit(node, Change::Remove(request.id)).await?;
     info!("removed-remote-peer-id" = hex(request.id), "removed member");
     let members = members.into_iter().filter(|member| member.id != request.id).collect();
     Ok(pb::MemberRemoveResponse { header: None, members })
@@ -189,7 +212,7 @@ pub(super) async fn update_here(
         return Err(Reconfiguration::UrlsExist.into());
     }
     let change = Change::Update { id: request.id, peer_urls: request.peer_ur_ls.clone() };
-    node.raft().change(change).await?;
+    commit(node, change).await?;
     info!("updated-remote-peer-id" = hex(request.id), "updated-remote-peer-urls" = ?request.peer_ur_ls, "updated member");
     Ok(pb::MemberUpdateResponse { header: None, members: node.reader().members() })
 }
@@ -214,13 +237,16 @@ pub(super) async fn promote_here(
 }
 
 async fn promoted(node: &Node, id: u64) -> Result<(), Failure> {
+    if let Some(etcd) = node.raft().etcd() {
+        return node.promote_in_etcd(etcd, id).await;
+    }
     let members = node.reader().members();
     let view = ClusterView::of(node, &members);
     if let Err(why) = view.may_promote(id, node.status().committed, node.settings().strict_reconfig) {
         warn!("requested-member-promote-id" = hex(id), error = %why, "rejecting member promote request");
         return Err(why.into());
     }
-    node.raft().change(Change::Promote(id)).await?;
+    commit(node, Change::Promote(id)).await?;
     Ok(())
 }
 

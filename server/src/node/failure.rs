@@ -32,6 +32,9 @@ pub enum Failure {
     /// A member runs an older build that does not know the command.
     #[error(transparent)]
     OlderMember(#[from] OlderMember),
+    /// This member follows etcd, which must not get the request.
+    #[error(transparent)]
+    BesideEtcd(#[from] crate::raft::etcd::Unsupported),
     /// A request for a lock or an election failed.
     #[error(transparent)]
     LockOrElection(#[from] LockOrElectionError),

@@ -59,6 +59,8 @@ pub struct Insight {
     pub condition: Mutex<host::Condition>,
     /// The last known condition of the archive.
     pub archive: Mutex<Option<proto::insight::Archive>>,
+    /// The last comparison with etcd.
+    pub following: Mutex<proto::insight::Following>,
     /// When a client last received a whole snapshot, in seconds since 1970; 0: never.
     snapshot_sent: AtomicU64,
 }
@@ -106,6 +108,7 @@ impl Insight {
             history: history::History::default(),
             condition: Mutex::default(),
             archive: Mutex::default(),
+            following: Mutex::default(),
             snapshot_sent: AtomicU64::new(0),
         }
     }

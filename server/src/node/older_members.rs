@@ -8,6 +8,7 @@ use futures::future::join_all;
 use state::log_version::WITH_AUTH;
 
 use super::{Failure, Node};
+use crate::raft::etcd::Unsupported;
 
 /// The name of a member that does not know a command, because it runs an older build.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,6 +24,9 @@ impl Node {
     /// # Errors
     /// The first member that does not know the commands.
     pub async fn check_log_version(&self, needed: u32) -> Result<(), Failure> {
+        if needed > WITH_AUTH && self.raft().etcd().is_some() {
+            return Err(Unsupported::Feature.into());
+        }
         // A member that does not know users and roles has stopped at the command that enabled authentication.
         if needed <= WITH_AUTH && self.auth_enabled() {
             return Ok(());

@@ -61,9 +61,17 @@ impl Node {
         self.propose(Encoded::new(Op::Alarm(pb::AlarmRequest { action, member_id, alarm }))).await
     }
 
-    /// Raises the alarm. Returns whether this succeeded.
+    /// Raises the alarm, but never in a cluster of etcd. Returns false if it must be tried again.
     pub(crate) async fn raise_no_space(&self) -> bool {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
+        if self.raft().etcd().is_some() {
+            if LOGGED.allow("quota") {
+                warn!(
+                    "this member refuses the writes of its clients: raise its --quota-backend-bytes to etcd's value"
+                );
+            }
+            return true;
+        }
         if !self.has_space_alarm() && LOGGED.allow("quota") {
             let quota = self.quota();
             warn!(

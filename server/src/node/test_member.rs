@@ -85,6 +85,7 @@ impl TestMember {
             snapshot_count: 10_000,
             catchup_entries: 5_000,
             archived: None,
+            etcd: None,
         };
         let (holds, asked) = mpsc::channel();
         let auth = Auth::default();
@@ -101,6 +102,7 @@ impl TestMember {
             slow_request: Duration::ZERO,
             strict_reconfig: true,
             learners_max: 1,
+            serves_as_learner: false,
         };
         change(&mut settings);
         let prefixes = settings.prefixes.clone();

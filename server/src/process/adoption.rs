@@ -102,7 +102,8 @@ async fn blocking<T: Send + 'static>(
 async fn join(mut dir: DataDir, peers: Vec<Member>, adopted: Position) -> anyhow::Result<DataDir> {
     let Some(left) = dir.restored_dir() else { return Ok(dir) };
     let identity = identity(&left.restored);
-    let founding = Founding { identity, founders: Vec::new(), peers, adopted: Some(adopted) };
+    let founding =
+        Founding { identity, founders: Vec::new(), peers, adopted: Some(adopted), follows_etcd: false };
     info!("another member has continued the cluster: this one joins it, and gets the data from there");
     blocking(move || dir.start_empty(founding).map(|()| dir)).await
 }

@@ -124,7 +124,10 @@ async fn ask(member: &Member, cluster_id: u64, dialer: &Dialer) -> anyhow::Resul
 
 /// Becomes a learner of the cluster, in place of any member with the same URL.
 async fn join(config: &Config, cluster: &RunningCluster, dialer: &Dialer) -> anyhow::Result<Founding> {
-    ensure!(cluster.quorate, "the other members run etcd itself, which this server cannot join");
+    ensure!(
+        cluster.quorate,
+        "the other members run etcd: start without --auto-membership, after `etcdctl member add --learner`"
+    );
     let urls: Vec<String> = config.flags.initial_advertise_peer_urls.0.iter().map(Url::to_string).collect();
     let (former, others): (Vec<Member>, Vec<Member>) = cluster
         .members
@@ -158,7 +161,7 @@ async fn join(config: &Config, cluster: &RunningCluster, dialer: &Dialer) -> any
     info!("joined the running cluster as a learner");
     let peers = added.members.into_iter().filter(|member| member.id != member_id).map(listed).collect();
     let identity = Identity { cluster_id: cluster.cluster_id, member_id };
-    Ok(Founding { identity, founders: Vec::new(), peers, adopted: None })
+    Ok(Founding { identity, founders: Vec::new(), peers, adopted: None, follows_etcd: false })
 }
 
 /// The leader of a cluster to which this member does not belong yet.

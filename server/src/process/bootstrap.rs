@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 use crate::config::Config;
 use crate::config::value::ClusterState;
 use crate::config::version::Version;
+use crate::raft::etcd;
 use crate::raft::peer::dial::Dialer;
 use crate::raft::peer::http::{CLUSTER_ID, DOWNGRADE, MEMBERS, PROGRAM};
 
@@ -83,15 +84,17 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
         .map_err(|reason| {
             format!("cannot fetch cluster info from peer urls: {reason}; if all members have lost their data, see {GUIDES}/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new")
         })?;
-    if !known.quorate {
-        return Err("the members of that cluster run etcd itself, which this server cannot join: restore a snapshot of it into a new cluster".to_owned());
-    }
     let member_id = match_members(members, &known.members, &flags.name).map_err(|reason| {
         format!("error validating peerURLs {}: {reason}{LIST_ADVICE}", go_format(&known))
     })?;
     // This member has run before, but has lost its votes with its data. It could vote twice in one term.
     if known.members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty()) {
         return Err(bootstrapped(member_id));
+    }
+    let follows_etcd = !known.quorate;
+    if follows_etcd {
+        let checked = etcd::check_cluster(&known.members, member_id, flags.max_learners, dialer).await;
+        checked.map_err(|error| error.to_string())?;
     }
     let peers: Vec<Member> = known.members.into_iter().filter(|member| member.id != member_id).collect();
     if !compatible(&peers, dialer, config.request_timeout()).await {
@@ -102,7 +105,7 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
         return Err("membership: too many learner members in cluster".to_owned());
     }
     let identity = Identity { cluster_id: known.cluster_id, member_id };
-    Ok(Founding { identity, founders: Vec::new(), peers, adopted: None })
+    Ok(Founding { identity, founders: Vec::new(), peers, adopted: None, follows_etcd })
 }
 
 /// The error for a member that has run before, but has an empty data directory.
@@ -129,7 +132,7 @@ pub fn check_name(members: &[pb::Member], own: u64, config: &Config) {
 pub(super) struct RunningCluster {
     pub(super) cluster_id: u64,
     pub(super) members: Vec<Member>,
-    /// Whether that member runs Quorate, not etcd.
+    /// Whether the cluster speaks Quorate's peer protocol, not etcd's.
     pub(super) quorate: bool,
 }
 

@@ -58,7 +58,7 @@ impl Health for MemberHealth {
     }
 
     fn is_learner(&self) -> bool {
-        self.node.get().is_some_and(|node| node.status().is_learner)
+        self.node.get().is_some_and(|node| node.status().is_learner && !node.settings().serves_as_learner)
     }
 
     fn cluster_version(&self) -> Option<String> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use datadir::{DataDir, Founding, IF_DAMAGED};
 use objects::{Keys, Store};
 use tracing::{info, warn};
@@ -19,7 +19,7 @@ use crate::node::{Node, Prefixes, Settings, Sink};
 use crate::observe::audit::AuditLog;
 use crate::observe::metrics::CompactionObserver;
 use crate::raft::peer::dial::Dialer;
-use crate::raft::{Raft, RaftConfig, Timeouts};
+use crate::raft::{Raft, RaftConfig, Timeouts, etcd};
 use crate::watch::{self, Hub};
 
 /// The settings of the archive. `None`: there is none.
@@ -62,7 +62,25 @@ pub(super) fn start_node(
             learner: false,
         });
     }
-    let (state, reader) = open_state(config, dir)?;
+    let timeouts = Timeouts {
+        heartbeat: Duration::from_millis(flags.heartbeat_interval),
+        election: Duration::from_millis(flags.election_timeout),
+    };
+    let (mut state, reader) = open_state(config, dir)?;
+    let etcd = founding.follows_etcd.then(|| etcd::Settings {
+        dir: dir.beside_etcd(),
+        reader: reader.clone(),
+        lease_ttl_min: timeouts.lease_ttl_min(),
+        learners_max: u64::try_from(flags.max_learners).unwrap_or(0),
+    });
+    if let Some(etcd) = &etcd {
+        ensure!(
+            !flags.force_new_cluster,
+            "--force-new-cluster does not work on a member that follows etcd: restore a snapshot or the archive"
+        );
+        info!("the other members run etcd: this member follows them as a learner");
+        etcd.prepare(&mut state)?;
+    }
     let archived = match flags.archive.is_empty() {
         true => None,
         false => Some(reader.archived()?.map_or(0, |progress| progress.index)),
@@ -74,10 +92,6 @@ pub(super) fn start_node(
     let views = reader.clone();
     let hub = Hub::start(Arc::new(move || views.view()), watches).context("watch threads")?;
     let prefixes = Prefixes::new(&config.prefix_quotas);
-    let timeouts = Timeouts {
-        heartbeat: Duration::from_millis(flags.heartbeat_interval),
-        election: Duration::from_millis(flags.election_timeout),
-    };
     let raft = Raft::start(
         RaftConfig {
             member_id: founding.identity.member_id,
@@ -98,6 +112,7 @@ pub(super) fn start_node(
             snapshot_count: flags.snapshot_count,
             catchup_entries: flags.snapshot_catchup_entries,
             archived,
+            etcd,
         },
         state,
         reader.clone(),
@@ -117,6 +132,7 @@ pub(super) fn start_node(
         slow_request: flags.warning_unary_request_duration.get(),
         strict_reconfig: flags.strict_reconfig_check,
         learners_max: usize::try_from(flags.max_learners).unwrap_or(0),
+        serves_as_learner: flags.serve_as_learner,
     };
     Ok(Node::new(raft, reader, hub, lessor, auth, settings))
 }

@@ -8,6 +8,7 @@ use proto::etcdserverpb as pb;
 use snapshot::directory::Position;
 
 use crate::node::Node;
+use crate::raft::etcd::Etcd;
 use crate::raft::peer::http::Cluster;
 
 use super::adoption;
@@ -71,6 +72,10 @@ impl Cluster for PeerView {
         // A member publishes its URLs before it serves clients. A restored member has no such URLs, but it has keys.
         self.members().iter().all(|member| member.client_ur_ls.is_empty())
             && self.node.serializable_view().revision() == 1
+    }
+
+    fn etcd(&self) -> Option<&Etcd> {
+        self.node.raft().etcd().map(AsRef::as_ref)
     }
 
     fn adoption(&self) -> Option<String> {

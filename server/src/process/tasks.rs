@@ -5,6 +5,7 @@
 //! | [`expiry`] | tries again in the next round | ends; the next leader counts the leases again |
 //! | [`space_alarm`], [`prefix_sizes`], [`compactor`], [`cluster_version`], [`promotion`] | logs it, and tries again in the next round | ends |
 //! | [`corruption`], [`data_check`] | logs it; only different data raises an alarm | ends; the data check continues after a start |
+//! | [`etcd_check`], instead of these two beside etcd | tries again; only different data ends the member | ends |
 //! | [`leader::end_streams`] | has none | ends all streams of clients |
 //! | [`leader::log_changes`], `missing`, [`Ui::record_events`] | has none | ends |
 //! | [`host`] | keeps the last known condition | ends |
@@ -32,8 +33,8 @@ use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::config::value::GoDuration;
 use crate::jobs::{
-    archiver, cluster_version, compactor, corruption, data_check, expiry, full_disk, host, leader,
-    prefix_sizes, promotion, space_alarm,
+    archiver, cluster_version, compactor, corruption, data_check, etcd_check, expiry, full_disk, host,
+    leader, prefix_sizes, promotion, space_alarm,
 };
 use crate::net::tls::{CertificateFile, PeerAccess};
 use crate::node::Node;
@@ -101,13 +102,22 @@ impl Tasks {
     /// Starts the regular checks of the data. They follow the check at the start.
     pub(super) fn start_checks(&self, config: &Config, dir: &DataDir) {
         let flags = &config.flags;
+        let settings = data_check::Settings::new(flags, dir.data_check());
+        if let Some(etcd) = self.node.raft().etcd() {
+            tokio::spawn(etcd_check::run(
+                self.node.clone(),
+                Arc::clone(etcd),
+                settings,
+                self.stop.subscribe(),
+            ));
+            return;
+        }
         let checks = corruption::Checks {
             data: unless_zero(flags.corrupt_check_time),
             compacted: unless_zero(flags.compact_hash_check_time)
                 .filter(|_| config.feature(Gate::CompactHashCheck)),
         };
         tokio::spawn(corruption::run(self.node.clone(), checks, self.stop.subscribe()));
-        let settings = data_check::Settings::new(flags, dir.data_check());
         tokio::spawn(data_check::run(self.node.clone(), settings, self.stop.subscribe()));
     }
 

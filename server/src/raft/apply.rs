@@ -298,6 +298,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let began = Instant::now();
         let applied = match self.machine.apply(entries) {
             Ok(applied) => applied,
+            Err(fault @ Fault::EtcdEntry { .. }) => super::etcd::stop(&fault),
             Err(fault) => fatal(&fault),
         };
         let took = began.elapsed();

@@ -35,7 +35,7 @@ impl Member {
                 (metrics.current_leader, metrics.vote, Arc::clone(&metrics.membership_config))
             };
             let now = describe_configuration(&members);
-            if now != configuration {
+            if now != configuration && context.etcd.is_none() {
                 tracing::info!("{me:x} switched to configuration {now}");
                 configuration = now;
             }

@@ -52,6 +52,11 @@ impl Default for Forwarded {
 }
 
 impl Forwarded {
+    /// Sets the number of the next proposal.
+    pub fn count_from(&self, number: u64) {
+        self.0.lock().next = number;
+    }
+
     /// Registers a proposal that will be sent to the leader of `term`. Returns its number.
     pub fn register(
         &self,

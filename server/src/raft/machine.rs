@@ -63,7 +63,8 @@ impl Machine for Persistent {
     }
 
     fn membership(&self) -> Option<(LogId, Bytes)> {
-        self.state.membership()
+        // The members of an etcd cluster have no form for openraft.
+        self.state.membership().filter(|(_, opaque)| !opaque.is_empty())
     }
 
     fn persisted(&self) -> Result<LogId, Fault> {

@@ -3,6 +3,7 @@
 //! Unlike a heartbeat, a probe does not keep the peer from starting an election.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,7 @@ impl Probed {
         sorted[sorted.len() / 2]
     }
 
-    fn record(&mut self, answer: Answer) {
+    pub fn record(&mut self, answer: Answer) {
         self.last = Some(answer);
         self.round_trips.rotate_right(1);
         self.round_trips[0] = answer.round_trip;
@@ -101,11 +102,16 @@ impl Peers {
 
     /// Probes all peers for as long as they are members. A slow peer does not delay the probes of the others.
     pub async fn probe_all(self) {
+        self.for_each_link(|link| self.clone().probe_repeatedly(link)).await;
+    }
+
+    /// Runs a task for each peer. All tasks begin again when the peers change.
+    pub async fn for_each_link<F>(&self, task: impl Fn(Arc<Link>) -> F) -> Infallible
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
         loop {
-            let mut probing = JoinSet::new();
-            for link in self.links() {
-                probing.spawn(self.clone().probe_repeatedly(link));
-            }
+            let _tasks: JoinSet<()> = self.links().into_iter().map(&task).collect();
             self.links_changed().await;
         }
     }
@@ -122,13 +128,23 @@ impl Peers {
     async fn probe(&self, link: &Arc<Link>) -> bool {
         let url = link.url();
         let answer = self.ping(link.id).await;
+        let (answers, was_active) = (answer.is_ok(), link.probed.lock().active_since.is_some());
+        self.record_probe(link, url, answer);
+        if answers && !was_active {
+            self.connect_ahead(link);
+        }
+        answers
+    }
+
+    /// Records and logs whether a peer has answered at this URL.
+    pub(super) fn record_probe(&self, link: &Link, url: &str, answer: Result<Answer, Status>) {
         self.dialer().connection_errors().probed(url, answer.as_ref().map(drop));
         let answer = match answer {
             Ok(answer) => answer,
             Err(status) => {
                 log_other_cluster(link, &status);
                 self.mark_inactive(link, &status);
-                return false;
+                return;
             }
         };
         let was_active = {
@@ -143,13 +159,11 @@ impl Peers {
             tracing::info!(peer, "peer became active");
             // Start scripts wait for this text of etcd.
             tracing::info!(remote_peer_id = peer, "established TCP streaming connection with remote peer");
-            self.connect_ahead(link);
             link.forget_loss();
         }
         let network = &METRICS.network;
         network.active_peers.with_label_values(&[&format!("{:x}", self.member_id()), &peer]).set(1);
         network.peer_round_trip_seconds.with_label_values(&[&peer]).observe(answer.round_trip.as_secs_f64());
-        true
     }
 
     /// Opens the connection for log entries. Otherwise each new leader would first wait for its handshakes.

@@ -58,7 +58,10 @@ async fn answer(mut waiting: Vec<ReadRequest>, context: Arc<Context>, to_leader:
         match leader {
             0 => Err(Unavailable::NoLeader),
             _ if leads => read_index_here(&context, term).await,
-            _ => ask_leader(&to_leader, leader).await,
+            _ => match &context.etcd {
+                Some(etcd) => etcd.read_index(leader).await,
+                None => ask_leader(&to_leader, leader).await,
+            },
         }
     };
     let result = tokio::select! {

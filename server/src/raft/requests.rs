@@ -184,11 +184,7 @@ impl Requests {
                     requests.push(Proposal { command, from, permit })?;
                 }
             }
-            match answer.await {
-                Ok(Ok(written)) => Ok(written.data),
-                Ok(Err(error)) => Err(write_error(error)),
-                Err(_) => Err(Unavailable::Stopped),
-            }
+            reply(answer).await
         }
     }
 
@@ -371,6 +367,15 @@ fn forward(
             let refused = pb::Refused::NoLeader.into();
             to_leader.forwarded().refused(pb::Refusal { number, refused });
         }
+    }
+}
+
+/// Waits for the result of a proposal.
+pub(super) async fn reply(answer: oneshot::Receiver<Written>) -> Result<Reply, Unavailable> {
+    match answer.await {
+        Ok(Ok(written)) => Ok(written.data),
+        Ok(Err(error)) => Err(write_error(error)),
+        Err(_) => Err(Unavailable::Stopped),
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::apply::Applier;
 use super::apply_timing::Timing;
+use super::etcd::Etcd;
 use super::heartbeats::Heartbeats;
 use super::log_store::LogStore;
 use super::machine::Machine;
@@ -313,7 +314,8 @@ impl Member {
         }
         let store = LogStore::new(self.log.clone(), self.status.clone());
         let behind_max = config.snapshot_count.saturating_mul(5);
-        let machine = StateMachine::new(config.member_id, applier, behind_max, Arc::clone(&self.retention));
+        let machine =
+            StateMachine::new(config.member_id, applier.clone(), behind_max, Arc::clone(&self.retention));
         let (send_state, retention) = (Arc::clone(&self.send_state), Arc::clone(&self.retention));
         let (peers, status) = (self.peers.clone(), Arc::clone(&self.status));
         let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status)));
@@ -340,7 +342,10 @@ impl Member {
             // No other member can lead, so there is no need to wait for an election timeout.
             raft.trigger().elect(false).await?;
         }
-        Ok(Context { core: raft, peers, status, heartbeats })
+        let etcd = (config.etcd.clone()).map(|settings| {
+            Etcd::start(settings, config, (raft.clone(), applier, peers.clone(), Arc::clone(&status)))
+        });
+        Ok(Context { core: raft, peers, status, heartbeats, etcd })
     }
 
     /// Whether this member is the only voter. Asks openraft's core, because its published metrics are late.
@@ -361,11 +366,17 @@ impl Member {
     ) -> Option<oneshot::Sender<()>> {
         let proposer = tokio::spawn(requests::propose_all(self.requests.clone(), context.clone()));
         let reader = tokio::spawn(reads::read_all(self.requests.clone(), context.clone()));
-        tokio::spawn(self.peers.clone().probe_all());
+        let taking_part = async {
+            if let Some(etcd) = &context.etcd {
+                return etcd.connect().await;
+            }
+            tokio::spawn(self.peers.clone().probe_all());
+            self.elect(&context).await
+        };
         let done = tokio::select! {
             done = stopped => done.ok(),
             fault = self.supervise(&context) => fatal(&fault),
-            never = self.elect(&context) => match never {},
+            never = taking_part => match never {},
         };
         self.requests.close();
         for task in [proposer, reader] {

@@ -21,6 +21,7 @@ use super::retention::Retention;
 use super::types::{
     Command, OpenraftLogId, OpenraftNode, SnapshotMeta, StoredMembership, Term, TypeConfig, openraft_log_id,
 };
+use crate::base::threads;
 
 /// A batch goes to the apply thread once its commands have this many bytes.
 const BATCH_BYTES: usize = 4 << 20;
@@ -35,6 +36,8 @@ pub(crate) enum StateFiles {
     Own,
     /// The state that a leader has sent, in this directory.
     Received(PathBuf),
+    /// The database file that etcd's leader has sent, in this directory. [`super::etcd`] imports it afterwards.
+    OfEtcd(PathBuf),
 }
 
 #[derive(Clone)]
@@ -113,6 +116,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, files: StateFiles) -> io::Result<()> {
+        if let StateFiles::OfEtcd(dir) = files {
+            threads::blocking(move || super::etcd::keep_snapshot(&dir)).await.map_err(io::Error::other)??;
+            *self.current.lock() = Some(meta.clone());
+            return Ok(());
+        }
         let StateFiles::Received(files) = files else {
             return Err(io::Error::other("a member's own state is not installed"));
         };

@@ -14,7 +14,7 @@ use super::types::Vote;
 use crate::base::error::Unavailable;
 
 /// The term of the entries that create a cluster. etcd counts elections from the next term, openraft from 1.
-const FOUNDING_TERM: u64 = 1;
+pub(super) const FOUNDING_TERM: u64 = 1;
 
 /// The value of [`Shared::read_index_alone`] while there are other members, or while it is unknown.
 const NOT_ALONE: u64 = u64::MAX;

@@ -1,5 +1,7 @@
 //! Consensus with a state machine in memory: openraft's own tests for storage, restarts and crashes.
 
+mod restart;
+
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
@@ -70,6 +72,9 @@ impl Machine for Memory {
         for entry in entries.take(ENTRIES_A_CALL) {
             match entry.body {
                 EntryBody::Blank => {}
+                EntryBody::Command(command) if command.starts_with(restart::MEMBERS) => {
+                    content.membership = Some((entry.log_id, command.slice(restart::MEMBERS.len()..)));
+                }
                 EntryBody::Command(command) => content.commands.push(command),
                 EntryBody::Membership { opaque, .. } => content.membership = Some((entry.log_id, opaque)),
             }
@@ -284,6 +289,7 @@ fn config(dir: &Path) -> RaftConfig {
         snapshot_count: 100,
         catchup_entries: 100,
         archived: None,
+        etcd: None,
     }
 }
 

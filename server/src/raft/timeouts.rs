@@ -26,6 +26,12 @@ impl Timeouts {
         Duration::from_secs(5) + 2 * self.election
     }
 
+    /// The shortest time to live of a lease in seconds: one and a half election timeouts, rounded up.
+    pub fn lease_ttl_min(self) -> i64 {
+        let milliseconds = self.election.as_millis() * 3 / 2;
+        i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
+    }
+
     /// A request waits no longer than this for an earlier message that is still without an answer. So a long round trip
     /// is not paid twice.
     pub fn linger(self) -> Duration {

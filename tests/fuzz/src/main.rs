@@ -15,10 +15,14 @@ mod memory;
 mod targets;
 
 // The server's private parsers are compiled from their files, because the crate `server` takes minutes to compile.
+#[path = "../../../server/src/raft/etcd/frames.rs"]
+mod frames;
 #[path = "../../../server/src/client/json/from_json.rs"]
 mod from_json;
 #[path = "../../../server/src/client/json/numbers.rs"]
 mod numbers;
+#[path = "../../../server/src/raft/etcd/plan.rs"]
+mod plan;
 #[allow(dead_code, reason = "the server uses the rest")]
 #[path = "../../../server/src/client/json/to_json.rs"]
 mod to_json;

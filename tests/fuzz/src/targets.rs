@@ -5,6 +5,7 @@ mod bbolt;
 mod certificate;
 mod encryption;
 mod etcd_log;
+mod etcd_peer;
 mod hpack;
 mod http2;
 mod json;
@@ -43,6 +44,7 @@ targets! {
     token: 8,
     bbolt: 16,
     etcd_log: 4,
+    etcd_peer: 16,
     raft_log: 8,
     // DEFLATE expands its input up to 1,000 times, and an entry of two bytes needs over 100 bytes in memory.
     archive: 256,

@@ -33,7 +33,7 @@ pub struct Side {
     /// The user that makes the next calls.
     pub user: &'static str,
     /// The users that have logged in.
-    callers: BTreeMap<&'static str, Caller>,
+    pub callers: BTreeMap<&'static str, Caller>,
 }
 
 impl Side {
@@ -43,6 +43,11 @@ impl Side {
         options.peer_url = Some(PEER_URL.to_owned());
         let member = Member::start_with(options).await?;
         member.storage_is_current().await?;
+        Side::of(name, member).await
+    }
+
+    /// Connects to a running member.
+    pub async fn of(name: &'static str, member: Member) -> Result<Side> {
         let client = member.connect().await?;
         let callers = BTreeMap::new();
         let mut side = Side { name, member, client, streams: Vec::new(), user: ROOT, callers };

@@ -141,8 +141,14 @@ fn member_directory(folder: &Path) {
     let dir = folder.join("d");
     let mut data = DataDir::open(&dir, &dir.join("member").join("wal")).expect("a new directory");
     let identity = Identity { cluster_id: 1, member_id: 2 };
-    data.save_founding(Founding { identity, founders: vec![], peers: vec![], adopted: None })
-        .expect("written");
+    data.save_founding(Founding {
+        identity,
+        founders: vec![],
+        peers: vec![],
+        adopted: None,
+        follows_etcd: false,
+    })
+    .expect("written");
     let image = Database::open(&folder.join("good.db")).expect("an image");
     let begin = Restore { applied: LogId { term: 1, index: 1 }, membership: Bytes::new(), nodes: vec![] };
     state::snapshot::restore(state::Options::new(data.state()), &image, &begin, &mut |_| {})

@@ -16,6 +16,7 @@ use tracing::warn;
 use crate::node::auth::{Password, Secret, Tokens};
 use crate::node::{Credentials, Encoded, Failure, Invalid, Node};
 use crate::observe::audit::shortened;
+use crate::raft::etcd::Proposal;
 
 /// Reports whether authentication is enabled.
 pub async fn status(node: Node, _request: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Failure> {
@@ -65,7 +66,11 @@ pub async fn authenticate(
 async fn login(node: &Node, name: &str) -> Result<String, Failure> {
     let secret = Secret::random();
     let login = Login { name: name.to_owned(), secret_sha256: secret.sha256().to_vec().into() };
-    match node.propose(Encoded::new(Op::Login(login))).await?.response {
+    let applied = match node.raft().etcd() {
+        Some(etcd) => node.propose_to_etcd(etcd, Proposal::of_login(login.name, secret.reveal())).await?,
+        None => node.propose(Encoded::new(Op::Login(login))).await?,
+    };
+    match applied.response {
         Response::Login { index } => Ok(secret.token(index)),
         other => unreachable!("the state machine answered another command: {other:?}"),
     }

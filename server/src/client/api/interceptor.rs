@@ -92,7 +92,7 @@ impl<'a> Call<'a> {
             OnLearner::Serializable => serializable,
             OnLearner::Served => true,
         };
-        if status.is_learner && !served {
+        if status.is_learner && !served && !self.node.settings().serves_as_learner {
             return Err(Invalid::Learner.into());
         }
         if status.diverged {

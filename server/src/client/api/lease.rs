@@ -25,7 +25,7 @@ pub async fn grant(
     }
     // The minimum depends on the settings of this member. So it is applied before the request enters the log, and all
     // members get the same value.
-    request.ttl = request.ttl.max(node.settings().lease_ttl_min());
+    request.ttl = request.ttl.max(node.settings().timeouts.lease_ttl_min());
     let _part = spans::part("lease_grant").number("id", request.id).number("ttl", request.ttl);
     let timed = timing::LEASE_GRANT.start();
     let applied = timed.end(node.propose(Encoded::new(Op::LeaseGrant(request))).await)?;

@@ -51,6 +51,9 @@ pub fn code_and_text(failure: &Failure) -> (Code, Cow<'static, str>) {
         Failure::OlderMember(why) => {
             (Code::FailedPrecondition, format!("etcdserver: not capable: {why}").into())
         }
+        Failure::BesideEtcd(why) => {
+            (Code::FailedPrecondition, format!("etcdserver: not capable: {why}").into())
+        }
         Failure::LockOrElection(why) => (Code::Unknown, of_lock_or_election(*why).into()),
         Failure::WithoutCode(failure) => (Code::Unknown, code_and_text(failure).1),
         Failure::IncompleteAnswer(_) => (Code::Internal, format!("etcdserver: {failure}").into()),
@@ -86,6 +89,8 @@ fn of_refusal(refusal: &Refusal) -> (Code, Cow<'static, str>) {
         Refusal::AnswerTooLong => {
             (Code::ResourceExhausted, "grpc: trying to send message larger than max (2147483647)")
         }
+        Refusal::ResponseLost => (Code::Unknown, "etcdserver: the write was executed, but its reads failed"),
+        Refusal::MemberChange => (Code::FailedPrecondition, "etcdserver: the members have changed meanwhile"),
         Refusal::NoSpace => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
         Refusal::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
         Refusal::Auth(error) => of_auth(*error),

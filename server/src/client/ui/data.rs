@@ -171,7 +171,10 @@ async fn collect(node: &Node, prefixes: Option<Vec<Prefix>>, events: Vec<Event>)
     let plots_end = now / INTERVAL_SECONDS * INTERVAL_SECONDS;
     let before = applied_before(&recent, now);
     for member in &mut members {
-        if let Ok(status) = &member.status {
+        // A member of etcd does not report its progress on the peer port.
+        if let Ok(status) = &member.status
+            && status.header.is_some()
+        {
             member.lag = before.saturating_sub(status.raft_applied_index);
         }
     }

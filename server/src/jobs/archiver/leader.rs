@@ -9,7 +9,7 @@ use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
 use super::upkeep::{Damage, Upkeep};
-use super::{Findings, Moments, REPEATED_AFTER, Settings, changes_nothing, report_gap, resume};
+use super::{Findings, Moments, REPEATED_AFTER, Settings, changes_nothing, ledger, report_gap, resume};
 use crate::node::Node;
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
@@ -55,14 +55,14 @@ impl<'a> Archiver<'a> {
             tokio::select! {
                 _ = ticks.tick() => {}
                 finish = &mut finishing => {
-                    if finish.is_ok() && self.node.is_leader() && let Err(error) = self.upload_last(&mut work).await {
+                    if finish.is_ok() && ledger::turn(self.node).is_some() && let Err(error) = self.upload_last(&mut work).await {
                         let error = format!("{error:#}");
                         warn!(error, "the last upload to the archive failed: the next leader uploads these entries");
                     }
                     return;
                 }
             }
-            if !self.node.is_leader() {
+            if ledger::turn(self.node).is_none() {
                 work = None;
                 self.findings.lock().suspect = None;
                 self.set_failure(None);
@@ -101,7 +101,7 @@ impl<'a> Archiver<'a> {
 
     /// The work of the current term.
     async fn current<'w>(&self, work: &'w mut Option<Work>) -> Result<&'w mut Work> {
-        let term = self.node.status().term;
+        let term = ledger::turn(self.node).context("the leader has changed")?;
         if let Some(current) = work.take().filter(|work| work.term == term) {
             return Ok(work.insert(current));
         }
@@ -152,7 +152,7 @@ impl<'a> Archiver<'a> {
             base.spawn(async move { save::base(&store, branch, reader, time::now).await });
         }
         if let Some(record) = place.record(now.time) {
-            resume::record(self.node, *term, place.branch(), record).await?;
+            ledger::write(self.node, *term, place.branch(), record).await?;
             place.recorded(record);
         }
         upkeep.check(*place, stored);

@@ -15,9 +15,7 @@ use proto::insight;
 use tokio::time::MissedTickBehavior;
 use tracing::warn;
 
-use super::{Moments, REPEATED_AFTER, Settings, changes_nothing};
-use crate::base::shutdown::fatal;
-use crate::base::threads;
+use super::{Moments, REPEATED_AFTER, Settings, changes_nothing, ledger};
 use crate::node::Node;
 use crate::node::insight::INSIGHT;
 use crate::observe::metrics::METRICS;
@@ -107,10 +105,9 @@ struct Backlog {
 impl Backlog {
     async fn update(&mut self, node: &Node) -> anyhow::Result<()> {
         let applied = node.reader().view().applied().index;
-        if applied != self.applied {
-            let reader = node.reader().clone();
-            let found =
-                threads::blocking(move || reader.archived()).await?.unwrap_or_else(|fault| fatal(&fault));
+        // Beside etcd, the progress is no entry.
+        if applied != self.applied || node.raft().etcd().is_some() {
+            let found = ledger::read(node).await?;
             self.record =
                 found.map(|found| Record { index: found.index, complete_until: found.complete_until });
             self.applied = applied;

@@ -2,26 +2,28 @@
 
 use std::convert::Infallible;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use archive::plan::{Access, Break, Gap, Place, Record, Survey};
 use archive::{Base, Branch, Log, catalog, inspect, restore};
 use objects::Store;
-use proto::command::{Archived, command::Op};
+use proto::command::Archived;
 use state::log_version::WITH_ARCHIVE;
 use tracing::{info, warn};
 
-use super::{Findings, Moments, REPEATED_AFTER, report_gap};
-use crate::node::{Encoded, Node};
+use super::{Findings, Moments, REPEATED_AFTER, ledger, report_gap};
+use crate::node::Node;
 
 /// The position of the leader of this term.
 pub(super) async fn place(node: &Node, store: &Store, moments: &Moments, term: u64) -> Result<Place> {
     // The state then contains everything that earlier leaders recorded.
     node.linearizable_view().await?;
-    ensure!(node.status().term == term, "the leader has changed");
+    ensure!(ledger::turn(node) == Some(term), "the leader has changed");
     // The progress cannot be recorded while a member does not know its command. So nothing is uploaded either.
-    node.check_log_version(WITH_ARCHIVE).await?;
+    if node.raft().etcd().is_none() {
+        node.check_log_version(WITH_ARCHIVE).await?;
+    }
     let mut last_revision = None;
-    if let Some(Archived { branch, index, complete_until }) = node.reader().archived()? {
+    if let Some(Archived { branch, index, complete_until }) = ledger::read(node).await? {
         let branch = Branch { cluster_id: node.cluster_id(), id: branch };
         match continued(node, store, branch, Record { index, complete_until }).await? {
             Ok((place, gap)) => {
@@ -42,15 +44,8 @@ pub(super) async fn place(node: &Node, store: &Store, moments: &Moments, term: u
         report_gap(Gap { from, to: now.revision });
     }
     let place = Place::begin(branch, now);
-    record(node, term, branch, place.first_record()).await?;
+    ledger::write(node, term, branch, place.first_record()).await?;
     Ok(place)
-}
-
-/// Records the progress in the state of all members.
-pub(super) async fn record(node: &Node, term: u64, branch: Branch, record: Record) -> Result<()> {
-    let progress = Archived { branch: branch.id, index: record.index, complete_until: record.complete_until };
-    let proposed = node.propose_in_term(term, Encoded::new(Op::Archived(progress))).await;
-    proposed.map(drop).context("record the progress of the archive")
 }
 
 /// Tries the store and the keys after the start, until they work. So a wrong setting shows during a rolling restart, and
@@ -58,7 +53,7 @@ pub(super) async fn record(node: &Node, term: u64, branch: Branch, record: Recor
 pub(super) async fn rehearse(node: &Node, store: &Store, findings: &Findings) -> Infallible {
     loop {
         let tried = async {
-            let Some(recorded) = node.reader().archived()? else { return check_owner(node, store).await };
+            let Some(recorded) = ledger::read(node).await? else { return check_owner(node, store).await };
             let branch = Branch { cluster_id: node.cluster_id(), id: recorded.branch };
             let (bases, logs) = inspect::newest(store, branch).await?;
             keys_fit(store, &bases, &logs).await.map(drop)
@@ -67,7 +62,7 @@ pub(super) async fn rehearse(node: &Node, store: &Store, findings: &Findings) ->
         findings.lock().rehearsal.clone_from(&error);
         let Some(error) = error else { return std::future::pending().await };
         // A leader reports its uploads.
-        if !node.is_leader() {
+        if ledger::turn(node).is_none() {
             warn!(error, "this member cannot use the archive: if it leads, nothing is archived");
         }
         tokio::time::sleep(REPEATED_AFTER).await;

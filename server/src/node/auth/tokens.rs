@@ -115,6 +115,11 @@ impl Secret {
         Sha256::digest(&self.0).into()
     }
 
+    /// The secret itself, for an entry of etcd's log.
+    pub fn reveal(&self) -> String {
+        self.0.clone()
+    }
+
     /// The token, once the log index of its entry is known.
     pub fn token(&self, index: u64) -> String {
         format!("{}.{index}", self.0)

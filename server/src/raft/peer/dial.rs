@@ -188,11 +188,7 @@ impl Dialer {
     /// If the connection fails, or the response is too long.
     pub async fn get(&self, url: &str, path: &str) -> anyhow::Result<Got> {
         let url = Url::parse(url).map_err(anyhow::Error::msg)?;
-        let stream = timeout(self.timeouts.connect, self.connect(&url, Protocol::Http1))
-            .await
-            .map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))
-            .flatten()
-            .with_context(|| format!("connect to {url}"))?;
+        let stream = self.connect_http1(&url).await.with_context(|| format!("connect to {url}"))?;
         let host = if url.is_unix() { "localhost" } else { url.address() };
         let request = Request::get(path).header(http::header::HOST, host).body(Empty::<Bytes>::new())?;
         let asked = async {
@@ -219,6 +215,21 @@ impl Dialer {
         };
         let (parts, body) = asked.await.with_context(|| format!("GET {path} from {url}"))?;
         Ok(Got { status: parts.status, headers: parts.headers, body })
+    }
+
+    /// The same dialer, for connections that may be silent for any time.
+    #[must_use]
+    pub fn without_limits(self) -> Dialer {
+        Dialer { limits: None, ..self }
+    }
+
+    /// Opens a connection for HTTP/1.1.
+    ///
+    /// # Errors
+    /// Those of [`Dialer::connect`], and when it takes too long.
+    pub async fn connect_http1(&self, url: &Url) -> io::Result<Stream> {
+        let connected = timeout(self.timeouts.connect, self.connect(url, Protocol::Http1)).await;
+        connected.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
     /// Opens a connection. There is no timeout: the caller sets one.

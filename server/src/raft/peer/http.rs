@@ -18,6 +18,7 @@ use proto::etcdserverpb as pb;
 use crate::base::clock;
 use crate::config::help::QUORATE_VERSION;
 use crate::net::http::{plain_error, respond, version_body};
+use crate::raft::etcd::Etcd;
 
 /// The header that names the cluster in hexadecimal.
 pub const CLUSTER_ID: &str = "x-etcd-cluster-id";
@@ -53,6 +54,11 @@ pub trait Cluster: Send + Sync + 'static {
     fn is_unused(&self) -> bool {
         false
     }
+    /// The cluster of etcd that the member follows.
+    fn etcd(&self) -> Option<&Etcd> {
+        None
+    }
+
     /// The answer to [`ADOPTION`]. `None`: the cluster did not continue one of etcd.
     fn adoption(&self) -> Option<String> {
         None
@@ -95,6 +101,11 @@ impl PeerHttp {
         self.would_found.get_or_init(|| cluster_id);
     }
 
+    /// The adapter, if the member follows etcd and the path belongs to etcd's protocol.
+    pub(super) fn etcd_for(&self, path: &str) -> Option<&Etcd> {
+        self.cluster.get()?.etcd().filter(|_| Etcd::serves(path))
+    }
+
     fn founding(&self) -> Option<u64> {
         match self.cluster.get() {
             Some(cluster) => cluster.is_unused().then(|| cluster.id()),
@@ -127,7 +138,7 @@ impl PeerHttp {
             MEMBERS | DOWNGRADE | "/version" if method != Method::GET => not_allowed(),
             MEMBERS => {
                 let response = respond(StatusCode::OK, "application/json", members(cluster.as_ref()));
-                in_cluster(cluster.id(), response)
+                in_cluster(cluster.as_ref(), response)
             }
             DOWNGRADE => {
                 let response = match cluster.downgrade_enabled().await {
@@ -137,7 +148,7 @@ impl PeerHttp {
                         plain_error(StatusCode::INTERNAL_SERVER_ERROR, &text)
                     }
                 };
-                in_cluster(cluster.id(), response)
+                in_cluster(cluster.as_ref(), response)
             }
             "/version" => {
                 let (cluster, storage) = (cluster.version(), cluster.storage_version());
@@ -155,12 +166,15 @@ fn not_allowed() -> Response<Full<Bytes>> {
     response
 }
 
-fn in_cluster(id: u64, mut response: Response<Full<Bytes>>) -> Response<Full<Bytes>> {
+fn in_cluster(cluster: &dyn Cluster, mut response: Response<Full<Bytes>>) -> Response<Full<Bytes>> {
     let headers = response.headers_mut();
-    if let Ok(id) = HeaderValue::from_str(&format!("{id:x}")) {
+    if let Ok(id) = HeaderValue::from_str(&format!("{:x}", cluster.id())) {
         headers.insert(HeaderName::from_static(CLUSTER_ID), id);
     }
-    headers.insert(HeaderName::from_static(PROGRAM), HeaderValue::from_static(QUORATE_VERSION));
+    // A new member learns from this header which protocol the cluster speaks.
+    if cluster.etcd().is_none() {
+        headers.insert(HeaderName::from_static(PROGRAM), HeaderValue::from_static(QUORATE_VERSION));
+    }
     response
 }
 

@@ -281,6 +281,8 @@ impl<G: Grpc> Port<G> {
         builder
             .http1()
             .timer(TokioTimer::new())
+            // So no read waits during a response, and runs into its limit. etcd sends nothing on its streams.
+            .half_close(true)
             .header_read_timeout(HEAD_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX);
         let (grpc, http) = (self.grpc.clone(), self.http.clone());
@@ -339,6 +341,9 @@ async fn answer<G: Grpc>(
     }
     if let Some(redirect) = crate::net::http::paths::to_clean(&request) {
         return Ok(redirect.map(Body::new));
+    }
+    if let Some(etcd) = http.etcd_for(request.uri().path()) {
+        return Ok(Box::pin(etcd.answer(request)).await);
     }
     Ok(http.handle(request.method(), request.uri().path()).await.map(Body::new))
 }

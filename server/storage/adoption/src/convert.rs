@@ -168,7 +168,7 @@ pub(super) fn founding(restored: Restored) -> Founding {
         is_learner: member.is_learner,
         ..Member::default()
     });
-    Founding { identity, founders: founders.collect(), peers: Vec::new(), adopted: None }
+    Founding { identity, founders: founders.collect(), peers: Vec::new(), adopted: None, follows_etcd: false }
 }
 
 /// The ids of the cluster and the member. They stay.

@@ -34,6 +34,8 @@ pub struct Founding {
     pub peers: Vec<Member>,
     /// The last entry of the log with which this cluster continued a cluster of etcd. `None`: it did not continue one.
     pub adopted: Option<Position>,
+    /// True if the member joined a running cluster of etcd, as a learner.
+    pub follows_etcd: bool,
 }
 
 /// A member in the format of `/members` on the peer port.
@@ -86,7 +88,7 @@ pub fn new_cluster(members: &Named, name: &str, token: &str, advertised: &[Url])
     let all: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let own = founders.iter().find(|member| member.name == name).map_or(0, |member| member.id);
     let identity = Identity { cluster_id: ids::cluster_id(&all), member_id: own };
-    Ok(Founding { identity, founders, peers: Vec::new(), adopted: None })
+    Ok(Founding { identity, founders, peers: Vec::new(), adopted: None, follows_etcd: false })
 }
 
 /// The peer URLs of the member with this name.

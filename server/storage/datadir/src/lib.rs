@@ -10,6 +10,7 @@
 //!       reserve                 reserved disk space; a start on a full disk frees it
 //!       wal/                    the Raft log (or --wal-dir, with a lock of its own)
 //!       snap/state/db/          the storage engine's files
+//!       snap/state/etcd/        only beside etcd: its snapshot during an import, and the progress of the archive
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
 //!       snap/db                 a marker at the path of etcd's database (`docs/decisions/0013-place-of-the-database.md`)
 //!     member.restoring/         an unfinished restore; no member starts on it
@@ -56,6 +57,8 @@ pub use taking_over::{NewDirs, RestoredDir};
 
 /// The format that this release writes. It also reads older ones. In format 1 the state was in `snap/db`.
 const FORMAT: u32 = 2;
+/// The format of a member that follows etcd: format 2, with etcd's entries in the log and with `snap/state/etcd`.
+const FORMAT_BESIDE_ETCD: u32 = 3;
 
 /// Advice for a member that cannot read its own files. Error messages end with it.
 pub const IF_DAMAGED: &str = "if a file is damaged or lost, and the other members have a leader, remove this member from the cluster, rename its directory and add it as a new one; otherwise keep the directory, and see /usr/share/quorate/server/docs/emergencies.md#no-member-runs";
@@ -165,6 +168,11 @@ impl DataDir {
         self.member.join("snap").join(STATE).join("db")
     }
 
+    /// The directory for the files of a member that follows etcd.
+    pub fn beside_etcd(&self) -> PathBuf {
+        self.state().with_file_name("etcd")
+    }
+
     /// The file with the progress of the background check of the data.
     pub fn data_check(&self) -> PathBuf {
         self.member.join("data-check")
@@ -241,8 +249,8 @@ fn holds_data(snap: &Path, restored: bool) -> io::Result<bool> {
     Ok(file && !restored || holds_files(&snap.join(STATE))? || !taking_over::format_1_files(snap)?.is_empty())
 }
 
-/// Writes a file in the member's directory, durably and atomically.
-fn write(member: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+/// Writes a file in a directory of the member, durably and atomically.
+pub fn write(member: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     let path = member.join(name);
     let unfinished = path.with_extension("new");
     let written = || -> io::Result<()> {
@@ -257,7 +265,8 @@ fn write(member: &Path, name: &str, text: &str) -> anyhow::Result<()> {
 
 fn to_text(founding: &Founding) -> anyhow::Result<String> {
     let Identity { cluster_id, member_id } = founding.identity;
-    let mut text = format!("format {FORMAT}\ncluster {cluster_id:x}\nmember {member_id:x}\n");
+    let format = if founding.follows_etcd { FORMAT_BESIDE_ETCD } else { FORMAT };
+    let mut text = format!("format {format}\ncluster {cluster_id:x}\nmember {member_id:x}\n");
     for (name, members) in [("founders", &founding.founders), ("peers", &founding.peers)] {
         let members = serde_json::to_string(members).context("list of members")?;
         text += &format!("{name} {members}\n");
@@ -270,7 +279,7 @@ fn to_text(founding: &Founding) -> anyhow::Result<String> {
 
 /// Creates a directory if it is missing. Syncs its parent in any case: the directory will contain acknowledged data,
 /// and must not be lost in a crash.
-pub(crate) fn make_dir(dir: &Path) -> anyhow::Result<()> {
+pub fn make_dir(dir: &Path) -> anyhow::Result<()> {
     let mut made = vec![dir];
     match fs::metadata(dir) {
         Ok(metadata) => {
@@ -354,8 +363,8 @@ fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     };
     let format: u32 = field("format")?.parse().with_context(|| format!("{}: format", path.display()))?;
     ensure!(
-        format <= FORMAT,
-        "{} was written by a newer release: its format is {format}, this one reads up to {FORMAT}",
+        format <= FORMAT_BESIDE_ETCD,
+        "{} was written by a newer release: its format is {format}, this one reads up to {FORMAT_BESIDE_ETCD}",
         member.display()
     );
     let id = |name: &str| {
@@ -369,7 +378,13 @@ fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     };
     let adopted = field("adopted").ok().map(serde_json::from_str).transpose();
     let adopted = adopted.with_context(|| format!("{}: adopted", path.display()))?;
-    Ok(Some(Founding { identity, founders: members("founders")?, peers: members("peers")?, adopted }))
+    Ok(Some(Founding {
+        identity,
+        founders: members("founders")?,
+        peers: members("peers")?,
+        adopted,
+        follows_etcd: format == FORMAT_BESIDE_ETCD,
+    }))
 }
 
 fn holds_files(dir: &Path) -> io::Result<bool> {
@@ -449,6 +464,7 @@ mod tests {
             founders: vec![member(u64::MAX)],
             peers: vec![member(2), member(3)],
             adopted: Some(snapshot::directory::Position { term: 7, index: u64::MAX }),
+            follows_etcd: false,
         };
         let mut dir = open(root.path()).unwrap();
         assert_eq!(dir.founding(), None);
@@ -475,7 +491,7 @@ mod tests {
     fn newer_formats_and_foreign_files_are_refused() {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path()).unwrap());
-        fs::write(root.path().join("member/quorate-format"), "format 3\ncluster 1\nmember 1\n").unwrap();
+        fs::write(root.path().join("member/quorate-format"), "format 4\ncluster 1\nmember 1\n").unwrap();
         assert!(open(root.path()).unwrap_err().to_string().contains("newer release"));
 
         for place in ["state/db/CURRENT", "db/CURRENT", "db.3/CURRENT", "db"] {
@@ -498,8 +514,14 @@ mod tests {
         let place = root.path().join("member/snap/db");
         assert!(!place.exists());
         let identity = Identity { cluster_id: 1, member_id: 2 };
-        dir.save_founding(Founding { identity, founders: Vec::new(), peers: Vec::new(), adopted: None })
-            .unwrap();
+        dir.save_founding(Founding {
+            identity,
+            founders: Vec::new(),
+            peers: Vec::new(),
+            adopted: None,
+            follows_etcd: false,
+        })
+        .unwrap();
         drop(dir);
         assert!(!fs::metadata(&place).unwrap().is_dir());
         assert!(fs::copy(&place, root.path().join("copy")).is_err());

@@ -406,6 +406,7 @@ mod tests {
             founders: Vec::new(),
             peers: Vec::new(),
             adopted: None,
+            follows_etcd: false,
         };
         write(&member, IDENTITY_FILE, &pending_text(&founding).unwrap()).unwrap();
         (member, wal, founding)

@@ -40,6 +40,7 @@ use wal::Kind;
 
 pub use digest::Digest;
 pub use stopped::{LogEnd, Position};
+pub use v2::Store as V2Store;
 pub use wal::{FIRST, PREALLOCATED};
 
 /// The term of the entries.

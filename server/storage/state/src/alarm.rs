@@ -89,6 +89,7 @@ pub(crate) fn check(active: &[pb::AlarmMember], op: &Op) -> Result<(), Refusal> 
         | Op::DeleteRange(_)
         | Op::Txn(_)
         | Op::Limited(_)
+        | Op::EtcdEntry(_)
         | Op::Compaction(_)
         | Op::LeaseGrant(_)
         | Op::LeaseRevoke(_) => true,

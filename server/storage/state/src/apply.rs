@@ -13,6 +13,8 @@
 //!  2. An entry with an index up to `applied` is skipped, because it has been applied before.
 //!  3. The result does not depend on how entries are grouped into calls or batches.
 
+mod etcd_entry;
+
 use bytes::Bytes;
 use mutants::Mutant;
 use parking_lot::Mutex;
@@ -20,7 +22,7 @@ use prost::Message;
 use proto::command::{AuthChange, Caller, Command, Limited, command::Op, limited::Write};
 use proto::etcdserverpb as pb;
 
-use crate::auth::{self, TokenChange};
+use crate::auth::{self, Regrant, TokenChange};
 use crate::directories::Directories;
 use crate::error::Stop;
 use crate::fingerprint::Digest;
@@ -262,6 +264,7 @@ impl State {
                     Some(Op::Limited(Limited { write: Some(Write::Txn(txn)), limits })) => {
                         (Op::Txn(txn), limits)
                     }
+                    Some(Op::EtcdEntry(entry)) => return self.etcd_entry(log_id, &entry, changes),
                     Some(Op::Limited(_)) | None => {
                         return Err(unknown(format!(
                             "entry {} holds a command of a newer version",
@@ -343,7 +346,7 @@ impl State {
                     what: "log entry",
                     detail: format!("entry {index} holds a change of users and roles of a newer version"),
                 })?;
-                changes.tokens.extend(self.auth.change(mvcc.batch(), change, index)?);
+                changes.tokens.extend(self.auth.change(mvcc.batch(), change, index, Regrant::Replaces)?);
                 Response::Done
             }
             Op::Login(login) => {
@@ -358,7 +361,7 @@ impl State {
                 self.prefix_quotas.set(mvcc.batch(), quotas);
                 Response::Done
             }
-            Op::Limited(_) => unreachable!("`entry` has taken the write out"),
+            Op::Limited(_) | Op::EtcdEntry(_) => unreachable!("`entry` has taken the write out"),
             Op::Quota(new) => {
                 quota::set(mvcc.batch(), new.bytes);
                 Response::Done

@@ -113,6 +113,15 @@ pub enum TokenChange {
     AllEnded,
 }
 
+/// The effect of a permission for a range that the role has already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Regrant {
+    /// It replaces the earlier ones.
+    Replaces,
+    /// As in etcd, it replaces only the first permission with its key. Otherwise both count.
+    ReplacesFirst,
+}
+
 /// The users and roles for readers.
 pub(crate) type Published = Arc<ArcSwap<Users>>;
 
@@ -173,9 +182,10 @@ impl Store {
         batch: &mut Batch,
         change: Change,
         index: u64,
+        regrant: Regrant,
     ) -> Result<Option<TokenChange>, AuthError> {
         let mut next = Users { changed_at: index, ..Users::clone(&self.current) };
-        let Some(tokens) = next.change(batch, change)? else { return Ok(None) };
+        let Some(tokens) = next.change(batch, change, regrant)? else { return Ok(None) };
         rows::put_store(batch, next.enabled, next.revision);
         self.current = Arc::new(next);
         if !(mutants::on(Mutant::OldUsers) && self.current.revision.is_multiple_of(2)) {
@@ -210,8 +220,10 @@ impl Users {
             Op::DeleteRange(request) => rights.delete_range(request),
             Op::Txn(request) => rights.txn(request),
             Op::LeaseRevoke(request) => rights.lease(request.id),
-            // The state machine checks the write inside of `Limited` instead.
-            Op::Auth(_) | Op::Quota(_) | Op::PrefixQuotas(_) | Op::Limited(_) => Ok(self.check_root(caller)?),
+            // The state machine checks the write inside of `Limited` and `EtcdEntry` instead.
+            Op::Auth(_) | Op::Quota(_) | Op::PrefixQuotas(_) | Op::Limited(_) | Op::EtcdEntry(_) => {
+                Ok(self.check_root(caller)?)
+            }
             Op::Compaction(_)
             | Op::LeaseGrant(_)
             | Op::LeaseCheckpoint(_)
@@ -225,7 +237,12 @@ impl Users {
     }
 
     /// Applies a change. `None`: nothing has changed.
-    fn change(&mut self, batch: &mut Batch, change: Change) -> Result<Option<Changed>, AuthError> {
+    fn change(
+        &mut self,
+        batch: &mut Batch,
+        change: Change,
+        regrant: Regrant,
+    ) -> Result<Option<Changed>, AuthError> {
         let mut tokens = None;
         match change {
             Change::Enable(_) if self.enabled => return Ok(None),
@@ -298,12 +315,7 @@ impl Users {
                     return Err(AuthError::InvalidChange);
                 }
                 let mut role = self.role(&request.name)?;
-                let permissions = &mut role.key_permission;
-                // etcd adds a second entry if the range is not the first one with its key. So it would not reduce
-                // an earlier permission.
-                permissions.retain(|one| !is_same_range(one, &permission.key, &permission.range_end));
-                let at = permissions.partition_point(|one| one.key <= permission.key);
-                permissions.insert(at, permission);
+                grant(&mut role.key_permission, permission, regrant);
                 self.store_role(batch, role);
             }
             Change::RoleRevokePermission(request) => {
@@ -364,6 +376,18 @@ fn without_role(mut user: authpb::User, role: &str) -> Option<authpb::User> {
     let before = user.roles.len();
     user.roles.retain(|one| one != role);
     (user.roles.len() < before).then_some(user)
+}
+
+/// Adds a permission to those of a role, which are sorted by key.
+fn grant(permissions: &mut Vec<authpb::Permission>, new: authpb::Permission, regrant: Regrant) {
+    let is_same = |one: &authpb::Permission| is_same_range(one, &new.key, &new.range_end);
+    if regrant == Regrant::Replaces {
+        permissions.retain(|one| !is_same(one));
+    }
+    match permissions.iter_mut().find(|one| one.key == new.key) {
+        Some(first) if is_same(first) => *first = new,
+        _ => permissions.insert(permissions.partition_point(|one| one.key <= new.key), new),
+    }
 }
 
 fn is_same_range(permission: &authpb::Permission, key: &[u8], range_end: &[u8]) -> bool {

@@ -38,6 +38,12 @@ pub enum Refusal {
         /// Its limit in bytes.
         limit: u64,
     },
+    /// Beside etcd: the writes of the command were executed, but its reads failed. This is the only refusal after a change.
+    #[error("the write was executed, but its response is lost")]
+    ResponseLost,
+    /// Beside etcd: a change of the members does not fit the current members.
+    #[error("invalid change of the members")]
+    MemberChange,
     /// The NOSPACE alarm is active.
     #[error("no space")]
     NoSpace,
@@ -76,6 +82,16 @@ pub enum Fault {
         what: &'static str,
         /// The reason why it is invalid.
         detail: String,
+    },
+    /// An entry of etcd's log has no certain result.
+    #[error("cannot follow etcd at entry {index}, after revision {revision}: {reason}")]
+    EtcdEntry {
+        /// The entry's index.
+        index: u64,
+        /// The revision before the entry.
+        revision: i64,
+        /// The cause, and the next step.
+        reason: crate::etcd_log::Uncertain,
     },
     /// A read failed after its answer was started. The answer ends with this error, and the member continues.
     #[error("the answer broke off: {detail}")]

@@ -26,6 +26,7 @@ mod checkpoint;
 mod directories;
 pub mod entry;
 pub mod error;
+pub mod etcd_log;
 pub mod event;
 mod fingerprint;
 pub mod hash;

@@ -6,7 +6,7 @@
 use proto::command::command::Op;
 
 /// The newest version of the log that this build knows.
-pub const LOG_VERSION: u32 = WITH_PREFIX_QUOTAS;
+pub const LOG_VERSION: u32 = WITH_ETCD_ENTRIES;
 /// The first version with users, roles and logins.
 pub const WITH_AUTH: u32 = 1;
 /// The first version with the progress of the archive.
@@ -17,6 +17,8 @@ pub const WITH_QUOTA: u32 = 3;
 pub const WITH_WHOLE_ANSWER: u32 = 4;
 /// The first version with limits for prefixes.
 pub const WITH_PREFIX_QUOTAS: u32 = 5;
+/// The first version with entries of etcd's log. No member proposes them.
+pub const WITH_ETCD_ENTRIES: u32 = 6;
 
 /// The first version of the log that has this command. A new command gets a new version.
 pub fn log_version(op: &Op) -> u32 {
@@ -36,5 +38,6 @@ pub fn log_version(op: &Op) -> u32 {
         Op::Archived(_) => WITH_ARCHIVE,
         Op::Quota(_) => WITH_QUOTA,
         Op::PrefixQuotas(_) | Op::Limited(_) => WITH_PREFIX_QUOTAS,
+        Op::EtcdEntry(_) => WITH_ETCD_ENTRIES,
     }
 }

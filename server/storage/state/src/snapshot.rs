@@ -4,6 +4,7 @@
 //!   database ─► snapshot of RocksDB ─► Image: ten buckets in order ─► database file of etcd, Hash call
 //!   database file of etcd ─► restore: checks each row ─► a new state, for a new log
 //!   file of the archive ─► continue_from ─► the same state, for the entries that follow in the same log
+//!   file from etcd's leader ─► follow ─► etcd's state, for the entries that follow in etcd's log
 //! ```
 //!
 //! Invariants
@@ -24,7 +25,7 @@ use snapshot::schema::Version;
 
 pub use error::{ExportError, ImportError, Problem};
 pub use export::{Image, WithGrants};
-pub use import::{Progress, Restore, Restored, continue_from, restore};
+pub use import::{Progress, Restore, Restored, Sent, continue_from, follow, restore};
 
 /// The version of etcd that defines these buckets.
 const STORAGE_VERSION: &str = "3.7.0";

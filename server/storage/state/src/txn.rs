@@ -166,6 +166,7 @@ pub fn select(view: &View, request: &pb::TxnRequest) -> Result<Result<Selected, 
 }
 
 /// The checks that a command asks for, beside those of all commands.
+#[derive(Default)]
 pub(crate) struct Checks {
     /// See [`crate::answer`].
     pub whole_answer: bool,

@@ -26,7 +26,12 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(turned_off(cluster, &without));
         return findings;
     }
-    findings.extend(without.iter().map(|(member, _)| without_flag(member, with[0])));
+    findings.extend(
+        without
+            .iter()
+            .filter(|(member, _)| member.following.is_none())
+            .map(|(member, _)| without_flag(member, with[0])),
+    );
     findings.extend(behind(&with).filter(|_| cluster.members.iter().any(leads)));
     findings.extend(with.iter().filter_map(|other| other_url(with[0], *other)));
     findings.extend(with.iter().filter_map(|own| with.iter().find_map(|other| other_keys(*own, *other))));

@@ -93,6 +93,8 @@ pub struct Member {
     pub waiting_requests: Option<(u64, f64)>,
     /// Whether clients can bypass the authentication through its peer port.
     pub peer_port: insight::PeerPort,
+    /// Its report, if it runs Quorate as a learner of an etcd cluster.
+    pub following: Option<insight::Following>,
 }
 
 /// The values of `--heartbeat-interval` and `--election-timeout`.
@@ -208,6 +210,7 @@ impl Member {
             archive: None,
             waiting_requests: None,
             peer_port: insight::PeerPort::Closed,
+            following: None,
         }
     }
 
@@ -244,6 +247,7 @@ impl Member {
         self.archive.clone_from(&health.archive);
         self.waiting_requests = Some((health.requests_waiting, health.longest_wait_nanos as f64 / 1e9));
         self.peer_port = health.peer_port();
+        self.following.clone_from(&health.following);
         let now = health.unix_nanos as f64 / 1e9;
         self.needs_defrag = false;
         self.has_vote = Some(health.has_vote);

@@ -8,6 +8,7 @@
 //!   state    the state of a member: running, without a leader, not running, not reachable, not checked
 //!   answers  the majority, and members that do not answer
 //!   members  votes, changes of the leader, versions, lag
+//!   following  a learner of an etcd cluster
 //!   storage  alarms, the quota, different data, backups
 //!   archive  its progress, the settings of the members, a suspect branch
 //!   host     clocks, disks, certificates
@@ -21,6 +22,7 @@ mod answers;
 mod archive;
 mod clients;
 mod facts;
+mod following;
 pub mod histogram;
 mod host;
 mod members;
@@ -114,6 +116,7 @@ impl Finding {
 /// All findings about a cluster. The most urgent ones come first.
 pub fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = answers::check(cluster);
+    findings.extend(following::check(cluster));
     findings.extend(members::check(cluster));
     findings.extend(storage::check(cluster));
     findings.extend(archive::check(cluster));

@@ -17,7 +17,8 @@ const UPGRADE: &str = "server/docs/upgrades.md#upgrade";
 
 /// Checks the members.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = cluster.members.iter().filter_map(without_vote).collect();
+    let mut findings: Vec<Finding> =
+        cluster.members.iter().filter(|member| member.following.is_none()).filter_map(without_vote).collect();
     findings.extend(cluster.members.iter().filter_map(lag));
     findings.extend(voters(cluster));
     findings.extend(leader_changes(cluster));
@@ -53,7 +54,7 @@ fn without_vote(member: &Member) -> Option<Finding> {
 }
 
 fn lag(member: &Member) -> Option<Finding> {
-    let learner = member.is_learner || member.has_vote == Some(false);
+    let learner = member.following.is_none() && (member.is_learner || member.has_vote == Some(false));
     let fact = format!(
         "{} lags behind: it has not applied {} that others had a second ago",
         member.label(),
@@ -107,7 +108,7 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
 
 fn versions(cluster: &Cluster) -> Option<Finding> {
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for member in &cluster.members {
+    for member in cluster.members.iter().filter(|member| member.following.is_none()) {
         let Ok(status) = &member.status else { continue };
         let version = match member.build.as_str() {
             "" => status.version.clone(),

@@ -252,7 +252,8 @@ fn a_member_that_joins_gives_up_its_data_and_keeps_the_files_of_etcd() {
     let member = Member { id: 4, ..Member::default() };
     let identity = Identity { cluster_id: 0xc1, member_id: 9 };
     let adopted = Some(Position { term: 1, index: 1 });
-    let founding = Founding { identity, founders: Vec::new(), peers: vec![member], adopted };
+    let founding =
+        Founding { identity, founders: Vec::new(), peers: vec![member], adopted, follows_etcd: false };
     for changes in 0.. {
         let dir = used_dir(true);
         convert(

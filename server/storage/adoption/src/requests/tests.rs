@@ -1,4 +1,6 @@
+use proto::command::{AuthChange, auth_change::Change};
 use proto::etcdserverpb::request_op::Request as Operation;
+use proto::raftpb::Header;
 use snapshot::bbolt::{Plan, Source, Unwritable, Visitor};
 use snapshot::schema::{KeyValue, Permission, RevisionKey, Role, User};
 
@@ -68,8 +70,8 @@ fn converted(version: &'static str, requests: &[Request]) -> anyhow::Result<Vec<
         .collect())
 }
 
-fn by(user: &str) -> Request {
-    Request { header: Some(Header { username: user.into(), auth_revision: 5 }), ..Request::default() }
+fn by(user: &str, body: Body) -> Request {
+    Request { header: Some(Header { user: user.into(), auth_revision: 5, request_id: 1 }), body: Some(body) }
 }
 
 fn put(key: &'static str, lease: i64) -> pb::PutRequest {
@@ -81,12 +83,12 @@ fn txn(operation: Operation) -> pb::TxnRequest {
 }
 
 fn lock(user: &str, key: &'static str, lease: i64) -> Request {
-    Request { txn: Some(txn(Operation::RequestPut(put(key, lease)))), ..by(user) }
+    by(user, Body::Txn(txn(Operation::RequestPut(put(key, lease)))))
 }
 
 #[test]
 fn requests_keep_their_content_and_their_caller() {
-    let commands = converted("3.5.0", &[Request { put: Some(put("k", 7)), ..by("alice") }]).unwrap();
+    let commands = converted("3.5.0", &[by("alice", Body::Put(put("k", 7)))]).unwrap();
     assert_eq!(commands[0].op, Some(Op::Put(put("k", 7))));
     assert_eq!(commands[0].caller, Some(Caller { name: "alice".into(), revision: 5, member: false }));
 }
@@ -94,10 +96,8 @@ fn requests_keep_their_content_and_their_caller() {
 /// Regression: each lock of a user stopped the move. Before, such a transaction was dropped although etcd had accepted it.
 #[test]
 fn a_transaction_is_refused_only_if_the_releases_disagree() {
-    let nested = |key| Request {
-        txn: Some(txn(Operation::RequestTxn(txn(Operation::RequestPut(put(key, 0)))))),
-        ..by("alice")
-    };
+    let nested =
+        |key| by("alice", Body::Txn(txn(Operation::RequestTxn(txn(Operation::RequestPut(put(key, 0)))))));
     let revoke = pb::AuthUserRevokeRoleRequest { name: "alice".into(), role: "a".into() };
     let own_lock = || lock("alice", "a/lock", OWN_LEASE);
     for agreed in [
@@ -115,7 +115,7 @@ fn a_transaction_is_refused_only_if_the_releases_disagree() {
         vec![lock("alice", "a/lock", FOREIGN_LEASE)],
         vec![nested("other")],
         vec![lock("root", "lock", OWN_LEASE), own_lock()],
-        vec![Request { user_revoke_role: Some(revoke), ..by("root") }, own_lock()],
+        vec![by("root", Body::UserRevokeRole(revoke)), own_lock()],
     ] {
         let refusal = converted("3.6.0", &disputed).unwrap_err().to_string();
         assert!(refusal.contains("alice") && refusal.contains("start etcd again"), "{refusal}");
@@ -128,12 +128,9 @@ fn a_transaction_is_refused_only_if_the_releases_disagree() {
 fn passwords_of_etcd_3_4_are_hashed() {
     let add = |name: &str, password: &str, hashed: &str| {
         let (name, password, hashed_password) = (name.into(), password.into(), hashed.into());
-        Request {
-            user_add: Some(pb::AuthUserAddRequest { name, password, hashed_password, options: None }),
-            ..by("")
-        }
+        by("", Body::UserAdd(pb::AuthUserAddRequest { name, password, hashed_password, options: None }))
     };
-    let delete = Request { user_delete: Some(pb::AuthUserDeleteRequest { name: "alice".into() }), ..by("") };
+    let delete = by("", Body::UserDelete(pb::AuthUserDeleteRequest { name: "alice".into() }));
     let requests = [
         add("alice", "exists", ""),
         add("bob", "", "aGFzaA=="),
@@ -154,8 +151,8 @@ fn passwords_of_etcd_3_4_are_hashed() {
 #[test]
 fn alarms_in_the_log_count_too() {
     let alarm = |action: AlarmAction, member_id, alarm: pb::AlarmType| {
-        let alarm = Some(pb::AlarmRequest { action: action.into(), member_id, alarm: alarm.into() });
-        Request { alarm, ..by("") }.encode_to_vec()
+        let alarm = pb::AlarmRequest { action: action.into(), member_id, alarm: alarm.into() };
+        by("", Body::Alarm(alarm)).encode_to_vec()
     };
     let requests = [
         alarm(AlarmAction::Activate, 2, pb::AlarmType::Corrupt),

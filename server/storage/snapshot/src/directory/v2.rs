@@ -21,10 +21,12 @@ const KEYS: &str = "/1";
 
 /// The store as of one log entry.
 #[derive(Debug, Default)]
-pub(super) struct Store {
+pub struct Store {
     /// The index of this entry.
     pub index: u64,
+    /// The members of the cluster.
     pub members: Vec<Member>,
+    /// The ids of the removed members.
     pub removed_ids: HashSet<u64>,
     /// The names of the keys. Expired keys stay, and the conditions of requests are ignored.
     pub keys: BTreeSet<String>,
@@ -89,7 +91,12 @@ impl Store {
     fn parse(file: &[u8]) -> Option<Self> {
         let file = raft::SnapshotFile::decode(file).ok()?;
         let data = file.data.filter(|data| Some(crc32c::crc32c(data)) == file.crc)?;
-        let raft::Snapshot { data, metadata } = raft::Snapshot::decode(&data[..]).ok()?;
+        Self::of_snapshot(&data)
+    }
+
+    /// The store in an encoded Raft snapshot. `None`: the snapshot has no valid one.
+    pub fn of_snapshot(snapshot: &[u8]) -> Option<Self> {
+        let raft::Snapshot { data, metadata } = raft::Snapshot::decode(snapshot).ok()?;
         let (metadata, Tree { root }) = (metadata?, serde_json::from_slice(&data?).ok()?);
         let learners = metadata.conf_state.unwrap_or_default().learners;
         let mut store = Self { index: metadata.index?, ..Self::default() };

@@ -37,6 +37,15 @@ pub struct Restore {
     pub nodes: Vec<Node>,
 }
 
+/// The facts that etcd's leader sends beside its database file.
+#[derive(Debug, Clone)]
+pub struct Sent {
+    /// The last entry that the file contains.
+    pub applied: LogId,
+    /// The members and the removed ids, if those of the file do not count.
+    pub members: Option<(Vec<schema::Member>, Vec<u64>)>,
+}
+
 /// The progress of a restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -83,7 +92,7 @@ pub fn restore(
     restore: &Restore,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, ImportError> {
-    build(options, image, Some(restore), progress)
+    build(options, image, Some(restore), None, progress)
 }
 
 /// Builds a state in `options.dir` that continues the log of the file, and opens it. It has the members and the position
@@ -93,8 +102,16 @@ pub fn restore(
 /// # Errors
 /// The errors of [`restore`].
 pub fn continue_from(options: Options, image: &Database) -> Result<(State, Reader), ImportError> {
-    build(options.clone(), image, None, &mut |_| {})?;
+    build(options.clone(), image, None, None, &mut |_| {})?;
     Ok(State::open(options)?)
+}
+
+/// Builds a state in `options.dir` that continues etcd's log, for [`State::install`].
+///
+/// # Errors
+/// The errors of [`restore`].
+pub fn follow(options: Options, image: &Database, sent: Sent) -> Result<Restored, ImportError> {
+    build(options, image, None, Some(sent), &mut |_| {})
 }
 
 /// Builds a state for a new log, or without `restore` for the log of the file.
@@ -102,6 +119,7 @@ fn build(
     options: Options,
     image: &Database,
     restore: Option<&Restore>,
+    sent: Option<Sent>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, ImportError> {
     let directories = Directories::new(options);
@@ -137,7 +155,7 @@ fn build(
     let revision = latest.max(compacted).max(FIRST_REVISION);
     let applied = match restore {
         Some(restore) => import.members(restore)?,
-        None => import.members_of_file(&meta)?,
+        None => import.members_of_file(&meta, sent)?,
     };
     let Import { mut mvcc, crc, .. } = import;
     // Members that were restored from different snapshots have different states. So their fingerprints must differ.
@@ -307,9 +325,10 @@ impl Import<'_> {
     }
 
     /// Sets the members of the file, also the removed ones. Returns the last entry that the file contains.
-    fn members_of_file(&mut self, meta: &Meta) -> Result<LogId, ImportError> {
-        let index = meta.consistent_index.filter(|index| *index > 0).ok_or(ImportError::NoPosition)?;
-        let applied = LogId { term: meta.term.unwrap_or_default(), index };
+    fn members_of_file(&mut self, meta: &Meta, sent: Option<Sent>) -> Result<LogId, ImportError> {
+        let index = meta.consistent_index.filter(|index| *index > 0);
+        let of_file = index.map(|index| LogId { term: meta.term.unwrap_or_default(), index });
+        let applied = sent.as_ref().map(|sent| sent.applied).or(of_file).ok_or(ImportError::NoPosition)?;
         let (mut members, mut removed) = (Vec::new(), Vec::new());
         self.for_each_row(Bucket::Members, |_, _, value| {
             members.push(schema::Member::from_json(&value)?);
@@ -319,6 +338,7 @@ impl Import<'_> {
             removed.push(schema::member_id(key)?);
             Ok(())
         })?;
+        let (members, removed) = sent.and_then(|sent| sent.members).unwrap_or((members, removed));
         let mut table = members::Table::load(self.storage)?;
         let node = |member: &schema::Member| Node {
             id: member.id,

@@ -201,6 +201,7 @@ impl Naive {
                 Response::Done
             }
             Op::Archived(_) | Op::Quota(_) | Op::PrefixQuotas(_) => Response::Done,
+            Op::EtcdEntry(_) => unreachable!("real members of etcd are the model of their entries"),
             Op::Limited(_) => unreachable!("`prefix_quota.rs` has the model of limits"),
             Op::Login(login) => {
                 self.token_changes.push(self.users.login(&login, index)?);

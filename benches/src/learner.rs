@@ -1,0 +1,104 @@
+//! A learner joins three busy members of etcd: first ours, then etcd's own, in the same cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use rand::RngExt;
+use tests::{Client, Cluster, Program, Shape};
+use tokio::task::JoinSet;
+use tokio::time::{interval, sleep};
+
+use crate::load::{Seen, closed_loop};
+use crate::process::{pid, usage};
+
+/// The time between two puts: 2,000 in a second.
+const PERIOD: Duration = Duration::from_micros(500);
+const PUT_BYTES: usize = 256;
+/// The length of a measurement while no member joins.
+const STEADY: Duration = Duration::from_secs(20);
+
+/// Loads this many keys with random values of this length, and prints a row for each phase.
+///
+/// # Errors
+/// When a member does not start, or the keys cannot be loaded.
+pub async fn run(etcd: Program, keys: u64, value_bytes: usize, pairs: usize) -> Result<()> {
+    let shape = Shape { heartbeat_ms: 100, election_ms: 1000, ..Shape::new(etcd.clone(), 3) };
+    let mut cluster = Cluster::start(shape.arg("--quota-backend-bytes=8589934592")).await?;
+    let leader = cluster.leader().await?;
+    let (client, loader) = (cluster.client(leader), cluster.client(leader));
+    let load = move |_, number| {
+        let (client, value) = (loader.clone(), random_bytes(value_bytes));
+        async move { Ok(client.put(format!("data/{number:09}"), value).await.map(drop)?) }
+    };
+    closed_loop(64, keys, load).await?;
+    println!("etcd's database has {} MB", client.status().await?.db_size / 1_000_000);
+    println!("no learner: {}", puts_during(&client, pause()).await?);
+    for (name, program) in [("ours", Program::ours()), ("etcd", etcd)].iter().cycle().take(2 * pairs) {
+        let learner = cluster.add_learner(program.clone(), &[]).await?;
+        // A member is ready when it has applied an entry of its own.
+        cluster[learner].spawn()?;
+        let joining = async {
+            while !cluster[learner].is_ready() {
+                anyhow::ensure!(cluster[learner].runs(), "{}", cluster[learner].log_tail());
+                sleep(Duration::from_millis(100)).await;
+            }
+            Ok(())
+        };
+        println!("{name} joins: {}", puts_during(&client, joining).await?);
+        // Both servers still work on their files, and ours compares its first hash.
+        println!("{name} settles: {}", puts_during(&client, pause()).await?);
+        let follower = (cluster.leader().await? + 1) % 3;
+        let both = || anyhow::Ok((usage(pid(&cluster[learner])?)?, usage(pid(&cluster[follower])?)?));
+        let before = both()?;
+        println!("{name} follows: {}", puts_during(&client, pause()).await?);
+        let after = both()?;
+        println!(
+            "{name} / an etcd follower: {:.2} / {:.2} s of CPU, {} / {} MiB resident, {} / {} MiB allocated",
+            after.0.cpu_s - before.0.cpu_s,
+            after.1.cpu_s - before.1.cpu_s,
+            after.0.rss >> 20,
+            after.1.rss >> 20,
+            after.0.allocated >> 20,
+            after.1.allocated >> 20,
+        );
+        cluster.remove(cluster.id(learner).await?, 0).await?;
+        cluster[learner].wait_exit(3 * STEADY).await?;
+        cluster[learner].wipe()?;
+    }
+    cluster.hide_logs();
+    Ok(())
+}
+
+async fn pause() -> Result<()> {
+    sleep(STEADY).await;
+    Ok(())
+}
+
+fn random_bytes(len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    rand::rng().fill(&mut bytes[..]);
+    bytes
+}
+
+/// Puts at a fixed rate until the phase ends, and describes the latencies.
+async fn puts_during(client: &Client, phase: impl Future<Output = Result<()>>) -> Result<String> {
+    let (began, mut ticks, mut puts) = (Instant::now(), interval(PERIOD), JoinSet::new());
+    tokio::pin!(phase);
+    loop {
+        let due = tokio::select! {
+            due = ticks.tick() => due,
+            ended = &mut phase => break ended?,
+        };
+        let (client, key) = (client.clone(), format!("busy/{}", puts.len() % 10_000));
+        puts.spawn(async move {
+            (client.put(key, random_bytes(PUT_BYTES)).await.is_ok(), due.elapsed().as_micros() as u32)
+        });
+    }
+    let (wall, puts) = (began.elapsed(), puts.join_all().await);
+    let mut latencies_us: Vec<u32> = puts.iter().map(|(_, latency)| *latency).collect();
+    latencies_us.sort_unstable();
+    let failed = puts.iter().filter(|(is_done, _)| !is_done).count();
+    let seen = Seen { requests: puts.len() as u64, wall, latencies_us };
+    let (p50, p99) = (seen.percentile(0.5) / 1e3, seen.percentile(0.99) / 1e3);
+    Ok(format!("{wall:.1?}, put p50 {p50:.1} ms, p99 {p99:.1} ms, {failed} of {} failed", seen.requests))
+}

@@ -1,0 +1,129 @@
+//! On a member that follows etcd: compares the keys and the members with etcd's, and reports a promotion.
+//!
+//! etcd reads its whole database for a hash, and applies no writes meanwhile. So the pause grows with the database, the
+//! followers take turns, and the leader is asked only if they disagree or do not answer.
+//!
+//! A difference ends only this member. It must show several times in a row, and with each voter that answers: a single
+//! member of etcd can be behind, or be wrong itself.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use proto::etcdserverpb as pb;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, error, info, warn};
+
+use super::data_check::Settings;
+use crate::base::clock::unix_time;
+use crate::base::shutdown::stopped;
+use crate::node::insight::INSIGHT;
+use crate::node::{Node, calls};
+use crate::observe::repeats::Repeats;
+use crate::raft::etcd::Etcd;
+
+/// The shortest pause between two comparisons.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// The time for a hash of etcd's. It is enough for 8 GB from a disk that reads 15 MB in a second.
+const HASH_TIME_MAX: Duration = Duration::from_secs(600);
+/// The number of differences in a row at which the member ends, at least.
+const DIFFERENCES_MIN: usize = 3;
+
+static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
+
+/// Compares until `stop` is true.
+pub async fn run(node: Node, etcd: Arc<Etcd>, settings: Settings, mut stop: watch::Receiver<bool>) {
+    tokio::select! {
+        never = compare_regularly(&node, &etcd, settings.rate), if !settings.interval.is_zero() => match never {},
+        never = report_promotion(&node) => match never {},
+        () = stopped(&mut stop) => {}
+    }
+}
+
+async fn report_promotion(node: &Node) -> Infallible {
+    loop {
+        if let Some(problem) = node.promotion_problem().filter(|_| LOGGED.allow("promoted")) {
+            error!("{problem}");
+        }
+        sleep(PAUSE_MIN).await;
+    }
+}
+
+/// etcd reads `rate` bytes in a second for this, on average.
+async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
+    let (mut turn, mut differences, mut compared) = (0, 0, 0);
+    loop {
+        let voters = voters(node, differences > 0);
+        if voters.is_empty() || node.status().applied == compared || node.linearizable_view().await.is_err() {
+            sleep(PAUSE_MIN / 4).await;
+            continue;
+        }
+        turn += 1;
+        let (voter, applied) = (voters[turn % voters.len()], node.status().applied);
+        let mut pause = Duration::from_secs(node.reader().bytes_in_use().unsigned_abs() / rate.max(1));
+        match compare(node, etcd, voter).await {
+            Ok(Ok(revision)) => {
+                (differences, compared) = (0, applied);
+                let mut report = INSIGHT.following.lock();
+                (report.same_revision, report.same_unix_seconds) = (revision, unix_time().as_secs());
+                if LOGGED.allow("same") {
+                    info!(revision, "this member has the same data as etcd");
+                }
+            }
+            Ok(Err(difference)) if differences >= DIFFERENCES_MIN.max(voters.len()) => {
+                etcd.give_up(&difference)
+            }
+            Ok(Err(difference)) => {
+                warn!(
+                    remote_peer_id = format!("{voter:x}"),
+                    difference, "a comparison with etcd failed: repeating it"
+                );
+                (differences, pause) = (differences + 1, PAUSE_MIN);
+            }
+            Err(error) => debug!(error = format!("{error:#}"), "cannot compare this member with etcd"),
+        }
+        sleep(pause.max(PAUSE_MIN)).await;
+    }
+}
+
+/// The voters that answer, without the leader if possible.
+fn voters(node: &Node, with_leader: bool) -> Vec<u64> {
+    let (silent, leader) = (node.raft().silent_peers(), node.status().leader);
+    let members = node.reader().members().into_iter().filter(|member| !member.is_learner);
+    let answers = |id: &u64| *id != node.member_id() && silent.iter().all(|(peer, _)| peer != id);
+    let mut voters: Vec<u64> = members.map(|member| member.id).filter(answers).collect();
+    if voters.len() > 1 && !with_leader {
+        voters.retain(|id| *id != leader);
+    }
+    voters
+}
+
+/// Returns the revision at which the data is the same, or the difference.
+async fn compare(node: &Node, etcd: &Etcd, voter: u64) -> anyhow::Result<Result<i64, String>> {
+    let ids = || node.reader().members().iter().map(|member| member.id).collect::<Vec<_>>();
+    let before = ids();
+    let members = timeout(node.settings().request_timeout(), etcd.member_ids(node.status().leader)).await??;
+    node.linearizable_view().await?;
+    if members != before && before == ids() {
+        return Ok(Err(format!(
+            "etcd has the members {members:x?}, and this member knows {before:x?}: --max-learners must be the same"
+        )));
+    }
+    let theirs = timeout(HASH_TIME_MAX, etcd.hash(voter, 0)).await??;
+    let revision = theirs.hash_revision;
+    if node.linearizable_view().await?.revision() >= revision {
+        let own = calls::hash_kv(node, pb::HashKvRequest { revision }).await.context("this member's hash")?;
+        ensure!(own.compact_revision == theirs.compact_revision, "a compaction came in between");
+        if own.hash == theirs.hash {
+            return Ok(Ok(revision));
+        }
+    }
+    Ok(Err(match INSIGHT.following.lock().same_revision {
+        0 => format!("this member's data differs from etcd's at revision {revision}"),
+        same => format!(
+            "this member's data differs from etcd's at revision {revision}; it was the same at revision {same}"
+        ),
+    }))
+}
