@@ -74,7 +74,11 @@ async fn a_learner_follows_through_snapshots_restarts_and_new_members() -> Resul
     agrees(&cluster, learner).await?;
     let new = cluster.create_member().await?;
     cluster.add(new, false, learner).await?;
-    cluster[new].start_again().await?;
+    cluster[new].spawn()?;
+    // After a snapshot, etcd proposes nothing until it has applied another entry.
+    cluster[new].logs("applied snapshot").await?;
+    agrees(&cluster, learner).await?;
+    cluster[new].ready().await?;
     crate::cluster::move_leader(&mut cluster, new).await?;
     agrees(&cluster, learner).await?;
 
