@@ -82,8 +82,12 @@ async fn a_learner_follows_through_snapshots_restarts_and_new_members() -> Resul
     crate::cluster::move_leader(&mut cluster, new).await?;
     agrees(&cluster, learner).await?;
 
-    cluster[learner].kill().await?;
-    cluster[new].kill().await?;
+    // An etcd that has just sent a snapshot keeps its log, unless it restarts.
+    for at in [learner, new, 0, 1] {
+        cluster[at].terminate().await?;
+    }
+    cluster[0].spawn()?;
+    cluster[1].start_again().await?;
     outrun(cluster.client(0)).await?;
     cluster[learner].spawn()?;
     cluster[learner].logs("importing etcd's snapshot").await?;
@@ -113,6 +117,7 @@ async fn a_quiet_learner_reports_and_archives_without_entries_of_its_own() -> Re
         let restored = eventually("the doctor and the archive have the put", || async {
             let examination = examine(&cluster[0].client_url(), &[])?;
             ensure!(examination.report.to_string().contains(&fact), "{:#}", examination.report);
+            ensure!(examination.troubles()?.iter().all(|trouble| !trouble.contains("quota")));
             let member = Member::prepare(Options::new(cluster[0].options().program.clone()))?;
             let mut restore: Command = member.restore(&Program::etcdutl(), url.as_ref());
             let output = restore.arg(format!("--to-revision={revision}")).output()?;
@@ -129,13 +134,15 @@ async fn a_quiet_learner_reports_and_archives_without_entries_of_its_own() -> Re
         Ok(restored)
     };
     archived(&cluster, "first").await?;
+    // Regression: after this, the learner could compare no hash.
+    etcd.clone().kv.compact(pb::CompactionRequest { revision: 0, physical: true }).await?;
     cluster[1].kill().await?;
     cluster[1].start_again().await?;
     let mut restored = archived(&cluster, "second").await?;
     ensure!(!cluster[1].log().contains("a new branch"));
     // The archive restores a member of etcd.
     restored.start_again().await?;
-    ensure!(restored.connect().await?.hash_kv(0).await?.hash == etcd.hash_kv(0).await?.hash);
+    ensure!(restored.connect().await?.hash_kv(3).await?.hash == etcd.hash_kv(3).await?.hash);
     cluster.finish().await
 }
 

@@ -28,7 +28,7 @@ use crate::raft::etcd::Etcd;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The time for a hash of etcd's. It is enough for 8 GB from a disk that reads 15 MB in a second.
 const HASH_TIME_MAX: Duration = Duration::from_secs(600);
-/// The number of differences in a row at which the member ends, at least.
+/// A difference or a failure counts only after this many others in a row.
 const DIFFERENCES_MIN: usize = 3;
 
 static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
@@ -53,7 +53,7 @@ async fn report_promotion(node: &Node) -> Infallible {
 
 /// etcd reads `rate` bytes in a second for this, on average.
 async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
-    let (mut turn, mut differences, mut compared) = (0, 0, 0);
+    let (mut turn, mut differences, mut failures, mut compared) = (0, 0, 0, 0);
     loop {
         let voters = voters(node, differences > 0);
         if voters.is_empty() || node.status().applied == compared || node.linearizable_view().await.is_err() {
@@ -63,7 +63,11 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
         turn += 1;
         let (voter, applied) = (voters[turn % voters.len()], node.status().applied);
         let mut pause = Duration::from_secs(node.reader().bytes_in_use().unsigned_abs() / rate.max(1));
-        match compare(node, etcd, voter).await {
+        // etcd answers from its memory for a revision to which it has compacted. That can be 0, or the current one.
+        let revision = if failures % 2 == 0 { 0 } else { node.revision() };
+        let result = compare(node, etcd, voter, revision).await;
+        failures = if result.is_err() { failures + 1 } else { 0 };
+        match result {
             Ok(Ok(revision)) => {
                 (differences, compared) = (0, applied);
                 let mut report = INSIGHT.following.lock();
@@ -81,6 +85,9 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
                     difference, "a comparison with etcd failed: repeating it"
                 );
                 (differences, pause) = (differences + 1, PAUSE_MIN);
+            }
+            Err(error) if failures > DIFFERENCES_MIN && LOGGED.allow("failure") => {
+                warn!(error = format!("{error:#}"), failures, "cannot compare this member with etcd");
             }
             Err(error) => debug!(error = format!("{error:#}"), "cannot compare this member with etcd"),
         }
@@ -100,18 +107,38 @@ fn voters(node: &Node, with_leader: bool) -> Vec<u64> {
     voters
 }
 
-/// Returns the revision at which the data is the same, or the difference.
-async fn compare(node: &Node, etcd: &Etcd, voter: u64) -> anyhow::Result<Result<i64, String>> {
+/// Looks for the results of settings that differ from etcd's.
+async fn other_settings(node: &Node, etcd: &Etcd) -> anyhow::Result<Option<String>> {
     let ids = || node.reader().members().iter().map(|member| member.id).collect::<Vec<_>>();
     let before = ids();
     let members = timeout(node.settings().request_timeout(), etcd.member_ids(node.status().leader)).await??;
     node.linearizable_view().await?;
     if members != before && before == ids() {
-        return Ok(Err(format!(
+        return Ok(Some(format!(
             "etcd has the members {members:x?}, and this member knows {before:x?}: --max-learners must be the same"
         )));
     }
-    let theirs = timeout(HASH_TIME_MAX, etcd.hash(voter, 0)).await??;
+    // The election timeout decides about the shortest lease.
+    let Some(own) = node.reader().leases().into_iter().min_by_key(|lease| lease.ttl) else { return Ok(None) };
+    let theirs = calls::lease_time_to_live(node, &pb::LeaseTimeToLiveRequest { id: own.id, keys: false })
+        .await?
+        .granted_ttl;
+    node.linearizable_view().await?;
+    let is_same_lease = node.reader().lease(own.id).is_some_and(|now| now.granted_at == own.granted_at);
+    Ok((is_same_lease && theirs != own.ttl).then(|| {
+        format!(
+            "the lease {:x} has {theirs} seconds in etcd, and {} here: --election-timeout must be the same",
+            own.id, own.ttl
+        )
+    }))
+}
+
+/// Returns the revision at which the data is the same, or the difference. Revision 0 is the voter's current one.
+async fn compare(node: &Node, etcd: &Etcd, voter: u64, revision: i64) -> anyhow::Result<Result<i64, String>> {
+    if let Some(difference) = other_settings(node, etcd).await? {
+        return Ok(Err(difference));
+    }
+    let theirs = timeout(HASH_TIME_MAX, etcd.hash(voter, revision)).await??;
     let revision = theirs.hash_revision;
     if node.linearizable_view().await?.revision() >= revision {
         let own = calls::hash_kv(node, pb::HashKvRequest { revision }).await.context("this member's hash")?;

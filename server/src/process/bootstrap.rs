@@ -68,10 +68,13 @@ pub(super) fn new_founding(config: &Config, members: &Named) -> Result<Founding,
 async fn create(config: &Config, members: &Named, dialer: &Dialer) -> Result<Founding, String> {
     let founding = new_founding(config, members)?;
     let own = founding.identity.member_id;
-    if let Ok(known) = fetch_members(members, &config.flags.name, dialer, Asking::WhetherItHasRun).await
-        && known.members.iter().any(|member| member.id == own && !member.client_urls.is_empty())
-    {
-        return Err(bootstrapped(own));
+    if let Ok(known) = fetch_members(members, &config.flags.name, dialer, Asking::WhetherItHasRun).await {
+        if known.members.iter().any(|member| member.id == own && !member.client_urls.is_empty()) {
+            return Err(bootstrapped(own));
+        }
+        if !known.quorate {
+            return Err("the other members run etcd: run `etcdctl member add --learner`, and start this member with --initial-cluster-state=existing".to_owned());
+        }
     }
     Ok(founding)
 }
@@ -82,7 +85,7 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
     let known = fetch_members(members, &flags.name, dialer, Asking::ToJoin)
         .await
         .map_err(|reason| {
-            format!("cannot fetch cluster info from peer urls: {reason}; if all members have lost their data, see {GUIDES}/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new")
+            format!("cannot fetch cluster info from peer urls: {reason}; the warnings above name the causes; if all members have lost their data, see {GUIDES}/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new")
         })?;
     let member_id = match_members(members, &known.members, &flags.name).map_err(|reason| {
         format!("error validating peerURLs {}: {reason}{LIST_ADVICE}", go_format(&known))
@@ -97,7 +100,7 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
         checked.map_err(|error| error.to_string())?;
     }
     let peers: Vec<Member> = known.members.into_iter().filter(|member| member.id != member_id).collect();
-    if !compatible(&peers, dialer, config.request_timeout()).await {
+    if !follows_etcd && !compatible(&peers, dialer, config.request_timeout()).await {
         return Err("incompatible with current running cluster".to_owned());
     }
     let learners = peers.iter().filter(|member| member.is_learner).count();
@@ -393,11 +396,11 @@ mod tests {
             ),
             (
                 "--initial-cluster-state=existing --initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:2",
-                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; if all members have lost their data, see /usr/share/quorate/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
+                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see /usr/share/quorate/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
             ),
             (
                 "--initial-cluster-state=existing",
-                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; if all members have lost their data, see /usr/share/quorate/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
+                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see /usr/share/quorate/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
             ),
         ] {
             assert_eq!(start(line).await.unwrap_err(), text, "{line}");

@@ -72,6 +72,7 @@ pub(super) fn start_node(
         reader: reader.clone(),
         lease_ttl_min: timeouts.lease_ttl_min(),
         learners_max: u64::try_from(flags.max_learners).unwrap_or(0),
+        serves: flags.serve_as_learner,
     });
     if let Some(etcd) = &etcd {
         ensure!(

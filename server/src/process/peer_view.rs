@@ -8,8 +8,7 @@ use proto::etcdserverpb as pb;
 use snapshot::directory::Position;
 
 use crate::node::Node;
-use crate::raft::etcd::Etcd;
-use crate::raft::peer::http::Cluster;
+use crate::raft::peer::http::{Cluster, EtcdRoutes};
 
 use super::adoption;
 
@@ -74,8 +73,8 @@ impl Cluster for PeerView {
             && self.node.serializable_view().revision() == 1
     }
 
-    fn etcd(&self) -> Option<&Etcd> {
-        self.node.raft().etcd().map(AsRef::as_ref)
+    fn etcd(&self) -> Option<&dyn EtcdRoutes> {
+        self.node.raft().etcd().map(|etcd| etcd.as_ref() as &dyn EtcdRoutes)
     }
 
     fn adoption(&self) -> Option<String> {

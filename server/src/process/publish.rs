@@ -6,6 +6,7 @@ use proto::command::MemberAttributes;
 use proto::command::command::Op;
 use tracing::{info, warn};
 
+use crate::base::error::Unavailable;
 use crate::config::Config;
 use crate::jobs::cluster_version;
 use crate::node::{Encoded, Node};
@@ -27,7 +28,8 @@ pub async fn publish(node: &Node, config: &Config) {
     let attributes = Encoded::new(Op::MemberAttributes(attributes));
     let logged = Repeats::every(REPEAT);
     while let Err(failure) = node.propose(attributes.clone()).await {
-        if logged.allow(&failure.to_string()) {
+        // A received state also ends the wait in this way.
+        if failure != Unavailable::LeaderChanged.into() && logged.allow(&failure.to_string()) {
             warn!(local_member_id, %failure, "failed to publish local member to cluster through raft");
         }
         tokio::time::sleep(PAUSE).await;

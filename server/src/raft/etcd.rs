@@ -68,6 +68,8 @@ pub struct Settings {
     pub lease_ttl_min: i64,
     /// … and so must the most learners.
     pub learners_max: u64,
+    /// Whether clients wait for the entries. Otherwise the member collects them for a moment, which saves syncs.
+    pub serves: bool,
 }
 
 /// The connection to a cluster of etcd.
@@ -96,7 +98,10 @@ impl Settings {
     pub fn prepare(&self, state: &mut state::State) -> anyhow::Result<()> {
         datadir::make_dir(&self.dir)?;
         if let Ok(reason) = std::fs::read_to_string(self.dir.join(GIVEN_UP)) {
-            bail!("this member has stopped following etcd: {reason}; {}", next_step());
+            bail!(
+                "this member has stopped following etcd: {reason}; remove it, and add a new learner with an empty directory; {}",
+                next_step()
+            );
         }
         snapshot::resume(&self.dir, state)
             .with_context(|| format!("etcd's snapshot in {}", self.dir.display()))

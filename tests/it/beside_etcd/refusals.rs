@@ -143,3 +143,18 @@ async fn a_voter_and_an_unknown_release_are_refused_before_the_first_start() -> 
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_that_differ_from_etcds_are_named() -> Result<()> {
+    let Some(shape) = etcds(1) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape).await?;
+    cluster.add_learner(Program::ours(), &["--election-timeout=50000"]).await?;
+    cluster[1].options_mut().args.push("--initial-cluster-state=new".to_owned());
+    cluster[1].spawn()?;
+    fails_with(&mut cluster[1], "the other members run etcd").await?;
+    cluster[1].options_mut().args.pop();
+    cluster[1].start_again().await?;
+    cluster.client(0).lease.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 70 }).await?;
+    fails_with(&mut cluster[1], "70 seconds in etcd, and 75 here").await?;
+    cluster.finish().await
+}

@@ -34,16 +34,12 @@ async fn random_histories_through_both_members_give_the_same_state() -> Result<(
         let ((user, step), mut at) = (generator.turn(), random.random_range(0..2));
         match step {
             Step::Call(call) => {
-                // An older etcd differs from all other members if such a range of its own client fails.
-                if let (true, Call::Txn(txn)) = (is_old, &call)
-                    && ranges(&txn.success)
-                        .chain(ranges(&txn.failure))
-                        .any(|range| range.revision != 0 || user != ROOT)
-                {
+                if is_old && harms_old_etcd(&call, user) {
                     at = 1;
                 }
                 sides[at].user = user;
                 let outcome = sides[at].call(&call).await;
+                ensure!(sides[at].member.runs(), "SEED={seed}: {call:?}\n{}", sides[at].member.log_tail());
                 writes[at] += u32::from(outcome.is_ok() && matches!(call, Call::Put(_) | Call::Txn(_)));
                 generator.learn(&call, &outcome);
                 sides[1 - at].callers = sides[at].callers.clone();
@@ -70,6 +66,21 @@ async fn random_histories_through_both_members_give_the_same_state() -> Result<(
     );
     ensure!(writes.iter().all(|count| *count > 20), "SEED={seed}: only {writes:?} writes");
     Ok(())
+}
+
+/// Whether etcd 3.5 or 3.6 must not get the call from a client. It crashes at an unknown sort order. And if a range in a
+/// transaction fails, it differs from all other members.
+fn harms_old_etcd(call: &Call, user: &str) -> bool {
+    match call {
+        Call::Range(range) => state::Query::from_request(range).is_err(),
+        Call::Txn(txn) => {
+            state::validate::txn(txn, usize::MAX).is_err()
+                || ranges(&txn.success)
+                    .chain(ranges(&txn.failure))
+                    .any(|range| range.revision != 0 || user != ROOT)
+        }
+        _ => false,
+    }
 }
 
 /// Starts etcd and its learner, with TLS.

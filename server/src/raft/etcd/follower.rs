@@ -98,6 +98,7 @@ impl Follower {
     pub async fn run(mut self, mut inbox: mpsc::Receiver<Input>) {
         let mut inputs = Vec::new();
         while inbox.recv_many(&mut inputs, MESSAGES_MAX).await > 0 {
+            let began = tokio::time::Instant::now();
             let _memory: Vec<_> = inputs.iter_mut().filter_map(|input| input.memory.take()).collect();
             inputs.dedup_by(|next, before| plan::merge(&mut before.message, &mut next.message));
             for input in inputs.drain(..) {
@@ -105,6 +106,9 @@ impl Follower {
                 if self.take(input).await.is_err() {
                     return;
                 }
+            }
+            if !self.etcd.settings.serves {
+                tokio::time::sleep_until(began + self.etcd.peers.timeouts().linger()).await;
             }
         }
     }

@@ -100,7 +100,8 @@ impl Etcd {
             let bytes = timeout(limit, next_bytes(&mut body)).await??.context("the peer ended the stream")?;
             link.received.inc_by(bytes.len() as u64);
             frames.push(&bytes);
-            while let Some(message) = frames.pop()? {
+            // The leader would send a bad frame again and again.
+            while let Some(message) = frames.pop().unwrap_or_else(|error| stop(&error)) {
                 self.receive(message, release).await;
             }
         }

@@ -3,6 +3,7 @@
 //! `/members/hashkv` is not among them. So etcd cannot raise the alarm CORRUPT for this member.
 
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -24,15 +25,23 @@ use crate::config::help::QUORATE_VERSION;
 use crate::net::http::{plain_error, respond};
 use crate::observe::repeats::Repeats;
 use crate::raft::peer::connection_errors::OTHER_CLUSTER;
-use crate::raft::peer::http::{CLUSTER_ID, PROGRAM};
+use crate::raft::peer::http::{CLUSTER_ID, EtcdRoutes, PROGRAM};
 
-impl Etcd {
-    /// Whether [`Etcd::answer`] serves this path.
-    pub(in crate::raft) fn serves(path: &str) -> bool {
+impl EtcdRoutes for Etcd {
+    fn serves(&self, path: &str) -> bool {
         matches!(path, "/version" | "/raft" | "/raft/snapshot") || path.starts_with("/raft/stream/")
     }
 
-    pub(in crate::raft) async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    fn answer(
+        &self,
+        request: Request<Incoming>,
+    ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
+        Box::pin(self.check_and_route(request))
+    }
+}
+
+impl Etcd {
+    async fn check_and_route(&self, request: Request<Incoming>) -> Response<Body> {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(10));
         if request.uri().path() == "/version" {
             return self.version();

@@ -11,14 +11,15 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use datadir::Member;
 use http::header::{HeaderName, HeaderValue};
-use http::{Method, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use proto::etcdserverpb as pb;
+use tonic::body::Body;
 
 use crate::base::clock;
 use crate::config::help::QUORATE_VERSION;
 use crate::net::http::{plain_error, respond, version_body};
-use crate::raft::etcd::Etcd;
 
 /// The header that names the cluster in hexadecimal.
 pub const CLUSTER_ID: &str = "x-etcd-cluster-id";
@@ -54,8 +55,8 @@ pub trait Cluster: Send + Sync + 'static {
     fn is_unused(&self) -> bool {
         false
     }
-    /// The cluster of etcd that the member follows.
-    fn etcd(&self) -> Option<&Etcd> {
+    /// `None` unless the member follows etcd.
+    fn etcd(&self) -> Option<&dyn EtcdRoutes> {
         None
     }
 
@@ -63,6 +64,15 @@ pub trait Cluster: Send + Sync + 'static {
     fn adoption(&self) -> Option<String> {
         None
     }
+}
+
+/// The paths of etcd's peer protocol.
+pub trait EtcdRoutes: Sync {
+    /// Whether the path is one of them.
+    fn serves(&self, path: &str) -> bool;
+    /// Answers a request for such a path.
+    fn answer(&self, request: Request<Incoming>)
+    -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>>;
 }
 
 /// Converts a member to the format of [`MEMBERS`].
@@ -102,8 +112,8 @@ impl PeerHttp {
     }
 
     /// The adapter, if the member follows etcd and the path belongs to etcd's protocol.
-    pub(super) fn etcd_for(&self, path: &str) -> Option<&Etcd> {
-        self.cluster.get()?.etcd().filter(|_| Etcd::serves(path))
+    pub(super) fn etcd_for(&self, path: &str) -> Option<&dyn EtcdRoutes> {
+        self.cluster.get()?.etcd().filter(|etcd| etcd.serves(path))
     }
 
     fn founding(&self) -> Option<u64> {

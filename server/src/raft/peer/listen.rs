@@ -343,7 +343,7 @@ async fn answer<G: Grpc>(
         return Ok(redirect.map(Body::new));
     }
     if let Some(etcd) = http.etcd_for(request.uri().path()) {
-        return Ok(Box::pin(etcd.answer(request)).await);
+        return Ok(etcd.answer(request).await);
     }
     Ok(http.handle(request.method(), request.uri().path()).await.map(Body::new))
 }

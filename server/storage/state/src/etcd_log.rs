@@ -25,10 +25,14 @@ use snapshot::schema::{Member, member_id};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Uncertain {
     /// The bytes have no known meaning.
-    #[error("this release cannot decode the entry; use a Quorate that knows this etcd")]
+    #[error(
+        "this member cannot decode the entry: it has an unknown request, a name that is not UTF-8, or 50 nested transactions"
+    )]
     Unknown,
     /// The entry changes the v2 store.
-    #[error("etcd has data of the v2 API ({0:?}), which Quorate does not store; move it to the v3 API")]
+    #[error(
+        "a client writes data of the v2 API ({0:?}), which Quorate does not store; move that client to the v3 API"
+    )]
     V2(String),
     /// The entry has a password instead of its hash.
     #[error(

@@ -269,10 +269,13 @@ impl Member {
         }
         self.silent_peers =
             health.silent_peers.iter().map(|peer| (peer.member_id, peer.seconds as f64)).collect();
-        self.round_trip = (health.round_trip_nanos > 0).then(|| health.round_trip_nanos as f64 / 1e9);
+        // The links and flags of a learner must not decide about those of etcd.
+        let counts = health.following.is_none();
+        self.round_trip =
+            (counts && health.round_trip_nanos > 0).then(|| health.round_trip_nanos as f64 / 1e9);
         let flags =
             Flags { heartbeat_ms: health.heartbeat_interval_ms, election_ms: health.election_timeout_ms };
-        self.flags = (flags.election_ms > 0).then_some(flags);
+        self.flags = (counts && flags.election_ms > 0).then_some(flags);
         self.certificates = health.certificates.iter().map(Certificate::from).collect();
         let since_snapshot = now - health.snapshot_unix_seconds as f64;
         self.seconds_without_snapshot = Some(since_snapshot.clamp(0.0, running));

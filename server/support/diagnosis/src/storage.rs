@@ -34,9 +34,13 @@ fn used(member: &Member, status: &StatusResponse) -> i64 {
     if member.needs_defrag { status.db_size } else { status.db_size_in_use }
 }
 
-/// The percentage of its quota that a member uses. `None`: unknown, or there is no quota.
+/// The percentage of its quota that a member uses. `None`: unknown, or no quota of the member can stop the cluster.
 fn percent(member: &Member) -> Option<i64> {
-    let status = member.status.as_ref().ok().filter(|status| status.db_size_quota > 0)?;
+    let status = member
+        .status
+        .as_ref()
+        .ok()
+        .filter(|status| status.db_size_quota > 0 && member.following.is_none())?;
     Some(used(member, status).saturating_mul(100) / status.db_size_quota)
 }
 
