@@ -78,7 +78,7 @@ pub fn advice(refusal: &str) -> &'static str {
             "the history up to this revision is deleted: use a later revision"
         }
         "etcdserver: rpc not supported for learner" => {
-            "this member is a learner: use the endpoint of a voting member; there, `etcdctl doctor` prints the command that promotes the learner"
+            "this member is a learner: use the endpoint of a voting member; there, `etcdctl doctor` says whether to promote the learner; a learner of Quorate serves all calls with --serve-as-learner"
         }
         _ => "",
     }
