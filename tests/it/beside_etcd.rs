@@ -146,6 +146,38 @@ async fn a_quiet_learner_reports_and_archives_without_entries_of_its_own() -> Re
     cluster.finish().await
 }
 
+/// Regression test: etcd read its whole database for a hash, and applied no writes meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_database_is_hashed_by_etcd_only_while_nobody_writes() -> Result<()> {
+    const SAME: &str = "has the same data as etcd";
+    let Some(shape) = etcds(1) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape).await?;
+    let mut etcd = cluster.client(0);
+    etcd.put("large", vec![0; 200_000]).await?;
+    cluster.add_learner(Program::ours(), &["--data-check-rate=1KiB"]).await?;
+    cluster[1].start_again().await?;
+    for round in 0.. {
+        if cluster[1].log().contains(SAME) {
+            break;
+        }
+        ensure!(round < 40, "no comparison");
+        etcd.put("k", "superseded").await?;
+        let revision = etcd.put("k", "kept").await?.revision;
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        etcd.kv.compact(pb::CompactionRequest { revision, physical: true }).await?;
+    }
+    let hashes = |cluster: &Cluster| cluster[0].metric("etcd_mvcc_hash_rev_duration_seconds_count");
+    ensure!(hashes(&cluster)? == 0.0);
+    // A start ends the pause after a comparison.
+    cluster[1].kill().await?;
+    cluster[1].start_again().await?;
+    eventually("a hash without writes", || async {
+        ensure!(hashes(&cluster)? > 0.0);
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_promoted_learner_says_so_and_can_be_removed() -> Result<()> {
     let Some(shape) = etcds(1) else { return Ok(()) };
@@ -154,6 +186,16 @@ async fn a_promoted_learner_says_so_and_can_be_removed() -> Result<()> {
     let promote =
         async |via| cluster.client(via).cluster.member_promote(pb::MemberPromoteRequest { id }).await;
     ensure!(promote(1).await.unwrap_err().message().contains("cannot vote yet"));
+    let ctl = |args: &str| {
+        let mut command = Command::new(Program::etcdctl());
+        command.args(args.split(' ')).args(["--user=root:pw", "--endpoints", &cluster[0].client_url()]);
+        tokio::task::block_in_place(|| command.output())
+    };
+    for step in ["user add root:pw", "auth enable", "auth disable"] {
+        ensure!(ctl(step)?.status.success(), "{step}");
+        let refusal = ctl(&format!("member promote {id:x}"))?;
+        ensure!(String::from_utf8_lossy(&refusal.stderr).contains("cannot vote beside etcd"), "{refusal:?}");
+    }
     eventually("a promotion", || async { Ok(promote(0).await?) }).await?;
     cluster[1].logs("cannot vote beside etcd yet").await?;
     ensure!(examine(&cluster[0].client_url(), &[])?.troubles()?.contains(&"fault vote m1".to_owned()));

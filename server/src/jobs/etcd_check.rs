@@ -1,10 +1,12 @@
 //! On a member that follows etcd: compares the keys and the members with etcd's, and reports a promotion.
 //!
 //! etcd reads its whole database for a hash, and applies no writes meanwhile. So the pause grows with the database, the
-//! followers take turns, and the leader is asked only if they disagree or do not answer.
+//! followers take turns, and the leader is asked only if they disagree or do not answer. A large database waits for its [`chance`].
 //!
 //! A difference ends only this member. It must show several times in a row, and with each voter that answers: a single
 //! member of etcd can be behind, or be wrong itself.
+
+mod chance;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use proto::etcdserverpb as pb;
+use state::HashKv;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
@@ -26,6 +29,8 @@ use crate::raft::etcd::Etcd;
 
 /// The shortest pause between two comparisons.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// A database that needs a longer pause is large.
+const PAUSE_OF_LARGE: Duration = Duration::from_secs(64);
 /// The time for a hash of etcd's. It is enough for 8 GB from a disk that reads 15 MB in a second.
 const HASH_TIME_MAX: Duration = Duration::from_secs(600);
 /// A difference or a failure counts only after this many others in a row.
@@ -60,12 +65,17 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
             sleep(PAUSE_MIN / 4).await;
             continue;
         }
-        turn += 1;
-        let (voter, applied) = (voters[turn % voters.len()], node.status().applied);
         let mut pause = Duration::from_secs(node.reader().bytes_in_use().unsigned_abs() / rate.max(1));
+        // Only new hashes confirm a difference: the stored one follows other rules if no key is left.
+        let stored =
+            if pause > PAUSE_OF_LARGE && differences == 0 { chance::stored_hash(node).await } else { None };
+        turn += 1;
+        // A follower may not have applied the last compaction.
+        let voter = if stored.is_some() { node.status().leader } else { voters[turn % voters.len()] };
+        let applied = node.status().applied;
         // etcd answers from its memory for a revision to which it has compacted. That can be 0, or the current one.
         let revision = if failures % 2 == 0 { 0 } else { node.revision() };
-        let result = compare(node, etcd, voter, revision).await;
+        let result = compare(node, etcd, voter, revision, stored).await;
         failures = if result.is_err() { failures + 1 } else { 0 };
         match result {
             Ok(Ok(revision)) => {
@@ -134,14 +144,28 @@ async fn other_settings(node: &Node, etcd: &Etcd) -> anyhow::Result<Option<Strin
 }
 
 /// Returns the revision at which the data is the same, or the difference. Revision 0 is the voter's current one.
-async fn compare(node: &Node, etcd: &Etcd, voter: u64, revision: i64) -> anyhow::Result<Result<i64, String>> {
+/// `stored` replaces the revision, and this member's hash.
+async fn compare(
+    node: &Node,
+    etcd: &Etcd,
+    voter: u64,
+    revision: i64,
+    stored: Option<HashKv>,
+) -> anyhow::Result<Result<i64, String>> {
     if let Some(difference) = other_settings(node, etcd).await? {
         return Ok(Err(difference));
     }
+    let revision = stored.as_ref().map_or(revision, |own| own.hash_revision);
     let theirs = timeout(HASH_TIME_MAX, etcd.hash(voter, revision)).await??;
     let revision = theirs.hash_revision;
     if node.linearizable_view().await?.revision() >= revision {
-        let own = calls::hash_kv(node, pb::HashKvRequest { revision }).await.context("this member's hash")?;
+        let own = match stored {
+            Some(own) => own,
+            None => node
+                .read_whole(move |reader| reader.hash_kv(revision))
+                .await?
+                .context("this member's hash")?,
+        };
         ensure!(own.compact_revision == theirs.compact_revision, "a compaction came in between");
         if own.hash == theirs.hash {
             return Ok(Ok(revision));

@@ -59,8 +59,11 @@ async fn an_entry_that_etcd_lacks_stops_only_the_learner() -> Result<()> {
         cluster[0].start_again().await?;
         cluster[0].connect().await?.put("k", "v").await?;
         fails_with(&mut cluster[1], cause).await?;
-        cluster[1].spawn()?;
-        fails_with(&mut cluster[1], cause).await?;
+        // The other entries can stop the member before they are on its disk. etcd then sends its own.
+        if cause.starts_with("differs") {
+            cluster[1].spawn()?;
+            fails_with(&mut cluster[1], cause).await?;
+        }
         cluster[0].connect().await?.put("k", "no alarm").await?;
         cluster.finish().await
     };

@@ -109,6 +109,8 @@ impl Etcd {
 
     async fn probe(&self, link: &Arc<Link>) {
         let timeouts = self.peers.timeouts();
+        // The last time when the peer was connected, or did not run.
+        let mut in_order = Instant::now();
         loop {
             let url = link.url();
             let answer =
@@ -118,10 +120,11 @@ impl Etcd {
                 Ok(answer) => link.probed.lock().record(*answer),
                 Err(status) => self.peers.failed(link, ConnectionKind::Control, status),
             }
+            if answer.is_err() || self.outbox.reaches(link.id) {
+                in_order = Instant::now();
+            }
             self.peers.record_probe(link, url, answer);
-            let is_known =
-                link.probed.lock().active_since.is_some_and(|since| since.elapsed() > timeouts.request());
-            if is_known && !self.outbox.reaches(link.id) && LOGGED.allow(&link.name()) {
+            if in_order.elapsed() > timeouts.request() && LOGGED.allow(&link.name()) {
                 warn!(
                     remote_peer_id = link.name(),
                     "a peer runs, but does not connect to this member: check this member's peer URL in `etcdctl member list`, its --listen-peer-urls and its certificate"

@@ -31,7 +31,7 @@ pub enum Uncertain {
     Unknown,
     /// The entry changes the v2 store.
     #[error(
-        "a client writes data of the v2 API ({0:?}), which Quorate does not store; move that client to the v3 API"
+        "a client writes data of the v2 API ({0:?}), which Quorate does not store; move that client to the v3 API, and delete its v2 keys"
     )]
     V2(String),
     /// The entry has a password instead of its hash.

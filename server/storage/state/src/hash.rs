@@ -79,6 +79,16 @@ pub(crate) fn kv(view: &View, revision: i64) -> Result<Result<HashKv, Refusal>, 
     Ok(Ok(HashKv { hash: crc, compact_revision: compacted, hash_revision: revision, current }))
 }
 
+impl View {
+    /// [`Reader::hash_kv`](crate::Reader::hash_kv) of this view, also after a later compaction.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn hash_kv(&self, revision: i64) -> Result<Result<HashKv, Refusal>, Fault> {
+        kv(self, revision)
+    }
+}
+
 /// A record: its revision, whether it is a delete, and its encoded form.
 type Row = (Revision, bool, Bytes);
 

@@ -26,7 +26,10 @@ fn describe(member: &Member, following: &Following, now: i64) -> Finding {
         return Finding::fault("vote", fact, advice).run([&format!("etcdctl member remove {:x}", member.id)]);
     }
     let (data, when) = match same_revision {
-        0 => ("it has not compared its data yet".to_owned(), String::new()),
+        0 => (
+            "it has not compared its data yet".to_owned(),
+            "A large database waits for two compactions, or a pause of the writes. ".to_owned(),
+        ),
         revision => {
             let age = time(now.saturating_sub(same_unix_seconds.cast_signed()).max(0) as f64);
             (format!("same data at revision {revision}"), format!("It compared the hashes {age} ago. "))
