@@ -61,7 +61,8 @@ pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -
     let mut options = Options::new(program.clone()).arg(format!("--quota-backend-bytes={}", 1_u64 << 40));
     let mut resident_max = u64::MAX;
     if scenario == Scenario::Unruly && program.is_ours() {
-        (options, resident_max) = (options.arg(unruly::MEMORY_FLAG), unruly::RESIDENT_MAX);
+        (options, resident_max) =
+            (options.arg(unruly::MEMORY_FLAG).arg(unruly::RATE_FLAG), unruly::RESIDENT_MAX);
     }
     let mut member = Member::prepare(options)?;
     let disk = match scenario {

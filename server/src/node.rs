@@ -26,6 +26,7 @@ mod leadership;
 pub mod lessor;
 pub mod long_read;
 mod older_members;
+mod pace;
 pub mod peer_service;
 mod pool;
 mod prefix_limits;
@@ -97,6 +98,8 @@ pub struct Settings {
     pub prefixes: Prefixes,
     /// The memory for open requests and their responses, in bytes.
     pub request_memory: usize,
+    /// The bytes per second for long writes beside short ones. 0: no limit.
+    pub long_write_rate: u64,
     /// Whether the leader regularly writes the remaining times of long leases to the log.
     pub lease_checkpoint: bool,
     /// Requests that take longer are logged; zero logs none.
@@ -296,6 +299,9 @@ impl Node {
     /// When the state machine refuses the command, the command is too large, or this member cannot serve the request
     /// now.
     pub async fn propose(&self, command: Encoded) -> Result<Applied, Failure> {
+        if let Some(turn) = self.connection.write_turn(command.size(), self.settings().long_write_rate) {
+            turn.await;
+        }
         let status = self.status();
         if status.committed > status.applied + APPLY_BACKLOG_MAX {
             return Err(Unavailable::TooManyRequests.into());

@@ -266,3 +266,17 @@ async fn slow_requests_are_explained_once_in_a_second() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_write_waits_for_its_rate_and_short_ones_pass_it() -> Result<()> {
+    // The second long write would begin after 17 minutes.
+    let member = Member::start_with(Options::new(program()).arg("--long-write-rate=1KiB")).await?;
+    let (bulk, modest) = (member.connect().await?, member.connect().await?);
+    modest.put("short", "v").await?;
+    let revision = bulk.put("long", vec![0; 1 << 20]).await?.revision;
+    modest.put("short", "v").await?;
+    let mut waiting = Box::pin(bulk.put("long", vec![0; 1 << 20]));
+    ensure!(timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    ensure!(modest.put("short", "v").await?.revision == revision + 2);
+    Ok(())
+}

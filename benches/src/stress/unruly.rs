@@ -20,6 +20,8 @@ use super::{Background, Recorder, quiet};
 pub(super) const MEMORY_FLAG: &str = "--request-memory=268435456";
 /// The cap on Quorate's resident memory: this limit, the default `--memory-budget`, and 128 MiB.
 pub(super) const RESIDENT_MAX: u64 = (256 + 256 + 128) << 20;
+/// Quorate's rate for long writes in this scenario.
+pub(super) const RATE_FLAG: &str = "--long-write-rate=32MiB";
 const FLOOD: Duration = Duration::from_secs(30);
 const CONNECTIONS: u64 = 12;
 /// The longest life of a connection.

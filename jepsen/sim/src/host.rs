@@ -261,6 +261,7 @@ impl Host {
             quota_bytes: -1,
             prefixes: Prefixes::default(),
             request_memory: usize::MAX,
+            long_write_rate: 0,
             lease_checkpoint: common.plan.lease_checkpoint,
             slow_request: Duration::ZERO,
             strict_reconfig: false,

@@ -68,8 +68,11 @@ pub fn prefix_quotas(text: &str) -> Result<Vec<(String, i64)>, String> {
 
 /// Warnings about limits that are allowed, but probably mistyped.
 pub fn doubtful_limits(flags: &Flags, prefix_quotas: &[(String, i64)]) -> Vec<Note> {
-    let sizes =
-        [("--request-memory", flags.request_memory.0), ("--memory-budget", flags.memory_budget.0 as i64)];
+    let sizes = [
+        ("--request-memory", flags.request_memory.0),
+        ("--memory-budget", flags.memory_budget.0 as i64),
+        ("--long-write-rate", flags.long_write_rate.0 as i64),
+    ];
     let tiny = sizes.into_iter().filter(|(_, bytes)| (1..1 << 20).contains(bytes)).map(|(flag, bytes)| {
         Note::warning(
             "a size without a unit is in bytes: write, for example, 512MiB",
@@ -159,6 +162,6 @@ mod tests {
         };
         assert_eq!(warnings("--prefix-quotas=/a/=1kB,/b/=1kB --request-memory=512MiB"), 0);
         assert_eq!(warnings("--prefix-quotas=/a/=1kB;/b/=1kB"), 1);
-        assert_eq!(warnings("--request-memory=512 --memory-budget=512"), 2);
+        assert_eq!(warnings("--request-memory=512 --memory-budget=512 --long-write-rate=32"), 3);
     }
 }

@@ -369,6 +369,9 @@ flags! {
         /// Memory for open requests and their responses, such as 1GiB (0: a quarter of the machine's or container's
         /// memory, negative: no limit). Further requests wait.
         request_memory: Size<i64> = "0",
+        /// Bytes per second for all writes above 256 KiB, such as 32MiB, while other connections to this member send shorter
+        /// ones (0: no limit).
+        long_write_rate: Size<u64> = "0",
     }
     "Unsafe" {
         /// Continue with only this member and its data. All other members are removed.

@@ -4,7 +4,7 @@ use super::flags::{ALIASES, Alias, FLAGS, Flag, IGNORED, find};
 use super::gates::Gate;
 
 /// The flags that etcd lacks. An integration test compares their section of the page with etcd's help.
-const OWN: [&str; 16] = [
+const OWN: [&str; 17] = [
     "adopt",
     "archive",
     "archive-base-interval",
@@ -17,6 +17,7 @@ const OWN: [&str; 16] = [
     "data-check-rate",
     "db-marker",
     "enable-ui",
+    "long-write-rate",
     "memory-budget",
     "prefix-quotas",
     "request-memory",

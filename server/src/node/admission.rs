@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 
+use super::pace::Pace;
 use super::pool::{Demand, Gauges, Permit, Pool};
 use super::{Invalid, Node, long_read};
 use crate::node::auth::Passwords;
@@ -77,6 +78,7 @@ pub(super) struct Pools {
     memory: [Arc<Pool>; CLASSES.len()],
     snapshots: Arc<Pool>,
     passwords: Arc<Pool>,
+    pace: Pace,
 }
 
 impl Pools {
@@ -90,7 +92,7 @@ impl Pools {
         });
         let (snapshots, passwords) =
             (Pool::of_threads(SNAPSHOTS_MAX), Pool::of_threads(Passwords::threads()));
-        Arc::new(Self { memory, snapshots, passwords })
+        Arc::new(Self { memory, snapshots, passwords, pace: Pace::default() })
     }
 
     fn of(&self, class: Class) -> &Arc<Pool> {
@@ -119,6 +121,8 @@ pub struct Connection {
     pieces: Arc<Semaphore>,
     /// As many turns for responses whose size is unknown until they are made.
     unknown: Semaphore,
+    /// Held by the one long write that waits in the queue of all connections. So the connections take turns.
+    long_write: tokio::sync::Mutex<()>,
     /// The threads for long reads of the thread that serves this connection.
     readers: Arc<Pool>,
 }
@@ -152,6 +156,7 @@ impl Connection {
             received: AtomicUsize::new(0),
             pieces: Arc::new(Semaphore::new(PIECES_MAX)),
             unknown: Semaphore::new(PIECES_MAX),
+            long_write: tokio::sync::Mutex::default(),
             readers,
         })
     }
@@ -212,6 +217,16 @@ impl Connection {
     /// booked. So only a few of them can exceed their estimates.
     pub async fn unknown_size_turn(&self) -> SemaphorePermit<'_> {
         self.unknown.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// The wait until a write of this many bytes may be proposed. `None`: it is short, or the rate is 0.
+    pub(super) fn write_turn(&self, bytes: usize, rate: u64) -> Option<impl Future<Output = ()>> {
+        let waiting = async move {
+            let _first = self.long_write.lock().await;
+            self.pools.pace.wait(self.id, Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
+        };
+        // Boxed, so that the future of a short request stays small.
+        (rate > 0 && self.pools.pace.is_long(self.id, bytes)).then(|| Box::pin(waiting))
     }
 
     /// Waits until a snapshot stream may start its thread.

@@ -98,6 +98,7 @@ impl TestMember {
             quota_bytes: -1,
             prefixes: Prefixes::default(),
             request_memory: usize::MAX,
+            long_write_rate: 0,
             lease_checkpoint: false,
             slow_request: Duration::ZERO,
             strict_reconfig: true,

@@ -129,6 +129,7 @@ pub(super) fn start_node(
         quota_bytes: config.quota_bytes,
         prefixes,
         request_memory: config.request_memory,
+        long_write_rate: flags.long_write_rate.0,
         lease_checkpoint: config.feature(Gate::LeaseCheckpoint),
         slow_request: flags.warning_unary_request_duration.get(),
         strict_reconfig: flags.strict_reconfig_check,
