@@ -1,7 +1,8 @@
 //! On a member that follows etcd: compares the keys and the members with etcd's, and reports a promotion.
 //!
 //! etcd reads its whole database for a hash, and applies no writes meanwhile. So the pause grows with the database, the
-//! followers take turns, and the leader is asked only if they disagree or do not answer. A large database waits for its [`chance`].
+//! followers take turns, and the leader is asked only if they disagree or do not answer. `chance.rs` spares etcd
+//! this work for a large database.
 //!
 //! A difference ends only this member. It must show several times in a row, and with each voter that answers: a single
 //! member of etcd can be behind, or be wrong itself.
