@@ -31,7 +31,7 @@ pub struct Shape {
     pub clocks: bool,
     /// The most files that a member may have open; by default the limit of this process.
     pub open_files: Option<u64>,
-    /// Whether clients need a certificate. [`Cluster::client`] has one of the user `root`: so it still has all rights
+    /// Whether clients need a certificate. `Cluster::client` has one of the user `root`: so it still has all rights
     /// when a test enables authentication.
     pub certificates: bool,
 }
