@@ -54,7 +54,7 @@ impl Outbox {
         })
     }
 
-    /// Whether the member has a stream.
+    /// True if this peer has opened its stream, so that it can receive messages.
     pub fn reaches(&self, to: u64) -> bool {
         self.streams.lock().get(&to).is_some_and(|queues| !queues.messages.is_closed())
     }

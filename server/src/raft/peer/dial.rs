@@ -226,7 +226,7 @@ impl Dialer {
     /// Opens a connection for HTTP/1.1.
     ///
     /// # Errors
-    /// Those of [`Dialer::connect`], and when it takes too long.
+    /// When the connection fails or times out.
     pub async fn connect_http1(&self, url: &Url) -> io::Result<Stream> {
         let connected = timeout(self.timeouts.connect, self.connect(url, Protocol::Http1)).await;
         connected.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))?

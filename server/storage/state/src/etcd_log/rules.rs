@@ -18,7 +18,7 @@ pub(crate) fn drops_ranges(entry: &EtcdEntry) -> bool {
     entry.minor < 7
 }
 
-/// Whether the rights for nested transactions count, and those for the lease and the old value of a put in one.
+/// True if this release checks permissions in nested transactions, and for the lease and `prev_kv` of a transaction's put.
 pub(crate) fn checks_all_rights(entry: &EtcdEntry) -> bool {
     matches!((entry.minor, entry.patch), (5, 30..) | (6, 11..) | (7.., _))
 }
