@@ -3,7 +3,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -68,6 +68,8 @@ fn a_signal_before_the_response_leaves_no_key() {
     for args in [["lock", "waiting"].as_slice(), &["elect", "waiting", "me"]] {
         let mut child: Child = tool(silent_after(b"waiting/", port), &["--command-timeout=1s"])
             .args(args)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
             .spawn()
             .expect("the tool");
         wait_until("the tool creates its key", || {
