@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quorate/insight.proto",
         "quorate/peer.proto",
         "quorate/quota.proto",
+        "quorate/adoption.proto",
         "grpc/health.proto",
         "opentelemetry/otlp.proto",
         "pprof/profile.proto",

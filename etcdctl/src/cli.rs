@@ -78,6 +78,9 @@ enum Maintenance {
     Downgrade(verb::downgrade::Group),
     /// Shows the health, status and history hash of members
     Endpoint(verb::endpoint::Group),
+    /// Ends a move from etcd, and closes the way back
+    #[command(long_about = verb::finish_adoption::ABOUT)]
+    FinishAdoption(verb::finish_adoption::FinishAdoption),
     /// Lists and changes the members of the cluster
     Member(verb::member::Group),
     /// Transfers the leadership to another member
@@ -167,6 +170,7 @@ pub async fn run(args: Vec<OsString>) -> Result<(), Failure> {
         Verb::Maintenance(Maintenance::Endpoint(verb)) => verb.run(globals).await,
         Verb::Maintenance(Maintenance::Member(verb)) => verb.run(globals).await,
         Verb::Maintenance(Maintenance::MoveLeader(verb)) => verb.run(globals).await,
+        Verb::Maintenance(Maintenance::FinishAdoption(verb)) => verb.run(globals).await,
         Verb::Maintenance(Maintenance::Quota(verb)) => verb.run(globals).await,
         Verb::Maintenance(Maintenance::Snapshot(verb)) => verb.run(globals).await,
         Verb::Concurrency(Concurrency::Elect(verb)) => verb.run(globals).await,

@@ -28,9 +28,13 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::insight::adoption_client::AdoptionClient;
 use proto::insight::insight_client::InsightClient;
 use proto::insight::quota_client::QuotaClient;
-use proto::insight::{SampleRequest, SampleResponse, SetQuotaRequest, SetQuotaResponse};
+use proto::insight::{
+    FinishAdoptionRequest, FinishAdoptionResponse, SampleRequest, SampleResponse, SetQuotaRequest,
+    SetQuotaResponse,
+};
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
@@ -100,6 +104,7 @@ services!(
     lease: LeaseClient,
     maintenance: MaintenanceClient,
     quota: QuotaClient,
+    adoption: AdoptionClient,
     watch: WatchClient
 );
 
@@ -298,6 +303,18 @@ impl Client {
         };
         let status = self.unary(deadline, Retry::Never, pb::StatusRequest {}, call).await;
         status.is_err_and(|error| error.says("etcdserver: no leader"))
+    }
+
+    /// Ends a move from etcd. Only Quorate's server implements this call.
+    pub async fn finish_adoption(
+        &self,
+        deadline: Option<Instant>,
+        request: FinishAdoptionRequest,
+    ) -> Result<FinishAdoptionResponse, CallError> {
+        self.unary(deadline, Retry::Never, request, |connection: Connection, request| async move {
+            connection.adoption().finish_adoption(request).await
+        })
+        .await
     }
 
     /// Sets the storage quota of all members. Only Quorate's server implements this call.

@@ -11,6 +11,7 @@ pub mod doctor;
 pub mod downgrade;
 pub mod elect;
 pub mod endpoint;
+pub mod finish_adoption;
 pub mod get;
 pub mod lease;
 pub mod lock;

@@ -12,6 +12,7 @@
 mod access;
 mod conditions;
 mod members;
+mod mixed;
 mod shape;
 mod site;
 
@@ -75,6 +76,8 @@ pub struct Cluster {
     program: Program,
     /// The member that stays a learner.
     learner: Option<usize>,
+    /// The server that replaces some members of etcd.
+    mixed: Option<Program>,
     /// Whether each member should be running.
     wanted: Vec<bool>,
     /// Whether each member is part of the cluster.
@@ -127,6 +130,7 @@ impl Cluster {
             network,
             program: shape.program,
             learner: None,
+            mixed: shape.mixed,
             wanted,
             belongs,
             deaths: Vec::new(),
@@ -146,6 +150,9 @@ impl Cluster {
             cluster.inner[at].ready().await?;
         }
         cluster.inner.ready().await?;
+        if cluster.is_mixed() {
+            cluster.mix(shape.seed).await?;
+        }
         if let Some(program) = shape.learner {
             cluster.start_learner(program).await?;
         }

@@ -74,6 +74,9 @@ struct Common {
     /// The Quorate server of one more member, which stays a learner and serves clients.
     #[arg(long, value_name = "PATH")]
     learner: Option<PathBuf>,
+    /// The Quorate server that replaces some members of --real-etcd. Its `etcdutl` must be beside it.
+    #[arg(long, value_name = "PATH", requires = "real_etcd")]
+    mixed: Option<PathBuf>,
     /// Number of clients; each sends one request at a time.
     #[arg(long, default_value_t = 8)]
     clients: u32,
@@ -256,6 +259,7 @@ impl Common {
             "--rate, --clients and --members must be above 0"
         );
         ensure!(self.patience > 0.0, "--patience must be above 0");
+        let ours = |path: &PathBuf| std::fs::canonicalize(path).map(|path| Program::at(path, true));
         Ok(Settings {
             workload: workload.to_owned(),
             nemesis: nemesis.to_owned(),
@@ -263,13 +267,8 @@ impl Common {
             time: Duration::from_secs(seconds),
             members: self.members,
             program: self.server.program()?,
-            learner: self
-                .learner
-                .as_ref()
-                .map(std::fs::canonicalize)
-                .transpose()
-                .context("--learner")?
-                .map(|path| Program::at(path, true)),
+            learner: self.learner.as_ref().map(ours).transpose().context("--learner")?,
+            mixed: self.mixed.as_ref().map(ours).transpose().context("--mixed")?,
             load: Load {
                 clients: self.clients,
                 rate: self.rate,

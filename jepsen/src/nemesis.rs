@@ -21,6 +21,7 @@ mod partial;
 mod partition;
 mod pause;
 mod registry;
+mod replace;
 mod slow;
 mod slow_sync;
 mod snapshot;

@@ -56,6 +56,8 @@ pub struct Settings {
     pub program: Program,
     /// The server of one more member, which stays a learner.
     pub learner: Option<Program>,
+    /// The server that replaces some members of etcd.
+    pub mixed: Option<Program>,
     /// Number and rate of the clients.
     pub load: Load,
     /// Additional flags for every member.
@@ -118,6 +120,9 @@ impl Settings {
         option(program, self.program.path().display().to_string());
         if let Some(learner) = &self.learner {
             option("--learner", learner.path().display().to_string());
+        }
+        if let Some(mixed) = &self.mixed {
+            option("--mixed", mixed.path().display().to_string());
         }
         if let Some(mutant) = self.mutant {
             option("--mutant", mutant.name().to_owned());
@@ -252,6 +257,7 @@ impl Settings {
         shape.seed = rand::RngExt::random(rng);
         shape.loopback = self.loopback;
         shape.learner.clone_from(&self.learner);
+        shape.mixed.clone_from(&self.mixed);
         // Watchers that ask for progress then get enough notifications to check.
         shape.args.push("--watch-progress-notify-interval=1s".to_owned());
         shape.args.extend(self.flags.iter().cloned());

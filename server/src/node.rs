@@ -11,6 +11,7 @@
 
 mod access;
 pub mod admission;
+pub mod adoption;
 pub mod auth;
 mod beside_etcd;
 pub mod calls;
@@ -323,7 +324,7 @@ impl Node {
         let command = command.into_bytes();
         let raft = &self.shared.raft;
         if let Some(etcd) = raft.etcd() {
-            return Box::pin(self.submit_to_etcd(etcd, command)).await;
+            return Box::pin(self.submit_to_etcd(etcd, command, None)).await;
         }
         self.applied(ask(raft, || raft.propose(command.clone()))).await
     }
@@ -338,6 +339,9 @@ impl Node {
             Box::pin(self.check_log_version(command.log_version())).await?;
         }
         let command = if self.auth_enabled() { command.of_member() } else { command };
+        if let Some(etcd) = self.raft().etcd() {
+            return Box::pin(self.submit_to_etcd(etcd, command.into_bytes(), Some(term))).await;
+        }
         self.applied(self.shared.raft.propose_in_term(term, command.into_bytes())).await
     }
 

@@ -158,7 +158,8 @@ async fn run_member(config: Config) -> anyhow::Result<End> {
         tasks.record_events(ui);
     }
 
-    if initialized && config.feature(Gate::InitialCorruptCheck) {
+    // Beside etcd, the regular comparison takes the place of this check.
+    if initialized && node.raft().etcd().is_none() && config.feature(Gate::InitialCorruptCheck) {
         tokio::select! {
             checked = corruption::initial(&node) => checked.context("checkInitialHashKV failed")?,
             end = signals.next() => {
@@ -202,7 +203,11 @@ fn open_directory(config: &Config) -> anyhow::Result<DataDir> {
     if config.flags.force_new_cluster {
         DataDir::forget_removal(&config.data_dir)?;
     }
-    let open = if config.flags.adopt { DataDir::open_or_adopt } else { DataDir::open };
+    let open = if config.flags.adopt || config.flags.adopt_reversibly {
+        DataDir::open_or_adopt
+    } else {
+        DataDir::open
+    };
     open(&config.data_dir, &config.wal_dir)
 }
 

@@ -95,6 +95,8 @@ pub use status::Status;
 pub use timeouts::Timeouts;
 
 type Inner = openraft::Raft<types::TypeConfig, state_machine::StateMachine>;
+/// The running openraft. Beside etcd, a new one replaces it at each change of the members.
+type Core = Arc<arc_swap::ArcSwap<Inner>>;
 
 /// The settings of a member's consensus.
 #[derive(Debug, Clone)]
@@ -137,7 +139,7 @@ pub struct RaftConfig {
     /// The last entry that the archive has; 0 for none. The log keeps the entries after it, but no more than 1 GiB. `None`:
     /// there is no archive.
     pub archived: Option<u64>,
-    /// `Some` if this member is a learner in a cluster of etcd.
+    /// `Some` if this member speaks etcd's peer protocol.
     pub etcd: Option<etcd::Settings>,
 }
 
@@ -193,18 +195,29 @@ pub struct Raft {
 /// The parts that the tasks of consensus share.
 #[derive(Clone)]
 struct Context {
-    core: Inner,
+    core: Core,
+    log: raftlog::Log,
     peers: Peers,
     status: Arc<Shared>,
     heartbeats: Arc<Heartbeats>,
-    etcd: Option<Arc<etcd::Etcd>>,
+    adapter: Option<Arc<etcd::Etcd>>,
+}
+
+impl Context {
+    fn core(&self) -> Inner {
+        Inner::clone(&self.core.load())
+    }
+
+    /// The adapter, until the adoption is finished.
+    fn etcd(&self) -> Option<&Arc<etcd::Etcd>> {
+        self.adapter.as_ref().filter(|etcd| !etcd.is_finished())
+    }
 }
 
 struct Handle {
     context: Context,
     receive: Arc<ReceiveState>,
     requests: Arc<Requests>,
-    log: raftlog::Log,
     /// Asks the raft thread to stop. The thread reports on the inner channel when it has stopped.
     stop: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
 }
@@ -221,7 +234,9 @@ impl Raft {
         reader: state::Reader,
         sink: impl ApplySink,
     ) -> anyhow::Result<Self> {
-        Self::start_machine(config, Persistent::new(state, reader), sink)
+        let mut machine = Persistent::new(state, reader);
+        machine.awaits_import = config.etcd.as_ref().is_some_and(|etcd| etcd.waiting.is_some());
+        Self::start_machine(config, machine, sink)
     }
 
     fn start_machine(
@@ -234,10 +249,10 @@ impl Raft {
             status.set_archived(archived);
         }
         let requests = Arc::new(Requests::default());
-        let start::Started { context, receive, log, stop } =
+        let start::Started { context, receive, stop } =
             start::start(config, machine, sink, status, requests.clone())?;
         let stop = Mutex::new(Some(stop));
-        let shared = Handle { context, receive, requests, log, stop };
+        let shared = Handle { context, receive, requests, stop };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -255,10 +270,10 @@ impl Raft {
         }
         let requests = Arc::new(Requests::default());
         let started = start::start_simulated(config, disk, machine, sink, status, requests.clone()).await?;
-        let (start::Started { context, receive, log, stop }, _) = started;
+        let start::Started { context, receive, stop } = started;
         let stop = Mutex::new(Some(stop));
-        let its_log = log.clone();
-        let shared = Handle { context, receive, requests, log, stop };
+        let its_log = context.log.clone();
+        let shared = Handle { context, receive, requests, stop };
         Ok((Self { shared: Arc::new(shared) }, its_log))
     }
 
@@ -266,7 +281,7 @@ impl Raft {
     #[cfg(feature = "simulation")]
     pub fn role(&self) -> (u64, bool) {
         use openraft::async_runtime::WatchReceiver;
-        let metrics = self.shared.context.core.metrics();
+        let metrics = self.shared.context.core().metrics();
         let metrics = metrics.borrow_watched();
         (metrics.current_term, metrics.state == openraft::ServerState::Leader)
     }
@@ -296,7 +311,7 @@ impl Raft {
 
     /// The cluster of etcd that this member follows. Its proposals go there, and not to [`Raft::propose`].
     pub fn etcd(&self) -> Option<&Arc<etcd::Etcd>> {
-        self.shared.context.etcd.as_ref()
+        self.shared.context.etcd()
     }
 
     /// A read index without a call of consensus. `None`: there are other members, or this one does not lead.
@@ -342,7 +357,7 @@ impl Raft {
 
     /// The ids of the members that have a vote, as far as this member knows.
     pub fn voters(&self) -> Vec<u64> {
-        self.shared.context.core.voter_ids().collect()
+        self.shared.context.core().voter_ids().collect()
     }
 
     /// The time limits that follow from the flags.
@@ -378,10 +393,11 @@ impl Raft {
     /// When the log cannot be read.
     pub async fn committed(&self, after: u64, last: u64, bytes_max: usize) -> io::Result<Vec<state::Entry>> {
         // An index in the log is lower by one than in this interface.
-        let (log, range) = (self.shared.log.clone(), after..last.min(self.status().committed));
+        let (log, range) = (self.shared.context.log.clone(), after..last.min(self.status().committed));
         let read = threads::blocking(move || log.read(range, bytes_max)).await.map_err(io::Error::other)?;
         let entries = read.map_err(raftlog::Error::into_io)?;
-        let for_archive = |entry| if self.etcd().is_some() { etcd::without_login(entry) } else { entry };
+        let for_archive =
+            |entry| if self.shared.context.adapter.is_some() { etcd::without_login(entry) } else { entry };
         entries
             .into_iter()
             .map(|entry| Ok(for_archive(codec::state_entry(codec::decode_entry(entry)?))))
@@ -427,7 +443,7 @@ impl Raft {
     /// When the other member refuses the request or cannot be reached.
     pub async fn call(&self, member: u64, method: Method, body: Bytes) -> Result<Bytes, tonic::Status> {
         let limit = self.timeouts().request();
-        let Some(etcd) = self.etcd() else {
+        let Some(etcd) = self.etcd().filter(|etcd| etcd.runs_etcd(member) != Some(false)) else {
             return self.shared.context.peers.call(member, method, body, limit).await;
         };
         let answer = Box::pin(tokio::time::timeout(limit, etcd.call(member, method, body))).await;

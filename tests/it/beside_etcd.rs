@@ -1,6 +1,10 @@
-//! A learner follows real members of etcd. `tests/releases` repeats these tests with etcd 3.5 and 3.6.
+//! Our members in one cluster with real members of etcd. `tests/releases` repeats these tests with etcd 3.5 and 3.6.
 
+mod lossy;
+mod puppet;
 mod refusals;
+mod replacing;
+mod rules;
 
 use std::process::Command;
 use std::time::Duration;
@@ -18,7 +22,7 @@ const EXIT_TIME: Duration = Duration::from_secs(60);
 /// Members of etcd that accept a change of the members at once.
 fn etcds(members: usize) -> Option<Shape> {
     let Some(etcd) = Program::etcd() else {
-        skipped("a learner beside etcd", "REAL_ETCD_BIN is not set");
+        skipped("members beside etcd", "REAL_ETCD_BIN is not set");
         return None;
     };
     let shape = Shape::new(etcd, members).arg("--strict-reconfig-check=false").arg("--snapshot-count=1000");
@@ -176,30 +180,4 @@ async fn a_large_database_is_hashed_by_etcd_only_while_nobody_writes() -> Result
         Ok(())
     })
     .await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_promoted_learner_says_so_and_can_be_removed() -> Result<()> {
-    let Some(shape) = etcds(1) else { return Ok(()) };
-    let cluster = pair(shape, &[SERVES]).await?;
-    let id = cluster.id(1).await?;
-    let promote =
-        async |via| cluster.client(via).cluster.member_promote(pb::MemberPromoteRequest { id }).await;
-    ensure!(promote(1).await.unwrap_err().message().contains("cannot vote yet"));
-    let ctl = |args: &str| {
-        let mut command = Command::new(Program::etcdctl());
-        command.args(args.split(' ')).args(["--user=root:pw", "--endpoints", &cluster[0].client_url()]);
-        tokio::task::block_in_place(|| command.output())
-    };
-    for step in ["user add root:pw", "auth enable", "auth disable"] {
-        ensure!(ctl(step)?.status.success(), "{step}");
-        let refusal = ctl(&format!("member promote {id:x}"))?;
-        ensure!(String::from_utf8_lossy(&refusal.stderr).contains("cannot vote beside etcd"), "{refusal:?}");
-    }
-    eventually("a promotion", || async { Ok(promote(0).await?) }).await?;
-    cluster[1].logs("cannot vote beside etcd yet").await?;
-    ensure!(examine(&cluster[0].client_url(), &[])?.troubles()?.contains(&"fault vote m1".to_owned()));
-    cluster.remove(id, 0).await?;
-    cluster.client(0).put("k", "v").await?;
-    Ok(())
 }

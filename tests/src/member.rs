@@ -167,6 +167,21 @@ impl Member {
         Ok(())
     }
 
+    /// Lets another program continue on the directory of this stopped member. For etcd, this runs the `etcdutl` beside ours.
+    pub fn change_program(&mut self, program: Program) -> Result<()> {
+        if self.options.program.is_ours() && !program.is_ours() {
+            let mut undo = Command::new(self.options.program.path().with_file_name("etcdutl"));
+            undo.args(["undo-adoption", "--data-dir"]).arg(self.data_dir());
+            let output =
+                undo.args(self.options.args.iter().filter(|flag| flag.starts_with("--wal-dir="))).output()?;
+            anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
+        // etcd only warns of an unknown variable.
+        self.options.env.push(("ETCD_ADOPT".to_owned(), "true".to_owned()));
+        self.options.program = program;
+        Ok(())
+    }
+
     /// Waits until the member logs that it is ready.
     pub async fn ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_MAX;

@@ -1,7 +1,6 @@
 //! `member`: lists and changes the members of the cluster.
 
 mod keep;
-mod promotion;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -228,7 +227,6 @@ async fn promote(globals: Globals, words: &[OsString]) -> Result<(), Failure> {
     let id = parse_id(words)?;
     let settings = globals.into_settings(&[])?;
     let client = Client::open(&settings).await?;
-    promotion::check(&settings, &client, id).await?;
     let reply = client.member_promote(client.deadline(), pb::MemberPromoteRequest { id }).await;
     settings.printer.print(&Reply::MemberPromote(id, &reply.map_err(Failure::general)?))
 }

@@ -9,7 +9,9 @@ use gocli::output::Format;
 use gocli::{Tool, args, completion, help, man_pages, version};
 use replies::Printer;
 
-use crate::{Settings, archive, defrag, get, hashkv, list, migrate, restore, snapshot, verify};
+use crate::{
+    Settings, archive, defrag, get, hashkv, list, migrate, restore, snapshot, undo_adoption, verify,
+};
 
 /// The description of `etcdutl` for the help texts.
 pub const TOOL: Tool = Tool { name: "etcdutl", command, groups: &[], options_hint: None };
@@ -56,6 +58,9 @@ enum Verb {
     Migrate(migrate::Migrate),
     /// Shows, checks and restores snapshot files
     Snapshot(Group),
+    /// Gives a data directory back to etcd
+    #[command(long_about = undo_adoption::ABOUT)]
+    UndoAdoption(undo_adoption::UndoAdoption),
     /// Shows the version
     Version(Words),
 }
@@ -163,6 +168,7 @@ pub fn run(args: Vec<OsString>) -> Result<(), Failure> {
             SnapshotVerb::Status(verb) => verb.run(&settings),
             SnapshotVerb::Verify(verb) => verb.run(&settings),
         },
+        Verb::UndoAdoption(verb) => verb.run(&settings),
         Verb::Version(_) => version::show(&TOOL),
     }
 }

@@ -82,7 +82,7 @@ impl std::fmt::Debug for Directory {
 }
 
 /// Waits for up to `timeout` until nobody holds the lock. Does not keep the lock: `DataDir::open` takes it.
-fn wait_until_free(lock: &Path, timeout: Option<Duration>) -> io::Result<()> {
+pub(crate) fn wait_until_free(lock: &Path, timeout: Option<Duration>) -> io::Result<()> {
     let file = match File::open(lock) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

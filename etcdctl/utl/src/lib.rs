@@ -11,6 +11,7 @@
 //! | `hashkv` | [`hashkv`] | reads |
 //! | `defrag` | [`defrag`] | rewrites a data directory |
 //! | `migrate` | [`migrate`] | reads a data directory, or converts one of etcd |
+//! | `undo-adoption` | [`undo_adoption`] | converts a data directory for etcd |
 //!
 //! Snapshot files may also be objects of an object store: their URLs are accepted beside file names ([`mod@file`]).
 //!
@@ -44,6 +45,8 @@ pub mod print;
 #[cfg(target_os = "linux")]
 pub mod restore;
 pub mod snapshot;
+#[cfg(feature = "state")]
+pub mod undo_adoption;
 pub mod verify;
 #[cfg(feature = "state")]
 mod workspace;

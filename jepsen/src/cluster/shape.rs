@@ -13,6 +13,8 @@ pub struct Shape {
     pub members: usize,
     /// The server of one more member, which stays a learner and serves clients.
     pub learner: Option<Program>,
+    /// The server that replaces some members of etcd.
+    pub mixed: Option<Program>,
     /// The seed for packet loss, delays and reordering.
     pub seed: u64,
     /// Additional flags for every member.
@@ -43,6 +45,7 @@ impl Shape {
             program,
             members,
             learner: None,
+            mixed: None,
             seed: 0,
             args: Vec::new(),
             env: Vec::new(),

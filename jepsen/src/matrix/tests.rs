@@ -95,6 +95,7 @@ impl Stage {
             mutant: None,
             control: false,
             learner: None,
+            mixed: None,
         }
     }
 

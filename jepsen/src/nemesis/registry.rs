@@ -16,6 +16,7 @@ use super::none::None;
 use super::partial::Partial;
 use super::partition::{Partition, SHAPES, Shape};
 use super::pause::Pause;
+use super::replace::Replace;
 use super::slow::{How, Slow};
 use super::slow_sync::{SlowFailover, SlowSync};
 use super::snapshot::Snapshot;
@@ -77,6 +78,7 @@ pub const NAMES: &[(&str, &str, Make)] = &[
     ("member", "members are removed and replaced; the cluster grows and shrinks", || {
         Box::new(Member::default())
     }),
+    ("replace", "with --mixed: Quorate replaces etcd on one member, or etcd Quorate", || Box::new(Replace)),
     ("transfer", "the leader is asked to transfer leadership", || Box::new(Transfer)),
     ("compact", "compaction and defragmentation", || Box::new(Compact)),
     ("snapshot", "a member is down until it needs a snapshot", || Box::new(Snapshot::default())),
@@ -147,6 +149,7 @@ const MIXED: &[&str] = &[
     "snapshot",
     "disk-hang",
     "unsynced",
+    "replace",
 ];
 
 #[cfg(test)]

@@ -101,8 +101,10 @@ flags! {
         name: String = "default",
         /// Directory with all data of this member. Default: '${name}.etcd'.
         data_dir: String = "",
-        /// Continue on the data directory of an etcd. Its files are kept in 'member.etcd'. All members must do this.
+        /// Continue on the data directory of an etcd. If other members run, this one takes its place among them. Otherwise the cluster moves as a whole.
         adopt: bool = "false",
+        /// Like --adopt, but 'etcdutl undo-adoption' can go back even if no other member runs.
+        adopt_reversibly: bool = "false",
         /// Directory of the write-ahead log, if it is on a separate disk.
         wal_dir: String = "",
         /// Applied entries after which the state is flushed to disk, so that the log can be purged.

@@ -1,11 +1,12 @@
-//! On a member that follows etcd: compares the keys and the members with etcd's, and reports a promotion.
+//! On a member that follows etcd: compares the keys and the members with etcd's.
 //!
 //! etcd reads its whole database for a hash, and applies no writes meanwhile. So the pause grows with the database, the
 //! followers take turns, and the leader is asked only if they disagree or do not answer. `chance.rs` spares etcd
 //! this work for a large database.
 //!
 //! A difference ends only this member. It must show several times in a row, and with each voter that answers: a single
-//! member of etcd can be behind, or be wrong itself.
+//! member of etcd can be behind, or be wrong itself. A voter goes on unless a majority runs etcd: otherwise one wrong etcd
+//! could end the quorum.
 
 mod chance;
 
@@ -39,21 +40,12 @@ const DIFFERENCES_MIN: usize = 3;
 
 static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
 
-/// Compares until `stop` is true.
+/// Compares until `stop` is true, or the adoption is finished.
 pub async fn run(node: Node, etcd: Arc<Etcd>, settings: Settings, mut stop: watch::Receiver<bool>) {
     tokio::select! {
         never = compare_regularly(&node, &etcd, settings.rate), if !settings.interval.is_zero() => match never {},
-        never = report_promotion(&node) => match never {},
+        () = etcd.finished() => {}
         () = stopped(&mut stop) => {}
-    }
-}
-
-async fn report_promotion(node: &Node) -> Infallible {
-    loop {
-        if let Some(problem) = node.promotion_problem().filter(|_| LOGGED.allow("promoted")) {
-            error!("{problem}");
-        }
-        sleep(PAUSE_MIN).await;
     }
 }
 
@@ -61,7 +53,7 @@ async fn report_promotion(node: &Node) -> Infallible {
 async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
     let (mut turn, mut differences, mut failures, mut compared) = (0, 0, 0, 0);
     loop {
-        let voters = voters(node, differences > 0);
+        let voters = voters(node, etcd, differences > 0);
         if voters.is_empty() || node.status().applied == compared || node.linearizable_view().await.is_err() {
             sleep(PAUSE_MIN / 4).await;
             continue;
@@ -71,8 +63,13 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
         let stored =
             if pause > PAUSE_OF_LARGE && differences == 0 { chance::stored_hash(node).await } else { None };
         turn += 1;
+        let leader = node.status().leader;
         // A follower may not have applied the last compaction.
-        let voter = if stored.is_some() { node.status().leader } else { voters[turn % voters.len()] };
+        let voter = if stored.is_some() && etcd.runs_etcd(leader) == Some(true) {
+            leader
+        } else {
+            voters[turn % voters.len()]
+        };
         let applied = node.status().applied;
         // etcd answers from its memory for a revision to which it has compacted. That can be 0, or the current one.
         let revision = if failures % 2 == 0 { 0 } else { node.revision() };
@@ -82,13 +79,20 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
             Ok(Ok(revision)) => {
                 (differences, compared) = (0, applied);
                 let mut report = INSIGHT.following.lock();
+                report.difference.clear();
                 (report.same_revision, report.same_unix_seconds) = (revision, unix_time().as_secs());
                 if LOGGED.allow("same") {
                     info!(revision, "this member has the same data as etcd");
                 }
             }
             Ok(Err(difference)) if differences >= DIFFERENCES_MIN.max(voters.len()) => {
-                etcd.give_up(&difference)
+                if node.status().is_learner || 2 * voters.len() > node.raft().voters().len() {
+                    etcd.give_up(&difference)
+                }
+                if LOGGED.allow("difference") {
+                    error!(difference, "this member or etcd has wrong data: run `etcdctl doctor`");
+                }
+                INSIGHT.following.lock().difference = difference;
             }
             Ok(Err(difference)) => {
                 warn!(
@@ -106,11 +110,11 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
     }
 }
 
-/// The voters that answer, without the leader if possible.
-fn voters(node: &Node, with_leader: bool) -> Vec<u64> {
+/// The voters that run etcd and answer, without the leader if possible.
+fn voters(node: &Node, etcd: &Etcd, with_leader: bool) -> Vec<u64> {
     let (silent, leader) = (node.raft().silent_peers(), node.status().leader);
     let members = node.reader().members().into_iter().filter(|member| !member.is_learner);
-    let answers = |id: &u64| *id != node.member_id() && silent.iter().all(|(peer, _)| peer != id);
+    let answers = |id: &u64| etcd.runs_etcd(*id) == Some(true) && silent.iter().all(|(peer, _)| peer != id);
     let mut voters: Vec<u64> = members.map(|member| member.id).filter(answers).collect();
     if voters.len() > 1 && !with_leader {
         voters.retain(|id| *id != leader);
@@ -153,7 +157,9 @@ async fn compare(
     revision: i64,
     stored: Option<HashKv>,
 ) -> anyhow::Result<Result<i64, String>> {
-    if let Some(difference) = other_settings(node, etcd).await? {
+    if !node.is_leader()
+        && let Some(difference) = other_settings(node, etcd).await?
+    {
         return Ok(Err(difference));
     }
     let revision = stored.as_ref().map_or(revision, |own| own.hash_revision);

@@ -1,10 +1,12 @@
 //! The requests of a member that follows etcd, where they differ from those of other members.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use prost::Message;
-use proto::command::{Command, command::Op};
+use proto::command::{AuthChange, Caller, Command, auth_change::Change, command::Op};
 use proto::etcdserverpb as pb;
-use state::{answer, txn};
+use state::{answer, etcd_log, txn};
 use tokio::time::timeout;
 
 use super::{Applied, Failure, Node, ask, read_failure};
@@ -16,27 +18,40 @@ impl Node {
     ///
     /// # Errors
     /// Those of [`Node::propose`].
-    pub async fn propose_to_etcd(&self, etcd: &Etcd, proposal: Proposal) -> Result<Applied, Failure> {
-        self.applied(ask(self.raft(), || etcd.propose(proposal.clone()))).await
+    pub async fn propose_to_etcd(&self, etcd: &Arc<Etcd>, proposal: Proposal) -> Result<Applied, Failure> {
+        self.applied(ask(self.raft(), || etcd.propose(proposal.clone(), None))).await
     }
 
-    /// The next step, if this member follows etcd and was promoted.
-    pub fn promotion_problem(&self) -> Option<String> {
-        self.raft().etcd()?;
-        let id = self.member_id();
-        self.reader().members().iter().any(|member| member.id == id && !member.is_learner).then(|| {
-            format!("this member was promoted, but Quorate cannot vote beside etcd yet: run `etcdctl member remove {id:x}` before you stop any member")
-        })
-    }
-
-    pub(super) async fn submit_to_etcd(&self, etcd: &Etcd, command: Bytes) -> Result<Applied, Failure> {
-        let command = Command::decode(command).expect("this member has encoded or checked it");
-        if let Some(Op::Txn(request)) = &command.op
-            && etcd.release().is_none_or(|release| release.minor < 7)
-        {
-            self.check_revisions(request).await?;
+    /// With a `term`, the command is valid only while this member leads in it.
+    pub(super) async fn submit_to_etcd(
+        &self,
+        etcd: &Arc<Etcd>,
+        command: Bytes,
+        term: Option<u64>,
+    ) -> Result<Applied, Failure> {
+        let mut command = Command::decode(command).expect("this member has encoded or checked it");
+        let users = self.reader().users();
+        // etcd's members act as root.
+        if let Some(caller) = command.caller.as_mut().filter(|caller| caller.member) {
+            *caller = Caller { name: "root".to_owned(), revision: users.revision(), member: false };
         }
-        self.propose_to_etcd(etcd, Proposal::of_command(command)?).await
+        match &command.op {
+            Some(Op::Txn(request)) if etcd.release().is_none_or(|release| release.minor < 7) => {
+                self.check_revisions(request).await?;
+            }
+            Some(Op::Auth(AuthChange { change: Some(Change::RoleGrantPermission(grant)) })) => {
+                let permissions = users.permissions_of(&grant.name).unwrap_or_default();
+                if grant.perm.as_ref().is_some_and(|new| etcd_log::depends_on_sort(&permissions, new)) {
+                    return Err(Unsupported::Regrant.into());
+                }
+            }
+            _ => {}
+        }
+        let proposal = Proposal::of_command(command)?;
+        match term {
+            Some(_) => self.applied(etcd.propose(proposal, term)).await,
+            None => self.propose_to_etcd(etcd, proposal).await,
+        }
     }
 
     /// Before 3.7, etcd executes the writes of a transaction even if one of its ranges names a missing revision.
@@ -53,9 +68,6 @@ impl Node {
     }
 
     pub(super) async fn promote_in_etcd(&self, etcd: &Etcd, id: u64) -> Result<(), Failure> {
-        if id == self.member_id() {
-            return Err(Unsupported::Vote.into());
-        }
         let promoted =
             timeout(self.settings().request_timeout(), etcd.promote(id, self.credentials.token.clone()));
         let promoted = promoted.await.map_err(|_elapsed| Unavailable::TimedOut)?;

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::long_read::blocking;
-use super::{Failure, Invalid, Node, cluster, keep_alive, read_failure};
+use super::{Failure, Invalid, Node, adoption, cluster, keep_alive, read_failure};
 use crate::base::error::Unavailable;
 use crate::observe::metrics::METRICS;
 
@@ -31,7 +31,7 @@ pub const NOT_LEADER: &str = "etcdserver: not leader";
 /// The error for the other member's client, or that this member does not lead.
 pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
     let for_every_member =
-        matches!(method, Method::HashKv | Method::Status | Method::Health | Method::DataCheck);
+        matches!(method, Method::HashKv | Method::Status | Method::Health | Method::DataCheck | Method::Seal);
     if !for_every_member && !node.is_leader() {
         return Err(Status::new(Code::FailedPrecondition, NOT_LEADER));
     }
@@ -55,6 +55,8 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
             }
             Method::Health => encoded(&node.health()),
             Method::DataCheck => encoded(&node.data_check_inbox().ask(decoded(body)?).await?),
+            Method::FinishAdoption => encoded(&adoption::finish_here(node, decoded(body)?).await?),
+            Method::Seal => adoption::seal(node, decoded(body)?).await.map(|()| Bytes::new())?,
             Method::Unknown => return Err(Invalid::NotImplemented("this call").into()),
         })
     };

@@ -237,7 +237,7 @@ pub(super) async fn promote_here(
 }
 
 async fn promoted(node: &Node, id: u64) -> Result<(), Failure> {
-    if let Some(etcd) = node.raft().etcd() {
+    if let Some(etcd) = node.raft().etcd().filter(|_| !node.is_leader()) {
         return node.promote_in_etcd(etcd, id).await;
     }
     let members = node.reader().members();

@@ -45,8 +45,13 @@ impl PeerService {
     }
 
     /// The caller's member id and the request, if the call is for this cluster and this member.
-    fn accept<T>(&self, request: Request<T>) -> Result<(u64, T), Status> {
+    async fn accept<T>(&self, request: Request<T>) -> Result<(u64, T), Status> {
         let from = self.check(request.metadata())?;
+        if let Some(etcd) = self.node.raft().etcd()
+            && !Box::pin(etcd.follow_finished_peer()).await
+        {
+            return Err(Status::failed_precondition("this member speaks etcd's peer protocol"));
+        }
         Ok((from, request.into_inner()))
     }
 
@@ -147,7 +152,7 @@ impl Peer for PeerService {
 
     async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> Answer<Self::AppendStream> {
         let only_heartbeats = request.metadata().contains_key(HEARTBEATS_HEADER);
-        let (from, requests) = self.accept(request)?;
+        let (from, requests) = self.accept(request).await?;
         let from = self.label(from);
         let failures = METRICS.network.peer_received_failures.with_label_values(&[&from]);
         let requests = requests.inspect(move |request| failures.inc_by(u64::from(request.is_err())));
@@ -164,27 +169,29 @@ impl Peer for PeerService {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
-        let (_, request) = self.accept(request)?;
+        let (_, request) = self.accept(request).await?;
         self.node.raft().on_vote(request).await.map(Response::new)
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
-        let (_, request) = self.accept(request)?;
+        let (_, request) = self.accept(request).await?;
         self.node.raft().on_pre_vote(request).map(Response::new)
     }
 
     async fn transfer_leader(&self, request: Request<pb::TransferRequest>) -> Answer<pb::TransferResponse> {
-        let (_, request) = self.accept(request)?;
+        let (_, request) = self.accept(request).await?;
         self.node.raft().on_transfer_leader(request).await.map(Response::new)
     }
 
     async fn lead(&self, request: Request<Streaming<pb::LeadRequest>>) -> Answer<Self::LeadStream> {
-        let (from, requests) = self.accept(request)?;
+        let (from, requests) = self.accept(request).await?;
         Ok(Response::new(Box::pin(self.node.raft().on_lead(from, requests))))
     }
 
     async fn call(&self, request: Request<pb::CallRequest>) -> Answer<pb::CallResponse> {
-        let (_, request) = self.accept(request)?;
+        // Members also make these calls while their Raft speaks etcd's protocol.
+        self.check(request.metadata())?;
+        let request = request.into_inner();
         let answer = match calls::answer(&self.node, request.method(), request.body).await {
             Ok(body) => pb::CallResponse { body, ..Default::default() },
             Err(status) => pb::CallResponse {
@@ -197,17 +204,17 @@ impl Peer for PeerService {
     }
 
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
-        self.accept(request)?;
+        self.accept(request).await?;
         Ok(Response::new(self.node.raft().on_probe()))
     }
 
     async fn pulses(&self, request: Request<pb::PulseRequest>) -> Answer<Self::PulsesStream> {
-        self.accept(request)?;
+        self.accept(request).await?;
         Ok(Response::new(Box::pin(crate::raft::pulses())))
     }
 
     async fn offer_state(&self, request: Request<pb::StateManifest>) -> Answer<pb::StateProgress> {
-        let (from, manifest) = self.accept(request)?;
+        let (from, manifest) = self.accept(request).await?;
         METRICS.network.snapshot_receive_inflight.with_label_values(&[&self.label(from)]).set(1);
         self.receiving.lock().get_or_insert_with(Instant::now);
         let progress = self.node.raft().on_offer_state(manifest).await;
@@ -215,7 +222,7 @@ impl Peer for PeerService {
     }
 
     async fn send_state(&self, request: Request<Streaming<pb::StateChunk>>) -> Answer<pb::StateProgress> {
-        let (from, mut chunks) = self.accept(request)?;
+        let (from, mut chunks) = self.accept(request).await?;
         while let Some(chunk) = chunks.next().await {
             let taken = async { self.node.raft().on_state_chunk(chunk?).await };
             taken.await.inspect_err(|_| self.record_transfer(from, false))?;
@@ -224,7 +231,7 @@ impl Peer for PeerService {
     }
 
     async fn install_state(&self, request: Request<pb::InstallRequest>) -> Answer<pb::InstallResponse> {
-        let (from, request) = self.accept(request)?;
+        let (from, request) = self.accept(request).await?;
         self.history.check_install(&request).inspect_err(|_| self.record_transfer(from, false))?;
         let answer = self.node.raft().on_install_state(request).await;
         self.record_transfer(from, answer.is_ok());

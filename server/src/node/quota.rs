@@ -61,10 +61,10 @@ impl Node {
         self.propose(Encoded::new(Op::Alarm(pb::AlarmRequest { action, member_id, alarm }))).await
     }
 
-    /// Raises the alarm, but never in a cluster of etcd. Returns false if it must be tried again.
+    /// Raises the alarm, but never as a learner of etcd. Returns false if it must be tried again.
     pub(crate) async fn raise_no_space(&self) -> bool {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
-        if self.raft().etcd().is_some() {
+        if self.raft().etcd().is_some() && self.status().is_learner {
             if LOGGED.allow("quota") {
                 warn!(
                     "this member refuses the writes of its clients: raise its --quota-backend-bytes to etcd's value"

@@ -17,7 +17,6 @@ impl Node {
         if status.leader == 0 {
             errors.push("etcdserver: no leader".to_owned());
         }
-        errors.extend(self.promotion_problem());
         errors.extend(self.reader().alarms().iter().map(alarm_text));
         pb::StatusResponse {
             header: Some(self.header_now()),
@@ -65,6 +64,7 @@ impl Node {
             peer_port: peer_port.into(),
             following: self.raft().etcd().map(|etcd| insight::Following {
                 release: etcd.release().map(|release| release.to_string()).unwrap_or_default(),
+                is_sealed: etcd.is_sealed(),
                 ..INSIGHT.following.lock().clone()
             }),
             silent_peers: self.raft().silent_peers().into_iter().map(silent_peer).collect(),

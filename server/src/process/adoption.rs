@@ -3,10 +3,13 @@
 //!
 //! The crate [`::adoption`] converts the files. This module decides whether this member does so.
 //!
-//! In a cluster on which etcd has run, only the member with the newest sound data converts its directory ([`cluster`]).
+//! While other members run, this one takes etcd's place among them ([`running`]).
+//!
+//! In a cluster that has stopped, only the member with the newest sound data converts its directory ([`cluster`]).
 //! The others keep their files aside, and get the state from that member.
 
 mod cluster;
+mod running;
 mod trust;
 
 use adoption::{Standing, accused, convert, identity, log_v2_keys};
@@ -25,9 +28,11 @@ use crate::config::Config;
 use crate::raft::peer::dial::Dialer;
 use crate::raft::peer::http::PeerHttp;
 
+const UNCHANGED: &str = "this member cannot move alone, and has changed nothing";
+
 /// Converts a directory of etcd's format to the data directory of a member. Does nothing to any other directory.
 ///
-/// With the directory of a cluster's member, this waits until all voters have reported. `http` answers them.
+/// In a cluster that has stopped, this waits until all voters have reported. `http` answers them.
 ///
 /// # Errors
 /// When the database is invalid, the disk fails, or a running member does not have the data of this one.
@@ -37,15 +42,33 @@ pub async fn adopt(
     dialer: &Dialer,
     http: &PeerHttp,
 ) -> anyhow::Result<DataDir> {
-    if dir.restored_dir().is_none() {
-        return Ok(dir);
+    let Some(left) = dir.restored_dir() else { return Ok(dir) };
+    if left.log_end.is_some() {
+        match running::release(left, config, dialer).await {
+            Ok(Some(release)) => return running::take_place(dir, config, release).await,
+            Ok(None) => {}
+            Err(error) if config.flags.adopt_reversibly => return Err(error.context(UNCHANGED)),
+            // The others may be about to stop.
+            Err(error) => warn!(error = format!("{error:#}"), "{UNCHANGED}; it waits until all members stop"),
+        }
     }
     let is_forced = config.flags.force_new_cluster;
     let (dir, mut stopped) =
         blocking(move || stopped_cluster(&dir, is_forced).map(|stopped| (dir, stopped))).await?;
     let mut standing = Standing::default();
     if let Some(stopped) = &mut stopped {
-        match systemd::wait_for(stopped.decide(dialer, http)).await? {
+        let decision = loop {
+            let left = dir.restored_dir().context("there is nothing to take over")?;
+            tokio::select! {
+                decision = systemd::wait_for(stopped.decide(dialer, http)) => break decision?,
+                // Without this report, no other member continues the cluster alone. So only a later look counts.
+                () = running::appears(left, config, dialer) => http.withdraw_adoption(),
+            }
+            if let Ok(Some(release)) = running::release(left, config, dialer).await {
+                return running::take_place(dir, config, release).await;
+            }
+        };
+        match decision {
             Decision::Join { peers, adopted } => return join(dir, peers, adopted).await,
             Decision::Continue { is_confirmed, .. } => {
                 standing = Standing { is_alone: is_forced, is_confirmed }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use datadir::{DataDir, Founding, IF_DAMAGED};
 use objects::{Keys, Store};
+use proto::command::EtcdEntry;
 use tracing::{info, warn};
 
 use crate::config::Config;
@@ -62,25 +63,18 @@ pub(super) fn start_node(
             learner: false,
         });
     }
-    let timeouts = Timeouts {
-        heartbeat: Duration::from_millis(flags.heartbeat_interval),
-        election: Duration::from_millis(flags.election_timeout),
-    };
-    let (mut state, reader) = open_state(config, dir)?;
+    let timeouts = timeouts(config);
+    let (state, reader) = open_state(config, dir)?;
     let etcd = founding.follows_etcd.then(|| etcd::Settings {
         dir: dir.beside_etcd(),
         reader: reader.clone(),
-        lease_ttl_min: timeouts.lease_ttl_min(),
-        learners_max: u64::try_from(flags.max_learners).unwrap_or(0),
+        rules: etcd_rules(config),
         serves: flags.serve_as_learner,
+        waiting: None,
     });
-    if let Some(etcd) = &etcd {
-        ensure!(
-            !flags.force_new_cluster,
-            "--force-new-cluster does not work on a member that follows etcd: restore a snapshot or the archive"
-        );
-        info!("the other members run etcd: this member follows them as a learner");
-        etcd.prepare(&mut state)?;
+    let etcd = etcd.map_or(Ok(None), |etcd| etcd.prepare(flags.force_new_cluster))?;
+    if etcd.is_some() {
+        info!("this member speaks etcd's peer protocol");
     }
     let archived = match flags.archive.is_empty() {
         true => None,
@@ -137,6 +131,19 @@ pub(super) fn start_node(
         serves_as_learner: flags.serve_as_learner,
     };
     Ok(Node::new(raft, reader, hub, lessor, auth, settings))
+}
+
+/// The settings by which this member applies etcd's entries.
+pub(super) fn etcd_rules(config: &Config) -> EtcdEntry {
+    let learners_max = u64::try_from(config.flags.max_learners).unwrap_or(0);
+    EtcdEntry { lease_ttl_min: timeouts(config).lease_ttl_min(), learners_max, ..EtcdEntry::default() }
+}
+
+fn timeouts(Config { flags, .. }: &Config) -> Timeouts {
+    Timeouts {
+        heartbeat: Duration::from_millis(flags.heartbeat_interval),
+        election: Duration::from_millis(flags.election_timeout),
+    }
 }
 
 fn open_state(config: &Config, dir: &DataDir) -> anyhow::Result<(state::State, state::Reader)> {

@@ -4,10 +4,15 @@ use std::future::Future;
 use std::pin::Pin;
 
 use datadir::{Founding, Identity, Member as PeerMember};
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
 use proto::etcdserverpb as pb;
 use snapshot::directory::Position;
+use tonic::body::Body;
 
-use crate::node::Node;
+use crate::net::http::plain_error;
+use crate::node::{Node, calls};
+use crate::raft::etcd::Etcd;
 use crate::raft::peer::http::{Cluster, EtcdRoutes};
 
 use super::adoption;
@@ -26,6 +31,26 @@ impl PeerView {
     pub(super) fn new(node: &Node, founding: Founding) -> Self {
         let initial_members = if founding.founders.is_empty() { founding.peers } else { founding.founders };
         Self { node: node.for_thread(), initial_members, adopted: founding.adopted }
+    }
+}
+
+impl EtcdRoutes for PeerView {
+    fn serves(&self, path: &str) -> bool {
+        Etcd::serves(path)
+    }
+
+    fn answer(
+        &self,
+        request: Request<Incoming>,
+    ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
+        match self.node.raft().etcd().cloned() {
+            Some(etcd) => {
+                Box::pin(etcd.answer(request, |method, body| calls::answer(&self.node, method, body)))
+            }
+            None => Box::pin(async {
+                plain_error(StatusCode::NOT_FOUND, "the adoption is finished").map(Body::new)
+            }),
+        }
     }
 }
 
@@ -69,12 +94,13 @@ impl Cluster for PeerView {
 
     fn is_unused(&self) -> bool {
         // A member publishes its URLs before it serves clients. A restored member has no such URLs, but it has keys.
-        self.members().iter().all(|member| member.client_ur_ls.is_empty())
+        self.node.raft().etcd().is_none()
+            && self.members().iter().all(|member| member.client_ur_ls.is_empty())
             && self.node.serializable_view().revision() == 1
     }
 
     fn etcd(&self) -> Option<&dyn EtcdRoutes> {
-        self.node.raft().etcd().map(|etcd| etcd.as_ref() as &dyn EtcdRoutes)
+        self.node.raft().etcd().map(|_| self as &dyn EtcdRoutes)
     }
 
     fn adoption(&self) -> Option<String> {

@@ -110,9 +110,7 @@ impl PeerPort {
 
     /// From now on, the port answers calls for this node.
     pub(super) fn answer_for(&self, node: &Node, cluster: PeerView) {
-        if node.raft().etcd().is_none() {
-            self.grpc.set(PeerService::new(node.clone()));
-        }
+        self.grpc.set(PeerService::new(node.clone()));
         self.raft_runtime.set(node.raft().runtime());
         self.http.set(cluster);
     }

@@ -19,6 +19,9 @@ const REPEAT: Duration = Duration::from_secs(60);
 
 /// Proposes the name and the client URLs, and retries until this member has applied them.
 pub async fn publish(node: &Node, config: &Config) {
+    if let Some(etcd) = node.raft().etcd() {
+        super::systemd::wait_for(etcd.imported()).await;
+    }
     let attributes = MemberAttributes {
         member_id: node.member_id(),
         name: config.flags.name.clone(),

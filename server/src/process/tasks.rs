@@ -103,22 +103,21 @@ impl Tasks {
     pub(super) fn start_checks(&self, config: &Config, dir: &DataDir) {
         let flags = &config.flags;
         let settings = data_check::Settings::new(flags, dir.data_check());
-        if let Some(etcd) = self.node.raft().etcd() {
-            tokio::spawn(etcd_check::run(
-                self.node.clone(),
-                Arc::clone(etcd),
-                settings,
-                self.stop.subscribe(),
-            ));
-            return;
-        }
         let checks = corruption::Checks {
             data: unless_zero(flags.corrupt_check_time),
             compacted: unless_zero(flags.compact_hash_check_time)
                 .filter(|_| config.feature(Gate::CompactHashCheck)),
         };
-        tokio::spawn(corruption::run(self.node.clone(), checks, self.stop.subscribe()));
-        tokio::spawn(data_check::run(self.node.clone(), settings, self.stop.subscribe()));
+        let (node, stop) = (self.node.clone(), self.stop.subscribe());
+        tokio::spawn(async move {
+            if let Some(etcd) = node.raft().etcd() {
+                etcd_check::run(node.clone(), Arc::clone(etcd), settings.clone(), stop.clone()).await;
+            }
+            if node.raft().etcd().is_none() {
+                tokio::spawn(corruption::run(node.clone(), checks, stop.clone()));
+                data_check::run(node, settings, stop).await;
+            }
+        });
     }
 
     /// Lets a learner ask for its vote. It must have published its name.

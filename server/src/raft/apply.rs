@@ -71,6 +71,8 @@ enum Job {
 pub(crate) struct Position {
     pub applied: LogId,
     pub membership: Option<(LogId, Bytes)>,
+    /// See [`Machine::is_native`].
+    pub is_native: bool,
 }
 
 /// Sends jobs to the apply thread.
@@ -91,7 +93,9 @@ impl Applier {
         log: &Log,
         timing: Timing,
     ) -> anyhow::Result<(Self, Thread)> {
-        replay(&mut machine, &mut sink, log)?;
+        if !machine.awaits_import() {
+            replay(&mut machine, &mut sink, log)?;
+        }
         status.set_committed(machine.applied().index);
         status.set_applied(machine.applied().index);
         let (jobs, inbox) = mpsc::channel(JOBS_MAX);
@@ -346,7 +350,11 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
     }
 
     fn position(&self) -> Position {
-        Position { applied: self.machine.applied(), membership: self.machine.membership() }
+        Position {
+            applied: self.machine.applied(),
+            membership: self.machine.membership(),
+            is_native: self.machine.is_native(),
+        }
     }
 
     /// RocksDB writes the state to disk by itself when its memory is full. Only if the disk is far behind, this flushes

@@ -21,7 +21,7 @@ impl Member {
     /// Publishes each change of the leader, and runs the other checks. Returns when openraft has ended, with the
     /// reason.
     pub(super) async fn supervise(&self, context: &Context) -> String {
-        let (raft, me) = (&context.core, self.config.member_id);
+        let (raft, me) = (&context.core(), self.config.member_id);
         // openraft's other channels change with each append.
         let (mut votes, metrics) = (raft.watch_vote_progress(), raft.metrics());
         let mut ticks = tokio::time::interval(POLL_PAUSE_MAX.min(self.config.timeouts.election / 4));
@@ -35,7 +35,7 @@ impl Member {
                 (metrics.current_leader, metrics.vote, Arc::clone(&metrics.membership_config))
             };
             let now = describe_configuration(&members);
-            if now != configuration && context.etcd.is_none() {
+            if now != configuration {
                 tracing::info!("{me:x} switched to configuration {now}");
                 configuration = now;
             }
@@ -44,7 +44,8 @@ impl Member {
             let term = vote.leader_id.term;
             let leader = leading.check(context, leader, term, members.membership()).unwrap_or(0);
             self.status.set_leader(leader, term);
-            let leads = leader == me;
+            // The rest is for openraft's own changes of the members.
+            let leads = leader == me && context.etcd().is_none();
             if leads && self.status.read_index_alone().is_none() && is_alone(&members, me) {
                 self.check_alone(raft).await;
             }

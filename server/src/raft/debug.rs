@@ -10,7 +10,7 @@ use super::types::state_index;
 impl Raft {
     /// The term and the index of the last entry in the log, committed or not.
     pub fn log_end(&self) -> (u64, u64) {
-        self.shared.log.state().last.map_or((0, 0), |last| (last.term, state_index(last.index)))
+        self.shared.context.log.state().last.map_or((0, 0), |last| (last.term, state_index(last.index)))
     }
 
     /// The status in the form of etcd's variable `raft.status`. Ids are hexadecimal. Only the leader knows the progress
@@ -18,7 +18,7 @@ impl Raft {
     pub fn debug_status(&self) -> Value {
         let status = self.status();
         let (role, vote, last) = {
-            let metrics = self.shared.context.core.metrics();
+            let metrics = self.shared.context.core().metrics();
             let metrics = metrics.borrow_watched();
             (metrics.state, metrics.vote.leader_id.voted_for, metrics.last_log_index.map_or(0, state_index))
         };

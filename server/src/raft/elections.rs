@@ -22,7 +22,7 @@ use super::types::Vote;
 use super::{Context, Inner};
 
 /// No member has this id.
-const NOBODY: u64 = 0;
+pub(super) const NOBODY: u64 = 0;
 /// The pause between two turns doubles with each failed election, but only this often.
 const DOUBLINGS_MAX: u32 = 4;
 
@@ -53,7 +53,7 @@ impl Turn {
 impl Member {
     /// Starts an election whenever this member has waited long enough for a leader.
     pub(super) async fn elect_when_due(&self, context: &Context) -> Infallible {
-        let (raft, timeouts) = (&context.core, self.config.timeouts);
+        let (raft, timeouts) = (&context.core(), self.config.timeouts);
         let (mut vote, mut heard) = (self.status.vote(), self.status.last_contact());
         let (mut silence, mut failures, mut chance) = (Duration::ZERO, 0, random());
         loop {
@@ -85,7 +85,7 @@ impl Member {
             if leads && self.status.transfer_has_failed(vote.leader_id.term) {
                 // Otherwise openraft would accept no proposal until another member wins an election.
                 tracing::warn!("the leadership transfer did not finish in time: this member steps down");
-                self.vote_for_nobody(raft, vote.leader_id.term + 1).await;
+                context.vote_for_nobody(vote.leader_id.term + 1).await;
                 self.campaign(context).await;
             }
         }
@@ -93,7 +93,7 @@ impl Member {
 
     /// Starts an election, unless this member would be a bad leader.
     pub(super) async fn campaign(&self, context: &Context) {
-        let raft = &context.core;
+        let raft = &context.core();
         // Without pre-votes, a member with a short log would raise the term again and again.
         let skips_turn = self.status.take_log_is_behind();
         if skips_turn
@@ -103,26 +103,27 @@ impl Member {
         {
             return;
         }
+        let turn = match context.etcd() {
+            Some(etcd) => match etcd.turn_to_campaign().await {
+                None => return,
+                turn => turn,
+            },
+            None => None,
+        };
+        // etcd ignores a candidate of an old term. Only the refusal of a pre-vote names the current one.
+        let pre_vote = self.config.pre_vote || turn.is_some();
         // openraft ignores the term of a candidate with a shorter log. This member would run for a term in which that
         // candidate has voted already.
         let term_asked = self.status.term_asked.load(Ordering::Relaxed);
-        if term_asked > self.status.vote().leader_id.term && !self.config.pre_vote {
-            self.vote_for_nobody(raft, term_asked).await;
+        if term_asked > self.status.vote().leader_id.term && !pre_vote {
+            context.vote_for_nobody(term_asked).await;
         }
         // openraft asks for no votes while it thinks that its leader is alive. It stops thinking so when the leader hands over.
         let released =
             raft.handle_transfer_leader(TransferLeaderRequest::new(self.status.vote(), NOBODY, None));
-        if released.await.is_err() || raft.trigger().elect(self.config.pre_vote).await.is_err() {
+        if released.await.is_err() || raft.trigger().elect(pre_vote).await.is_err() {
             tracing::debug!("consensus has ended before an election");
         }
-    }
-
-    /// Moves on to a later term, as a follower. openraft has no other call for this.
-    async fn vote_for_nobody(&self, raft: &Inner, term: u64) {
-        let mut request = VoteRequest::new(Vote::new(term, NOBODY), last_log_id(&self.log));
-        request.leadership_transfer = true;
-        // If this member has voted in that term meanwhile, it is there already. If openraft has ended, `supervise` reports it.
-        raft.vote(request).await.ok();
     }
 
     /// The number of voters whose turn comes before this member's. A lost leader comes last. Without a leader, the order
@@ -134,6 +135,16 @@ impl Member {
         let leader = vote.leader_id();
         let first = if vote.is_committed() { below(leader.voted_for.saturating_add(1)) } else { leader.term };
         ((below(self.config.member_id) + count - first % count) % count) as u32
+    }
+}
+
+impl Context {
+    /// Moves on to a later term, as a follower. openraft has no other call for this.
+    pub(super) async fn vote_for_nobody(&self, term: u64) {
+        let mut request = VoteRequest::new(Vote::new(term, NOBODY), last_log_id(&self.log));
+        request.leadership_transfer = true;
+        // If this member has voted in that term meanwhile, it is there already. If openraft has ended, `supervise` reports it.
+        self.core().vote(request).await.ok();
     }
 }
 

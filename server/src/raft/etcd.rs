@@ -1,59 +1,77 @@
-//! A learner in a cluster of etcd: an adapter between etcd's peer protocol and openraft.
+//! A member in a cluster of etcd: an adapter between etcd's peer protocol and openraft.
 //!
 //! ```text
-//!   etcd ─► links, port ─► follower ─► plan ─► openraft ─► log, state
-//!              │              └─► snapshot: imported in the background
-//!   etcd ◄─ outbox ◄─ responses, proposals, requests for the read index
-//!   etcd ◄─ client ◄─ calls: leases, hashes, members
+//!   peers ─► links, port ─► follower ─► plan ─► openraft ─► log ─► feed ─► state
+//!               ├─► writes: proposals ──────────►  │                ▲
+//!               └─► snapshot ──────────────────────┼────────────────┘ imported in the background
+//!   peers ◄─ outbox ◄─ leader, ballots ◄───────────┤
+//!   peers ◄─ client ◄─ send_snapshot ◄─────────────┘ and calls: leases, hashes, members
 //! ```
 //!
-//! openraft has no membership here, so it never campaigns. The state has etcd's members. Terms and indexes are etcd's,
-//! which are higher by one than openraft's. `docs/decisions/0029-following-etcd.md` has the reasons.
+//! Quorate's members speak this protocol with each other too, until the last step (`finish.rs`). Terms and indexes are
+//! etcd's, which are higher by one than openraft's. `docs/decisions/0029-following-etcd.md` has the reasons.
 //!
 //! Invariants
 //!  1. An acknowledged entry is on disk, in the log or in etcd's snapshot file.
-//!  2. A proposal is sent at most once. etcd may commit it in any later term.
-//!  3. No response has the status 403 or 410, at which an etcd stops.
+//!  2. A proposal is repeated only if it is certainly in no log. etcd may commit it in any later term.
+//!  3. Only a removed member gets the status 410, at which it stops.
+//!  4. A candidate or a leader is at most one change of the members behind its log (`changes.rs`).
 
+mod ballots;
 mod calls;
+mod changes;
 mod client;
+mod feed;
+mod finish;
 mod follower;
 mod frames;
+mod leader;
 mod links;
 mod outbox;
 mod plan;
 mod port;
 mod proposal;
+mod receive;
 mod release;
+mod restarts;
+mod send_snapshot;
+mod services;
 mod snapshot;
+mod writes;
 
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, Weak};
 
-use anyhow::{Context, bail};
+use adoption::beside::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
+use anyhow::{Context, bail, ensure};
 use diagnosis::GUIDES;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use proto::command::EtcdEntry;
+use proto::raftpb::Message;
+use tokio::sync::{RwLock, Semaphore, broadcast, mpsc, watch};
 
-use super::apply::Applier;
+use super::heartbeats::Heartbeats;
 use super::peers::Peers;
+use super::requests::Requests;
+use super::start::Member;
 use super::status::Shared;
-use super::{Inner, RaftConfig};
+use super::{Core, Inner};
 use client::Client;
-use follower::{Follower, Inbox};
+use feed::Backlog;
+use finish::Stage;
+use follower::Inbox;
 use outbox::Outbox;
 
+pub(super) use changes::Changes;
 pub(super) use proposal::without_login;
 pub use proposal::{Proposal, Unsupported};
-pub use release::{Release, check_cluster};
-pub(super) use snapshot::keep_snapshot;
+pub use release::{Release, check_cluster, releases};
 
-/// The file with the reason why this member must not start again.
-const GIVEN_UP: &str = "given-up";
+/// Responses that a candidate or a leader has not read yet. Older ones are lost, as Raft allows.
+const RESPONSES_MAX: usize = 1024;
 /// The ids of requests begin with 16 bits of the member's id, and these many bits follow.
 const NUMBER_BITS: u32 = 48;
 
@@ -62,14 +80,14 @@ const NUMBER_BITS: u32 = 48;
 pub struct Settings {
     /// The directory for etcd's snapshot. It must be on the file system of the state.
     pub dir: PathBuf,
-    /// Reads the members.
+    /// Reads the state.
     pub reader: state::Reader,
-    /// The shortest time to live of a lease in seconds. It must be the same as etcd's …
-    pub lease_ttl_min: i64,
-    /// … and so must the most learners.
-    pub learners_max: u64,
-    /// Whether clients wait for the entries. Otherwise the member collects them for a moment, which saves syncs.
+    /// The settings by which entries are applied. They must be the same as etcd's.
+    pub rules: EtcdEntry,
+    /// Whether clients wait for the entries of a learner. Otherwise it collects them for a moment, which saves syncs.
     pub serves: bool,
+    /// The database that the member must import first.
+    pub waiting: Option<Waiting>,
 }
 
 /// The connection to a cluster of etcd.
@@ -78,77 +96,108 @@ pub struct Etcd {
     cluster_id: u64,
     peers: Peers,
     status: Arc<Shared>,
+    requests: Arc<Requests>,
+    log: raftlog::Log,
+    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) changes: Arc<Changes>,
+    core: OnceLock<Core>,
+    /// Shared by the tasks that append to the log. An election, a change of the members and a restart of openraft hold it
+    /// alone.
+    turn: RwLock<()>,
     client: Client,
     inbox: Inbox,
     outbox: Outbox,
-    /// The last reported release of each member that runs etcd.
-    releases: Mutex<BTreeMap<u64, Release>>,
+    /// The responses to appends and to requests for a vote.
+    responses: broadcast::Sender<Message>,
+    /// The free memory for the proposals of other members, in bytes.
+    proposal_bytes: Arc<Semaphore>,
+    backlog: watch::Sender<Backlog>,
+    stage: watch::Sender<Stage>,
+    /// The last reported release of each peer. `None`: it runs Quorate.
+    programs: Mutex<BTreeMap<u64, Option<Release>>>,
+    release: watch::Sender<Option<Release>>,
     /// The open requests for the read index, by their ids.
     reads: Mutex<HashMap<u64, mpsc::Sender<u64>>>,
     next_read: AtomicU64,
-    /// Held from the first byte of a snapshot until the end of its import.
+    /// Held from the first byte of a snapshot until openraft has decided about it.
     snapshot_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Settings {
-    /// Prepares the state for the start of Raft: completes an import that the last process began.
+    /// Reads the files that the last process has left. `None`: the adoption is finished.
     ///
     /// # Errors
-    /// When the member has given up before, or the import fails.
-    pub fn prepare(&self, state: &mut state::State) -> anyhow::Result<()> {
+    /// When the member has given up before, a file cannot be read, or a forced new cluster would close the way back.
+    pub fn prepare(mut self, forces_new_cluster: bool) -> anyhow::Result<Option<Self>> {
         datadir::make_dir(&self.dir)?;
         if let Ok(reason) = std::fs::read_to_string(self.dir.join(GIVEN_UP)) {
             bail!(
-                "this member has stopped following etcd: {reason}; remove it, and add a new learner with an empty directory; {}",
+                "this member has stopped following etcd: {reason}; remove it, and add a new one with an empty directory; {}",
                 next_step()
             );
         }
-        snapshot::resume(&self.dir, state)
-            .with_context(|| format!("etcd's snapshot in {}", self.dir.display()))
+        self.waiting = snapshot::resume(&self.dir, self.reader.view().applied().index)
+            .with_context(|| format!("etcd's snapshot in {}", self.dir.display()))?;
+        if forces_new_cluster {
+            ensure!(
+                self.dir.join(SEALED).try_exists()? && self.waiting.is_none(),
+                "--force-new-cluster does not work during a move from etcd: run `etcdutl undo-adoption`, and then start with --force-new-cluster and --adopt"
+            );
+            datadir::write(&self.dir, FINISHED, "")?;
+        }
+        Ok((!self.dir.join(FINISHED).try_exists()?).then_some(self))
     }
 }
 
 impl Etcd {
-    /// Starts to give etcd's entries to openraft, on the current runtime.
-    pub(super) fn start(
-        settings: Settings,
-        config: &RaftConfig,
-        parts: (Inner, Applier, Peers, Arc<Shared>),
-    ) -> Arc<Self> {
-        let (core, applier, peers, status) = parts;
+    /// Creates the adapter of a member whose state has replayed the log.
+    pub(super) fn new(settings: Settings, member: &Member) -> anyhow::Result<Arc<Self>> {
+        let Member { config, status, peers, log, requests, .. } = member;
+        ensure!(
+            settings.waiting.is_none() || log.vote().is_some(),
+            "the raft log is empty: it was removed or lost"
+        );
         // Random, because the log may have requests from before a restart. The count must not reach the member's bits.
         let first_id = || config.member_id << NUMBER_BITS | rand::random_range(1..1 << (NUMBER_BITS - 1));
         status.forwarded.count_from(first_id());
-        status.set_learner(true);
-        let (inbox, inputs) = Inbox::new();
-        let etcd = Arc::new(Self {
-            settings,
+        let changes = Arc::new(Changes::in_log(log, status.status().applied)?);
+        let release = std::fs::read_to_string(settings.dir.join(RELEASE)).ok();
+        let release = release.as_deref().map(Release::parse).transpose()?;
+        let stage = if settings.dir.join(SEALED).try_exists()? { Stage::Sealed } else { Stage::Open };
+        Ok(Arc::new_cyclic(|etcd| Self {
             cluster_id: config.cluster_id,
-            peers,
-            status,
+            peers: peers.clone(),
+            status: Arc::clone(status),
+            requests: Arc::clone(requests),
+            log: log.clone(),
+            heartbeats: Arc::new(Heartbeats::new(peers.clone(), Arc::clone(status), Weak::clone(etcd))),
+            changes,
+            core: OnceLock::new(),
+            turn: RwLock::default(),
             client: Client::new(config),
-            inbox,
+            inbox: Inbox::new(),
             outbox: Outbox::new(config.member_id),
-            releases: Mutex::default(),
+            responses: broadcast::Sender::new(RESPONSES_MAX),
+            proposal_bytes: Arc::new(Semaphore::new(writes::BYTES_MAX)),
+            backlog: watch::Sender::new(Backlog { database: settings.waiting.clone(), committed: 0 }),
+            stage: watch::Sender::new(stage),
+            programs: Mutex::default(),
+            release: watch::Sender::new(release),
             reads: Mutex::default(),
             next_read: first_id().into(),
             snapshot_turn: Arc::default(),
-        });
-        tokio::spawn(Follower::new(Arc::clone(&etcd), core, applier).run(inputs));
-        etcd
+            settings,
+        }))
     }
 
-    /// Keeps the connections to all members.
-    pub(super) async fn connect(self: &Arc<Self>) -> Infallible {
-        tokio::select! {
-            never = self.track_members() => never,
-            never = self.peers.for_each_link(|link| Arc::clone(self).keep(link)) => never,
-        }
-    }
-
-    /// The lowest release of the etcd members. `None`: none has answered yet.
+    /// The lowest release of the etcd members, or of the last ones. `None`: no member has answered yet.
     pub fn release(&self) -> Option<Release> {
-        self.releases.lock().values().min().copied()
+        *self.release.borrow()
+    }
+
+    /// Whether a peer ran etcd when it last answered. `None`: it has not answered yet.
+    pub fn runs_etcd(&self, id: u64) -> Option<bool> {
+        self.programs.lock().get(&id).map(Option::is_some)
     }
 
     /// The directory for files that only this member has.
@@ -156,17 +205,27 @@ impl Etcd {
         self.settings.dir.clone()
     }
 
-    /// Ends the process, and prevents each later start on this directory. etcd only sees a learner that is down.
+    /// Ends the process, and prevents each later start on this directory. etcd only sees a member that is down.
     pub fn give_up(&self, reason: &str) -> ! {
         if let Err(error) = datadir::write(&self.settings.dir, GIVEN_UP, reason) {
             tracing::warn!(error = format!("{error:#}"), "cannot record why this member stops");
         }
         stop(&reason)
     }
+
+    fn core(&self) -> Inner {
+        Inner::clone(&self.core.get().expect("openraft starts before the first request").load())
+    }
+
+    /// Writes a small file durably, on another thread.
+    async fn record(&self, name: &'static str, text: String) -> anyhow::Result<()> {
+        let dir = self.dir();
+        crate::base::threads::blocking(move || datadir::write(&dir, name, &text)).await?
+    }
 }
 
 fn next_step() -> String {
-    format!("etcd is not affected; see {GUIDES}/server/docs/beside-etcd.md#if-the-member-stops")
+    format!("see {GUIDES}/server/docs/beside-etcd.md#if-the-member-stops")
 }
 
 /// Ends the process. All acknowledged entries are on disk.

@@ -23,7 +23,7 @@ impl Member {
     pub(super) async fn elect(&self, context: &Context) -> Infallible {
         let election = self.config.timeouts.election;
         let election_timeout_ms = election.as_millis() as u64;
-        if self.is_alone(&context.core).await {
+        if self.is_alone(&context.core()).await {
             self.elect_when_due(context).await
         } else if self.config.advance_first_election {
             tracing::info!(election_timeout_ms, "starting initial election tick advance");

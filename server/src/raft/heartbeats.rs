@@ -6,13 +6,14 @@
 //! Invariants
 //!  1. A read or a renewal is confirmed only by answers to heartbeats that were sent after it began. Each confirmation
 //!     begins a round, and each heartbeat belongs to the newest round. No clock is involved.
-//!  2. Each heartbeat gets exactly one answer, in order: none has `omit_response`. So an answer names its round.
+//!  2. Each heartbeat gets exactly one answer, in order: none has `omit_response`. So an answer names its round. In
+//!     etcd's protocol, the answer repeats it.
 //!  3. No read relies on openraft's record of answers: it relates late answers to newer requests. That record decides
 //!     only whether the leader accepts proposals.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use mutants::Simulated;
@@ -26,6 +27,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use super::etcd::Etcd;
 use super::peers::{ConnectionKind, HEARTBEATS_HEADER, Link, Peers};
 use super::status::Shared;
 use super::types::{Membership, TypeConfig, Vote, is_quorum};
@@ -46,11 +48,16 @@ pub(crate) struct Heartbeats {
     answered: Notify,
     /// True: nothing is sent, so that the followers can elect another leader.
     quiet: AtomicBool,
+    etcd: Weak<Etcd>,
+    /// The times in etcd's heartbeats count from here.
+    epoch: Instant,
 }
 
 #[derive(Default)]
 struct Follower {
     stream: Option<Stream>,
+    /// The newest heartbeat in etcd's protocol, until it is answered.
+    awaited: Option<Sent>,
     /// The newest heartbeat that the follower has accepted.
     accepted: Option<Sent>,
     /// The newest answer, and the term of its heartbeat, until openraft takes it.
@@ -76,9 +83,9 @@ struct Sent {
 }
 
 impl Heartbeats {
-    pub fn new(peers: Peers, status: Arc<Shared>) -> Self {
+    pub fn new(peers: Peers, status: Arc<Shared>, etcd: Weak<Etcd>) -> Self {
         let (followers, round, answered, quiet) = Default::default();
-        Self { peers, status, followers, round, answered, quiet }
+        Self { peers, status, followers, round, answered, quiet, etcd, epoch: Instant::now() }
     }
 
     /// Sends a heartbeat of openraft. Returns the newest answer that openraft has not seen, which may belong to an earlier
@@ -168,18 +175,36 @@ impl Heartbeats {
         self.followers.lock().retain(|id, _| is_follower(*id));
     }
 
+    /// Takes an answer in etcd's protocol, with the context of its heartbeat.
+    pub fn echoed(&self, from: u64, term: u64, context: &[u8]) {
+        let ([round, nanos], []) = context.as_chunks() else { return };
+        let at = self.epoch + Duration::from_nanos(u64::from_be_bytes(*nanos));
+        if let Some(follower) = self.followers.lock().get_mut(&from) {
+            follower.awaited.take_if(|awaited| awaited.at <= at);
+            follower.record(Sent { term, round: u64::from_be_bytes(*round), at }, Ok(None));
+        }
+        self.answered.notify_waiters();
+        self.status.check_again_without_leader();
+    }
+
     fn send(self: &Arc<Self>, to: u64, request: pb::AppendRequest) {
         let (Ok(link), Some(vote), false) = (self.peers.link(to), request.vote, self.is_quiet()) else {
             return;
         };
         let mut followers = self.followers.lock();
-        let stream = &mut followers.entry(to).or_default().stream;
+        let Follower { stream, awaited, .. } = followers.entry(to).or_default();
+        let sent = Sent { term: vote.term, round: self.round.load(Ordering::Relaxed), at: Instant::now() };
+        let etcd = self.etcd.upgrade().filter(|etcd| !etcd.is_finished());
+        *awaited = etcd.is_some().then_some(sent);
+        if let Some(etcd) = etcd {
+            let context = [sent.round, (sent.at - self.epoch).as_nanos() as u64].map(u64::to_be_bytes);
+            return etcd.beat(&link, vote.term, context.concat().into());
+        }
         stream.take_if(|stream| !Arc::ptr_eq(&stream.link, &link));
         let stream = stream.get_or_insert_with(|| self.open(link));
         let mut unanswered = stream.unanswered.lock();
         if unanswered.len() < UNANSWERED_MAX {
-            let round = self.round.load(Ordering::Relaxed);
-            unanswered.push_back(Sent { term: vote.term, round, at: Instant::now() });
+            unanswered.push_back(sent);
             stream.link.sent.inc_by(request.encoded_len() as u64);
             // If the stream has just ended, a later heartbeat opens a new one.
             stream.requests.send(request).ok();
@@ -237,7 +262,7 @@ impl Heartbeats {
 
 impl Follower {
     fn last_unanswered(&self) -> Option<Sent> {
-        self.stream.as_ref()?.unanswered.lock().back().copied()
+        self.awaited.or_else(|| self.stream.as_ref()?.unanswered.lock().back().copied())
     }
 
     fn record(&mut self, sent: Sent, answer: StreamAppendResult<TypeConfig>) {

@@ -60,7 +60,7 @@ impl Raft {
             futures::future::ready(request.ok())
         });
         let status = self.shared.context.status.clone();
-        let mut log = Some(self.shared.log.clone());
+        let mut log = Some(self.shared.context.log.clone());
         let mut respond = move |result: Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>| {
             let result = result.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
             let (fingerprints, omit_response) = pending.lock().pop_front().unwrap_or_default();
@@ -76,7 +76,7 @@ impl Raft {
             sent.inc_by(response.encoded_len() as u64);
             Ok(Some(response))
         };
-        let results = self.shared.context.core.stream_append(requests);
+        let results = self.shared.context.core().stream_append(requests).boxed();
         results.filter_map(move |result| futures::future::ready(respond(result).transpose()))
     }
 
@@ -102,23 +102,24 @@ impl Raft {
         mut request: pb::AppendRequest,
         room: Arc<Semaphore>,
     ) -> Result<pb::AppendResponse, Status> {
-        let Context { core, status, peers, .. } = &self.shared.context;
+        let context @ Context { status, peers, .. } = &self.shared.context;
         let fingerprints = std::mem::take(&mut request.fingerprints);
         let request = wire::to_append_request(request)?;
         let (was_silent, own) = (!status.heard_from_leader_within(peers.timeouts().loyalty()), status.vote());
         let result = if request.vote.partial_cmp(&own).is_none_or(Ordering::is_lt) {
             Err(StreamAppendError::HigherVote(own))
-        } else if request.prev_log_id.is_some() && request.prev_log_id > last_log_id(&self.shared.log) {
+        } else if request.prev_log_id.is_some() && request.prev_log_id > last_log_id(&self.shared.context.log)
+        {
             // The log may be lost. openraft finds out.
             status.heard_from_leader();
-            append_one(core.clone(), request).await?
+            append_one(context.core(), request).await?
         } else {
             status.heard_from_leader();
             // openraft must learn of a new leader, of a leader that is back, and of new commits.
             let committed = request.leader_commit.map_or(0, |committed| state_index(committed.index));
             let is_news = request.vote != own || was_silent || committed > status.status().committed;
             if is_news && let Ok(permit) = room.try_acquire_owned() {
-                tokio::spawn(append_one(core.clone(), request).map(move |_answer| drop(permit)));
+                tokio::spawn(append_one(context.core(), request).map(move |_answer| drop(permit)));
             }
             Ok(None)
         };
@@ -148,7 +149,7 @@ impl Raft {
             return Err(Status::failed_precondition("a member whose data differs does not lead"));
         }
         let answer =
-            self.shared.context.core.handle_transfer_leader(wire::to_transfer_request(request)?).await;
+            self.shared.context.core().handle_transfer_leader(wire::to_transfer_request(request)?).await;
         answer.map(|answer| wire::transfer_response(&answer)).map_err(ended)
     }
 
@@ -237,7 +238,7 @@ impl Raft {
             last_membership: stored(membership).map_err(malformed)?,
         };
         let (receive, name) = (self.shared.receive.clone(), request.name);
-        let core = self.shared.context.core.clone();
+        let core = self.shared.context.core();
         // A separate task, so that the installation continues if the leader stops waiting.
         let installing = tokio::spawn(async move {
             let finishing = Arc::clone(&receive);

@@ -20,7 +20,7 @@ use super::types::{Membership, is_quorum};
 pub(super) struct Leading {
     /// The term in which this member leads, and since when.
     since: Option<(u64, Instant)>,
-    /// The last transfer because of a hanging disk.
+    /// The last transfer that these checks began.
     handing_over: Option<JoinHandle<()>>,
 }
 
@@ -71,8 +71,17 @@ impl Leading {
                 false => tracing::info!("this leader reaches a quorum again, and resumes its heartbeats"),
             }
         }
-        if verdict == Verdict::HandOver && self.handing_over.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.handing_over = Some(tokio::spawn(hand_over(context.clone())));
+        // Until its import ends, a leader keeps no leases and sends no snapshots. The successor may be importing too.
+        let imports = context.etcd().is_some_and(|etcd| etcd.is_importing())
+            && since.elapsed() >= peers.timeouts().election;
+        let reason = match verdict {
+            Verdict::HandOver => Some("the disk of the raft log hangs, and those of a quorum work"),
+            _ => imports.then_some("this member still imports etcd's database"),
+        };
+        if let Some(reason) = reason
+            && self.handing_over.as_ref().is_none_or(JoinHandle::is_finished)
+        {
+            self.handing_over = Some(tokio::spawn(hand_over(context.clone(), reason)));
         }
         has_quorum && !quiet
     }
@@ -85,7 +94,7 @@ impl Context {
         let is_near = |probed: &Probed| {
             probed.active_since.and(probed.last).is_some_and(|last| last.round_trip < reach)
         };
-        let members = Arc::clone(&self.core.metrics().borrow_watched().membership_config);
+        let members = Arc::clone(&self.core().metrics().borrow_watched().membership_config);
         is_quorum(members.membership(), |id| probed.get(&id).is_none_or(is_near))
     }
 }
@@ -108,13 +117,10 @@ fn conditions(context: &Context, mut asked: BTreeMap<u64, Instant>) -> BTreeMap<
     answering.map(|(id, _)| (id, of_peer(id))).chain([(context.peers.member_id(), own)]).collect()
 }
 
-async fn hand_over(context: Context) {
+async fn hand_over(context: Context, reason: &str) {
     let Some(heir) = context.successor() else { return };
     let transferee = format!("{heir:x}");
-    tracing::warn!(
-        transferee,
-        "the disk of the raft log hangs, and those of a quorum work: handing over the leadership"
-    );
+    tracing::warn!(transferee, "{reason}: handing over the leadership");
     if let Err(error) = context.hand_over(heir).await {
         tracing::warn!(transferee, %error, "leadership transfer failed");
     }

@@ -12,6 +12,7 @@ use raftlog::{Callback, Log};
 use tokio::sync::oneshot;
 
 use super::codec;
+use super::etcd::Changes;
 use super::status::Shared;
 use super::types::{OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, state_log_id};
 use crate::base::shutdown::fatal;
@@ -27,11 +28,22 @@ pub(crate) struct LogStore {
     status: Arc<Shared>,
     /// The term of the last vote that this store has written, if that vote was for a candidate.
     voted_in: Option<u64>,
+    /// Beside etcd: learns of the entries that change the members.
+    pub changes: Option<Arc<Changes>>,
 }
 
 impl LogStore {
     pub fn new(log: Log, status: Arc<Shared>) -> Self {
-        Self { log, status, voted_in: None }
+        Self { log, status, voted_in: None, changes: None }
+    }
+
+    /// Waits until all earlier writes are on disk.
+    pub async fn sync(&self) -> io::Result<()> {
+        // A log without a vote has no entries.
+        let Some(vote) = self.log.vote() else { return Ok(()) };
+        let (done, receiver) = waiter();
+        self.log.save_vote(vote, done).map_err(raftlog::Error::into_io)?;
+        durable(receiver).await
     }
 
     /// Whether the log has this entry.
@@ -160,7 +172,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             codec::encode_entry(entry)
         };
-        let entries = entries.into_iter().map(encode).collect();
+        let entries: Vec<_> = entries.into_iter().map(encode).collect();
+        self.changes.iter().for_each(|changes| changes.appended(&entries));
         let done = move |result: Result<(), raftlog::Error>| match result {
             Ok(()) => callback.io_completed(Ok(())),
             Err(error) => fatal(&error),
@@ -170,6 +183,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<OpenraftLogId>) -> io::Result<()> {
         let (done, receiver) = waiter();
+        self.changes.iter().for_each(|changes| changes.truncated(last.map_or(0, |last| last.index + 1)));
         self.log.truncate_after(last.as_ref().map(to_raftlog), done).map_err(raftlog::Error::into_io)?;
         durable(receiver).await
     }

@@ -22,6 +22,14 @@ pub(crate) trait Machine: Send + 'static {
     fn applied(&self) -> LogId;
     /// The last membership applied, and its log id.
     fn membership(&self) -> Option<(LogId, Bytes)>;
+    /// False while the members come from etcd's entries, or there are none.
+    fn is_native(&self) -> bool {
+        true
+    }
+    /// True: a database of etcd will replace the state, so the log does not continue it.
+    fn awaits_import(&self) -> bool {
+        false
+    }
     /// The last entry whose effects would survive a crash.
     fn persisted(&self) -> Result<LogId, Fault>;
     /// The approximate size of the state in bytes. 0: unknown.
@@ -45,11 +53,12 @@ pub(crate) trait Machine: Send + 'static {
 pub(crate) struct Persistent {
     state: state::State,
     reader: state::Reader,
+    pub awaits_import: bool,
 }
 
 impl Persistent {
     pub fn new(state: state::State, reader: state::Reader) -> Self {
-        Self { state, reader }
+        Self { state, reader, awaits_import: false }
     }
 }
 
@@ -63,8 +72,26 @@ impl Machine for Persistent {
     }
 
     fn membership(&self) -> Option<(LogId, Bytes)> {
-        // The members of an etcd cluster have no form for openraft.
-        self.state.membership().filter(|(_, opaque)| !opaque.is_empty())
+        let (at, opaque) = self.state.membership()?;
+        if !opaque.is_empty() {
+            return Some((at, opaque));
+        }
+        let nodes = self.reader.members().into_iter();
+        let nodes = nodes.map(|one| state::Node {
+            id: one.id,
+            name: one.name,
+            peer_urls: one.peer_ur_ls,
+            learner: one.is_learner,
+        });
+        Some((at, raftformat::encode_roles(nodes.collect())))
+    }
+
+    fn is_native(&self) -> bool {
+        self.state.membership().is_some_and(|(_, opaque)| !opaque.is_empty())
+    }
+
+    fn awaits_import(&self) -> bool {
+        self.awaits_import
     }
 
     fn persisted(&self) -> Result<LogId, Fault> {

@@ -30,7 +30,7 @@ impl Raft {
     /// # Errors
     /// When this member does not lead or the change was not committed.
     pub async fn change(&self, change: Change) -> Result<(), Unavailable> {
-        let core = &self.shared.context.core;
+        let core = &self.shared.context.core();
         match change {
             Change::Add(node) => {
                 self.commit(ChangeMembers::AddNodes(BTreeMap::from([(node.id, node.into())]))).await
@@ -55,7 +55,7 @@ impl Raft {
     async fn keep_a_voter(&self, removed: u64) -> Result<(), Unavailable> {
         let timeouts = self.shared.context.peers.timeouts();
         let waiting = async {
-            while self.shared.context.core.voter_ids().eq([removed]) {
+            while self.shared.context.core().voter_ids().eq([removed]) {
                 sleep(timeouts.linger()).await;
             }
         };
@@ -66,7 +66,7 @@ impl Raft {
         let node = self
             .shared
             .context
-            .core
+            .core()
             .metrics()
             .borrow_watched()
             .membership_config
@@ -86,7 +86,7 @@ impl Raft {
     /// The connections to the other members.
     pub fn contacts(&self) -> Vec<Contact> {
         let matched =
-            self.shared.context.core.metrics().borrow_watched().replication.clone().unwrap_or_default();
+            self.shared.context.core().metrics().borrow_watched().replication.clone().unwrap_or_default();
         let contacts = self.shared.context.peers.probed().into_iter().map(|(id, probed)| Contact {
             id,
             active_since: probed.active_since,
@@ -101,7 +101,7 @@ impl Raft {
 
 /// Commits a change, after the changes under way. Returns the index of its last entry.
 async fn commit(context: &Context, changes: Changes) -> Result<u64, Unavailable> {
-    let Context { core, status, peers, .. } = context;
+    let (Context { status, peers, .. }, core) = (context, &context.core());
     let _turn = status.membership_turn.lock().await;
     loop {
         let current = CurrentMembership::read(core);
@@ -190,7 +190,8 @@ fn in_progress(error: &ClientWriteError<TypeConfig>) -> bool {
 
 /// On the leader: completes the change of an earlier leader, or gives votes to new members that have caught up. Does
 /// nothing while another change is under way.
-pub(super) async fn give_votes(Context { core, status, .. }: Context) {
+pub(super) async fn give_votes(context: Context) {
+    let (core, status) = (context.core(), &context.status);
     let Ok(_turn) = status.membership_turn.try_lock() else { return };
     let current = CurrentMembership::read(&core);
     let voters = if current.is_joint { BTreeSet::new() } else { pending_voters(&core) };

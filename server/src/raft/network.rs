@@ -1,4 +1,4 @@
-//! Implements openraft's network traits with the connections of [`super::peers`].
+//! Implements openraft's network traits with the connections of [`super::peers`], or with [`super::etcd`].
 
 use std::future::Future;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
 
+use super::etcd::Etcd;
 use super::heartbeat_timing::HeartbeatTiming;
 use super::heartbeats::Heartbeats;
 use super::log_store::LogStore;
@@ -53,6 +54,7 @@ pub(crate) struct Network {
     status: Arc<Shared>,
     heartbeats: Arc<Heartbeats>,
     log: LogStore,
+    etcd: Option<Arc<Etcd>>,
 }
 
 impl Network {
@@ -63,8 +65,9 @@ impl Network {
         status: Arc<Shared>,
         heartbeats: Arc<Heartbeats>,
         log: LogStore,
+        etcd: Option<Arc<Etcd>>,
     ) -> Self {
-        Self { peers, send_state, retention, status, heartbeats, log }
+        Self { peers, send_state, retention, status, heartbeats, log, etcd }
     }
 
     fn peer(&self, id: u64, node: &OpenraftNode, heartbeats_only: bool) -> Peer {
@@ -80,6 +83,8 @@ impl Network {
             heartbeats: Arc::clone(&self.heartbeats),
             log: self.log.clone(),
             search: Search::default(),
+            etcd: self.etcd.clone(),
+            is_located: false,
         }
     }
 }
@@ -109,6 +114,9 @@ pub(crate) struct Peer {
     heartbeats: Arc<Heartbeats>,
     log: LogStore,
     search: Search,
+    etcd: Option<Arc<Etcd>>,
+    /// In etcd's protocol: whether the leader has found the end of the peer's log.
+    is_located: bool,
 }
 
 impl Peer {
@@ -124,6 +132,12 @@ impl Peer {
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     ) -> Result<BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>, Status> {
         let link = self.peers.link(self.id)?;
+        if let Some(etcd) = &self.etcd {
+            let answers = etcd.replicate(&link, &mut self.is_located, input).await?;
+            return Ok(Box::pin(
+                end_when_too_far_behind(answers, link, Arc::clone(&self.retention)).map_err(error),
+            ));
+        }
         let mut input = input.fuse();
         let first = if matches!(self.search, Search::Known { .. }) { input.next().await } else { None };
         if let Some(answer) = first
@@ -310,6 +324,9 @@ impl NetVote<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        if let Some(etcd) = &self.etcd {
+            return etcd.ask_for_vote(self.id, rpc, false).await.map_err(error);
+        }
         let request = wire::vote_request(&rpc);
         let limit = self.peers.timeouts().request();
         let answer =
@@ -326,6 +343,9 @@ impl NetVote<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        if let Some(etcd) = &self.etcd {
+            return etcd.ask_for_vote(self.id, rpc, true).await.map_err(error);
+        }
         let request = wire::vote_request(&rpc);
         let answer = self.peers.control(
             self.id,
@@ -348,7 +368,13 @@ impl NetSnapshot<TypeConfig> for Peer {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let at_least = snapshot.meta.last_log_id.map(|log_id| state_log_id(&log_id).index);
-        let sent = self.send_state.send(&self.peers, self.id, vote, at_least).inspect_ok(|response| {
+        let sent = async {
+            match &self.etcd {
+                Some(etcd) => self.send_state.send_as_etcd(etcd, &*self.peers.link(self.id)?, vote).await,
+                None => self.send_state.send(&self.peers, self.id, vote, at_least).await,
+            }
+        };
+        let sent = sent.inspect_ok(|response| {
             if let (Ok(link), Some(last), true) =
                 (self.peers.link(self.id), snapshot.meta.last_log_id, response.vote == vote)
             {
@@ -368,6 +394,9 @@ impl NetTransferLeader<TypeConfig> for Peer {
         req: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+        if let Some(etcd) = &self.etcd {
+            return etcd.hand_over(self.id, &req).await.map(Ok).map_err(error);
+        }
         let request = wire::transfer_request(&req);
         let limit = self.peers.timeouts().request();
         let answer = self

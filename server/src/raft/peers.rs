@@ -22,7 +22,7 @@ use prometheus::IntCounter;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{self as pb, MESSAGE_BYTES_MAX};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -70,7 +70,7 @@ struct Shared {
     timeouts: Timeouts,
     runtime: Handle,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
-    links_changed: Notify,
+    links_changed: watch::Sender<()>,
     /// True once a peer reported that this member was removed from the cluster.
     removed: watch::Sender<bool>,
 }
@@ -146,7 +146,7 @@ impl Peers {
                 *link.matched.lock() = *before.matched.lock();
             }
             links.insert(id, Arc::new(link));
-            self.shared.links_changed.notify_one();
+            self.shared.links_changed.send_replace(());
         }
     }
 
@@ -159,7 +159,7 @@ impl Peers {
         }
         for (id, link) in gone {
             self.shared.links.lock().remove(&id);
-            self.shared.links_changed.notify_one();
+            self.shared.links_changed.send_replace(());
             let local = format!("{:x}", self.shared.member_id);
             METRICS.network.active_peers.with_label_values(&[&local, &link.name()]).set(0);
         }
@@ -181,9 +181,9 @@ impl Peers {
         self.shared.links.lock().values().cloned().collect()
     }
 
-    /// Returns when a peer was added or removed, or has new URLs. Only one task may wait here.
-    pub async fn links_changed(&self) {
-        self.shared.links_changed.notified().await;
+    /// Notifies when a peer was added or removed, or has new URLs.
+    pub fn link_changes(&self) -> watch::Receiver<()> {
+        self.shared.links_changed.subscribe()
     }
 
     /// The client of one connection to a peer.

@@ -105,14 +105,21 @@ impl Peers {
         self.for_each_link(|link| self.clone().probe_repeatedly(link)).await;
     }
 
-    /// Runs a task for each peer. All tasks begin again when the peers change.
+    /// Runs a task for each peer. It begins again when the URLs of the peer change.
     pub async fn for_each_link<F>(&self, task: impl Fn(Arc<Link>) -> F) -> Infallible
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        let mut changes = self.link_changes();
+        // Dropping a set ends its task.
+        let mut tasks: BTreeMap<u64, (Arc<Link>, JoinSet<()>)> = BTreeMap::new();
         loop {
-            let _tasks: JoinSet<()> = self.links().into_iter().map(&task).collect();
-            self.links_changed().await;
+            let links = self.links();
+            tasks.retain(|_, (old, _)| links.iter().any(|link| Arc::ptr_eq(link, old)));
+            for link in links {
+                tasks.entry(link.id).or_insert_with(|| (Arc::clone(&link), JoinSet::from_iter([task(link)])));
+            }
+            changes.changed().await.expect("`self` has the sender");
         }
     }
 

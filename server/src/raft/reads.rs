@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::Context;
 use super::requests::{LINGER_MAX, Read, ReadRequest, Requests};
 use super::to_leader::ToLeader;
-use super::types::state_index;
+use super::types::{new_log_id, state_index};
 use crate::base::error::Unavailable;
 
 /// If at least this many reads shared a round …
@@ -58,7 +58,7 @@ async fn answer(mut waiting: Vec<ReadRequest>, context: Arc<Context>, to_leader:
         match leader {
             0 => Err(Unavailable::NoLeader),
             _ if leads => read_index_here(&context, term).await,
-            _ => match &context.etcd {
+            _ => match context.etcd() {
                 Some(etcd) => etcd.read_index(leader).await,
                 None => ask_leader(&to_leader, leader).await,
             },
@@ -77,26 +77,29 @@ async fn answer(mut waiting: Vec<ReadRequest>, context: Arc<Context>, to_leader:
 
 /// The read index of this member as the leader of `term`.
 pub(super) async fn read_index_here(context: &Context, term: u64) -> Read {
-    let state = context.core.with_raft_state(|state| {
+    // If this openraft ends, the callers ask the next one, or learn that the member stops.
+    let core = context.core();
+    let state = core.with_raft_state(|state| {
         let membership = Arc::clone(state.membership_state.effective());
         (state.server_state, *state.vote_ref(), state.local_committed().copied(), membership)
     });
-    let (role, vote, committed, membership) = state.await.map_err(|_| Unavailable::Stopped)?;
+    let (role, vote, committed, membership) = state.await.map_err(|_| Unavailable::NoLeader)?;
     if role != ServerState::Leader || vote.leader_id().term != term {
         return Err(Unavailable::NoLeader);
     }
     context.heartbeats.confirm(&vote, membership.membership()).await;
     // Only with an entry of its own term does a leader know all committed entries.
-    if let Some(committed) = committed.filter(|committed| committed.leader_id.term == term) {
+    let floor = Some(new_log_id(term, 0)).max(*context.status.read_floor.lock());
+    if let Some(committed) = committed.filter(|_| committed >= floor) {
         return Ok(state_index(committed.index));
     }
     if mutants::simulated(Simulated::UncommittedReadIndex) {
-        let last = context.core.with_raft_state(|state| state.log_ids.last().copied()).await;
+        let last = core.with_raft_state(|state| state.log_ids.last().copied()).await;
         return Ok(last.ok().flatten().map_or(0, |last| state_index(last.index)));
     }
-    let mut commits = context.core.watch_commit_progress();
-    let committed = commits.wait_until(|committed| committed.is_some_and(|id| id.leader_id.term >= term));
-    let committed = committed.await.map_err(|_| Unavailable::Stopped)?;
+    let mut commits = core.watch_commit_progress();
+    let committed = commits.wait_until(|committed| *committed >= floor);
+    let committed = committed.await.map_err(|_| Unavailable::NoLeader)?;
     Ok(committed.map_or(0, |committed| state_index(committed.index)))
 }
 

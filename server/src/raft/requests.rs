@@ -293,14 +293,14 @@ pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
                 Proposer::Client(answer) => {
                     let command = Command { origin: None, bytes };
                     context
-                        .core
+                        .core()
                         .client_write_ff(command, Some(ResultSender::ProposalChannel(answer, permit)))
                         .await
                 }
                 Proposer::Leader { term, answer } => {
                     let command = Command { origin: None, bytes };
                     context
-                        .core
+                        .core()
                         .write(command)
                         .with_leader(Term::new(term))
                         .responder(ResultSender::ProposalChannel(answer, permit))
@@ -314,7 +314,7 @@ pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
                             refused(write_error(error));
                         }
                     }));
-                    context.core.write(command).with_leader(Term::new(term)).responder(answer).await
+                    context.core().write(command).with_leader(Term::new(term)).responder(answer).await
                 }
             };
             if let Err(error) = sent {

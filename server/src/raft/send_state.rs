@@ -26,8 +26,9 @@ use state::Checkpoint;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
+use super::etcd::Etcd;
 use super::machine::Checkpointer;
-use super::peers::{ConnectionKind, Peers};
+use super::peers::{ConnectionKind, Link, Peers};
 use super::pulses::with_pulses;
 use super::types::{TypeConfig, Vote};
 use super::wire;
@@ -134,10 +135,44 @@ impl SendState {
         // Only a peer that answers gets a checkpoint, because the files of a checkpoint take disk space as long as it
         // exists.
         let log_version = peers.ping(to).await?.log_version;
+        Self::reported(to, self.transfer(peers, to, vote, at_least, log_version)).await
+    }
+
+    /// Like [`SendState::send`], in etcd's protocol. Each attempt sends a new state.
+    pub async fn send_as_etcd(
+        self: &Arc<Self>,
+        etcd: &Arc<Etcd>,
+        link: &Link,
+        vote: Vote,
+    ) -> Result<SnapshotResponse<TypeConfig>, Status> {
+        etcd.ping(link).await?;
+        let (this, to) = (Arc::clone(self), link.id);
+        let transfer = async {
+            let _in_flight = InFlight::new(to);
+            self.transfers
+                .lock()
+                .insert(to, Transfer { stored: None, needs_log: true, ends_at: Instant::now() + STALL_MAX });
+            let sent = tokio::select! {
+                sent = etcd.send_snapshot(to, vote, move || this.progressed(to, STALL_MAX)) => sent,
+                () = self.stalled(to) => Err(anyhow::anyhow!("the member accepts no more data")),
+            };
+            self.progressed(to, LOG_KEPT_AFTER);
+            let bytes = sent.map_err(|error| Status::aborted(format!("{error:#}")))?;
+            self.set_bytes(bytes);
+            Ok((bytes, SnapshotResponse { vote }))
+        };
+        Self::reported(to, transfer).await
+    }
+
+    /// Logs and counts a transfer, which returns its bytes.
+    async fn reported(
+        to: u64,
+        transfer: impl Future<Output = Result<(u64, SnapshotResponse<TypeConfig>), Status>>,
+    ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         let peer = format!("{to:x}");
         let (network, labels) = (&METRICS.network, [peer.as_str()]);
         let began = Instant::now();
-        let sent = self.transfer(peers, to, vote, at_least, log_version).await;
+        let sent = transfer.await;
         match &sent {
             Ok(bytes) => {
                 network.snapshot_send_success.with_label_values(&labels).inc();

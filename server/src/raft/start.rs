@@ -1,9 +1,10 @@
 //! Starts and stops the parts of consensus.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, EntryPayload, SnapshotPolicy, StepDownPolicy};
 use raftformat::log_options;
@@ -51,7 +52,6 @@ type Stop = oneshot::Sender<oneshot::Sender<()>>;
 pub(super) struct Started {
     pub context: Context,
     pub receive: Arc<ReceiveState>,
-    pub log: Log,
     pub stop: Stop,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn start(
     let receive = Arc::new(ReceiveState::new(config.receive_dir.clone()));
     let (stop, stopped) = oneshot::channel();
     let (ready, started) = std::sync::mpsc::channel();
-    let (its_receive, its_log) = (Arc::clone(&receive), log.clone());
+    let its_receive = Arc::clone(&receive);
     std::thread::Builder::new().name("raft".into()).spawn(move || {
         let runtime = match threads::runtime("raft-files", threads::BLOCKING_MAX) {
             Ok(runtime) => runtime,
@@ -105,9 +105,9 @@ pub(super) fn start(
         let member = Member::new(config, log.clone(), status, requests, peers, send_state, its_receive);
         let done = runtime.block_on(async {
             match member.start_openraft(applier).await {
-                Ok(context) => {
+                Ok((context, machine)) => {
                     report(&ready, Ok(context.clone()));
-                    member.run(context, stopped).await
+                    member.run(context, machine, stopped).await
                 }
                 Err(error) => {
                     report(&ready, Err(error));
@@ -129,7 +129,7 @@ pub(super) fn start(
         }
     })?;
     let context = started.recv()??;
-    Ok(Started { context, receive, log: its_log, stop })
+    Ok(Started { context, receive, stop })
 }
 
 /// Like [`start`], but on the current runtime and with a simulated disk.
@@ -141,7 +141,7 @@ pub(super) async fn start_simulated(
     sink: impl ApplySink,
     status: Arc<Shared>,
     requests: Arc<Requests>,
-) -> anyhow::Result<(Started, Log)> {
+) -> anyhow::Result<Started> {
     let observer = WakingObserver { inner: FlushObserver(status.clone()), wake: Arc::default() };
     let wake = Arc::clone(&observer.wake);
     let log = Log::open_manual(disk, options, Arc::new(observer))?;
@@ -158,10 +158,10 @@ pub(super) async fn start_simulated(
     let (stop, stopped) = oneshot::channel();
     let its_receive = Arc::clone(&receive);
     let member = Member::new(config, log.clone(), status, requests, peers, send_state, its_receive);
-    let context = member.start_openraft(applier).await?;
+    let (context, machine) = member.start_openraft(applier).await?;
     let (running, its_log) = (context.clone(), log.clone());
     tokio::spawn(async move {
-        let done = member.run(running, stopped).await;
+        let done = member.run(running, machine, stopped).await;
         if let Err(error) = thread.ended().await {
             fatal(&error);
         }
@@ -172,7 +172,7 @@ pub(super) async fn start_simulated(
             done.send(()).ok();
         }
     });
-    Ok((Started { context, receive, log: log.clone(), stop }, log))
+    Ok(Started { context, receive, stop })
 }
 
 /// Does the work of the thread `log-flush`, as slowly as the simulated disk.
@@ -283,7 +283,7 @@ pub(super) struct Member {
     pub(super) config: RaftConfig,
     pub(super) log: Log,
     pub(super) status: Arc<Shared>,
-    requests: Arc<Requests>,
+    pub(super) requests: Arc<Requests>,
     pub(super) peers: Peers,
     pub(super) send_state: Arc<SendState>,
     pub(super) retention: Arc<Retention>,
@@ -307,27 +307,50 @@ impl Member {
         Self { config, log, status, requests, peers, send_state, retention, receive }
     }
 
-    async fn start_openraft(&self, applier: Applier) -> StartResult {
+    async fn start_openraft(&self, applier: Applier) -> anyhow::Result<(Context, StateMachine)> {
         let config = &self.config;
         if let Some(vote) = self.log.vote() {
             self.status.set_vote(codec::decode_vote(&vote)?, false);
         }
-        let store = LogStore::new(self.log.clone(), self.status.clone());
         let behind_max = config.snapshot_count.saturating_mul(5);
-        let machine =
-            StateMachine::new(config.member_id, applier.clone(), behind_max, Arc::clone(&self.retention));
-        let (send_state, retention) = (Arc::clone(&self.send_state), Arc::clone(&self.retention));
+        let mut machine =
+            StateMachine::new(config.member_id, applier, behind_max, Arc::clone(&self.retention));
         let (peers, status) = (self.peers.clone(), Arc::clone(&self.status));
-        let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status)));
+        let adapter = config.etcd.clone().map(|settings| Etcd::new(settings, self)).transpose()?;
+        let (core, heartbeats) = match &adapter {
+            Some(etcd) => (self.start_beside(etcd, &mut machine, false).await?, Arc::clone(&etcd.heartbeats)),
+            None => {
+                let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status), Weak::new()));
+                let core = self.new_core(machine.clone(), &heartbeats, None, false).await?;
+                (Arc::new(ArcSwap::from_pointee(core)), heartbeats)
+            }
+        };
+        Ok((Context { core, log: self.log.clone(), peers, status, heartbeats, adapter }, machine))
+    }
+
+    /// Starts openraft on the log. `resumes`: the last one in this process was the leader, and this one goes on.
+    pub(super) async fn new_core(
+        &self,
+        machine: StateMachine,
+        heartbeats: &Arc<Heartbeats>,
+        etcd: Option<&Arc<Etcd>>,
+        resumes: bool,
+    ) -> anyhow::Result<Inner> {
+        let config = &self.config;
+        let mut store = LogStore::new(self.log.clone(), self.status.clone());
+        store.changes = etcd.map(|etcd| Arc::clone(&etcd.changes));
         let network = Network::new(
-            peers.clone(),
-            send_state,
-            retention,
-            Arc::clone(&status),
-            Arc::clone(&heartbeats),
+            self.peers.clone(),
+            Arc::clone(&self.send_state),
+            Arc::clone(&self.retention),
+            Arc::clone(&self.status),
+            Arc::clone(heartbeats),
             store.clone(),
+            etcd.cloned(),
         );
-        let raft = Inner::new(config.member_id, Arc::new(settings(config)?), network, store, machine).await?;
+        let raft =
+            Inner::new(config.member_id, Arc::new(settings(config, resumes)?), network, store, machine)
+                .await?;
         if !config.initial_members.is_empty() && !raft.is_initialized().await? {
             let members = config.initial_members.iter().cloned();
             let members: BTreeMap<u64, OpenraftNode> =
@@ -338,14 +361,11 @@ impl Member {
                 Err(error) => return Err(error.into()),
             }
         }
-        if self.is_alone(&raft).await {
+        if self.is_alone(&raft).await && etcd.is_none_or(|etcd| etcd.changes.allow_campaign()) {
             // No other member can lead, so there is no need to wait for an election timeout.
             raft.trigger().elect(false).await?;
         }
-        let etcd = (config.etcd.clone()).map(|settings| {
-            Etcd::start(settings, config, (raft.clone(), applier, peers.clone(), Arc::clone(&status)))
-        });
-        Ok(Context { core: raft, peers, status, heartbeats, etcd })
+        Ok(raft)
     }
 
     /// Whether this member is the only voter. Asks openraft's core, because its published metrics are late.
@@ -362,21 +382,28 @@ impl Member {
     async fn run(
         self,
         context: Context,
+        machine: StateMachine,
         stopped: oneshot::Receiver<oneshot::Sender<()>>,
     ) -> Option<oneshot::Sender<()>> {
         let proposer = tokio::spawn(requests::propose_all(self.requests.clone(), context.clone()));
         let reader = tokio::spawn(reads::read_all(self.requests.clone(), context.clone()));
         let taking_part = async {
-            if let Some(etcd) = &context.etcd {
-                return etcd.connect().await;
+            match context.etcd() {
+                Some(etcd) => self
+                    .run_beside(etcd, &context, machine)
+                    .await
+                    .unwrap_or_else(|error| fatal(&format!("{error:#}"))),
+                None => drop(machine),
             }
             tokio::spawn(self.peers.clone().probe_all());
-            self.elect(&context).await
+            tokio::select! {
+                fault = self.supervise(&context) => fault,
+                never = self.elect(&context) => match never {},
+            }
         };
         let done = tokio::select! {
             done = stopped => done.ok(),
-            fault = self.supervise(&context) => fatal(&fault),
-            never = taking_part => match never {},
+            fault = taking_part => fatal(&fault),
         };
         self.requests.close();
         for task in [proposer, reader] {
@@ -384,7 +411,7 @@ impl Member {
                 fatal(&error);
             }
         }
-        if let Err(error) = context.core.shutdown().await {
+        if let Err(error) = context.core().shutdown().await {
             fatal(&error);
         }
         done
@@ -393,7 +420,7 @@ impl Member {
 
 /// openraft's settings: etcd's heartbeat interval and election timeout, and values where openraft's defaults are unsafe
 /// or too small.
-fn settings(config: &RaftConfig) -> anyhow::Result<Config> {
+fn settings(config: &RaftConfig, resumes: bool) -> anyhow::Result<Config> {
     let millis = |time: Duration| time.as_millis() as u64;
     let heartbeat = millis(config.timeouts.heartbeat).max(1);
     // `elections` and `voting` decide about elections. So openraft's timeouts only limit its wait for a vote, and the time
@@ -416,8 +443,8 @@ fn settings(config: &RaftConfig) -> anyhow::Result<Config> {
         enable_elect: false,
         // The others refuse the calls of a removed member once they have applied its removal.
         removed_leader_step_down: StepDownPolicy::After(0),
-        // A restarted leader must be elected again: its state may lack writes that it had acknowledged.
-        enable_leader_restore: Some(false),
+        // The leader of an earlier process must be elected again: its state may lack writes that it had acknowledged.
+        enable_leader_restore: Some(resumes),
         ..Config::default()
     };
     Ok(settings.validate()?)

@@ -10,18 +10,20 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt};
+use adoption::beside::Waiting;
+use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
-use super::apply::{Applier, Waiter};
+use super::apply::{Applier, Position, Waiter};
 use super::codec;
+use super::etcd::Etcd;
 use super::retention::Retention;
 use super::types::{
     Command, OpenraftLogId, OpenraftNode, SnapshotMeta, StoredMembership, Term, TypeConfig, openraft_log_id,
+    state_index,
 };
-use crate::base::threads;
 
 /// A batch goes to the apply thread once its commands have this many bytes.
 const BATCH_BYTES: usize = 4 << 20;
@@ -36,8 +38,8 @@ pub(crate) enum StateFiles {
     Own,
     /// The state that a leader has sent, in this directory.
     Received(PathBuf),
-    /// The database file that etcd's leader has sent, in this directory. [`super::etcd`] imports it afterwards.
-    OfEtcd(PathBuf),
+    /// The database file that etcd's leader has sent. [`super::etcd`] imports it afterwards.
+    OfEtcd(Waiting),
 }
 
 #[derive(Clone)]
@@ -48,12 +50,71 @@ pub(crate) struct StateMachine {
     behind_max: u64,
     retention: Arc<Retention>,
     current: Arc<Mutex<Option<SnapshotMeta>>>,
+    /// Beside etcd: the adapter, which applies the entries, and the position at which openraft starts.
+    beside: Option<(Arc<Etcd>, SnapshotMeta)>,
 }
 
 impl StateMachine {
     pub fn new(member_id: u64, applier: Applier, behind_max: u64, retention: Arc<Retention>) -> Self {
-        Self { member_id, applier, behind_max, retention, current: Arc::default() }
+        Self { member_id, applier, behind_max, retention, current: Arc::default(), beside: None }
     }
+
+    pub fn applier(&self) -> &Applier {
+        &self.applier
+    }
+
+    /// Prepares for a new openraft beside etcd. Returns its position: that of the waiting `database`, or of the state.
+    pub async fn restart_beside(
+        &mut self,
+        etcd: &Arc<Etcd>,
+        database: Option<SnapshotMeta>,
+    ) -> io::Result<SnapshotMeta> {
+        self.restart_alone();
+        let position = match database {
+            Some(database) => self.current.lock().insert(database).clone(),
+            None => meta(self.applier.position().await?)?,
+        };
+        self.beside = Some((Arc::clone(etcd), position.clone()));
+        Ok(position)
+    }
+
+    /// Prepares for a new openraft without the adapter. The old one may still be building a snapshot.
+    pub fn restart_alone(&mut self) {
+        let current = self.current.lock().clone();
+        (self.current, self.beside) = (Arc::new(Mutex::new(current)), None);
+    }
+}
+
+/// Queues committed entries for the apply thread of the member `member_id`.
+pub(crate) async fn queue(
+    applier: &Applier,
+    member_id: u64,
+    mut entries: impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
+) -> io::Result<()> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while let Some((entry, responder)) = entries.try_next().await? {
+        let waiter = match &entry.payload {
+            EntryPayload::Normal(Command { origin: Some(origin), .. }) if origin.member_id == member_id => {
+                Some(Waiter::Forwarded(origin.number))
+            }
+            _ => responder.map(Waiter::Local),
+        };
+        if let EntryPayload::Normal(command) = &entry.payload {
+            bytes += command.bytes.len();
+        }
+        batch.push((codec::state_entry(entry), waiter));
+        if bytes >= BATCH_BYTES {
+            applier.apply(std::mem::take(&mut batch), std::mem::take(&mut bytes)).await?;
+        }
+    }
+    if batch.is_empty() { Ok(()) } else { applier.apply(batch, bytes).await }
+}
+
+fn meta(position: Position) -> io::Result<SnapshotMeta> {
+    Ok(SnapshotMeta {
+        last_log_id: openraft_log_id(position.applied),
+        last_membership: stored(position.membership)?,
+    })
 }
 
 /// Converts a membership for openraft.
@@ -71,40 +132,36 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<OpenraftLogId>, StoredMembership)> {
-        let position = self.applier.position().await?;
-        Ok((openraft_log_id(position.applied), stored(position.membership)?))
+        let position = match &self.beside {
+            Some((_, position)) => position.clone(),
+            None => meta(self.applier.position().await?)?,
+        };
+        Ok((position.last_log_id, position.last_membership))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let Some((etcd, _)) = &self.beside else {
+            return queue(&self.applier, self.member_id, entries).await;
+        };
+        let mut last = 0;
         while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            let waiter = match (responder, &entry.payload) {
-                (Some(responder), _) => Some(Waiter::Local(responder)),
-                (None, EntryPayload::Normal(Command { origin: Some(origin), .. })) => {
-                    (origin.member_id == self.member_id).then_some(Waiter::Forwarded(origin.number))
-                }
-                (None, _) => None,
-            };
-            if let EntryPayload::Normal(command) = &entry.payload {
-                bytes += command.bytes.len();
-            }
-            batch.push((codec::state_entry(entry), waiter));
-            if bytes >= BATCH_BYTES {
-                self.applier.apply(std::mem::take(&mut batch), std::mem::take(&mut bytes)).await?;
-            }
+            last = state_index(next?.0.log_id.index);
         }
-        if batch.is_empty() { Ok(()) } else { self.applier.apply(batch, bytes).await }
+        etcd.committed(last);
+        Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         let covered = self.current.lock().as_ref().and_then(|meta| meta.last_log_id);
         let covered = covered.map_or(0, |last| last.index + 1);
         // The log is purged at most up to the last snapshot. So without a new snapshot, the needed entries stay.
-        if !force && self.retention.is_needed(covered) {
+        if !force
+            && (self.retention.is_needed(covered)
+                || self.beside.as_ref().is_some_and(|(etcd, _)| etcd.is_importing()))
+        {
             return None;
         }
         let behind_max = if force || self.retention.is_too_long(covered) { 0 } else { self.behind_max };
@@ -116,8 +173,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, files: StateFiles) -> io::Result<()> {
-        if let StateFiles::OfEtcd(dir) = files {
-            threads::blocking(move || super::etcd::keep_snapshot(&dir)).await.map_err(io::Error::other)??;
+        if let (StateFiles::OfEtcd(database), Some((etcd, _))) = (&files, &self.beside) {
+            etcd.keep_snapshot(database.clone()).await?;
             *self.current.lock() = Some(meta.clone());
             return Ok(());
         }
@@ -149,11 +206,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = StateFiles;
 
     async fn build_snapshot(&mut self) -> io::Result<Built> {
-        let position = self.machine.applier.persist(self.behind_max).await?;
-        let meta = SnapshotMeta {
-            last_log_id: openraft_log_id(position.applied),
-            last_membership: stored(position.membership)?,
-        };
+        let meta = meta(self.machine.applier.persist(self.behind_max).await?)?;
         let mut current = self.machine.current.lock();
         // A state that was installed meanwhile is newer. Its snapshot stays.
         if current.as_ref().is_none_or(|known| known.last_log_id < meta.last_log_id) {

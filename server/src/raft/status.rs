@@ -10,11 +10,10 @@ use super::delays::Delays;
 use super::divergence::Fingerprints;
 use super::forward::Forwarded;
 use super::timeouts::Timeouts;
-use super::types::Vote;
+use super::types::{OpenraftLogId, Vote};
 use crate::base::error::Unavailable;
 
-/// The term of the entries that create a cluster. etcd counts elections from the next term, openraft from 1.
-pub(super) const FOUNDING_TERM: u64 = 1;
+pub(super) use state::etcd_log::FOUNDING_TERM;
 
 /// The value of [`Shared::read_index_alone`] while there are other members, or while it is unknown.
 const NOT_ALONE: u64 = u64::MAX;
@@ -85,6 +84,8 @@ pub(crate) struct Shared {
     unarchived: AtomicU64,
     /// The proposals that this member forwarded to the leader.
     pub forwarded: Forwarded,
+    /// The end of the log at the last restart of openraft in this process. No read index is lower.
+    pub read_floor: Mutex<Option<OpenraftLogId>>,
     /// Held while the membership is being changed.
     pub membership_turn: tokio::sync::Mutex<()>,
 }
@@ -117,6 +118,7 @@ impl Shared {
             applies: Delays::default(),
             unarchived: AtomicU64::new(u64::MAX),
             forwarded: Forwarded::default(),
+            read_floor: Mutex::default(),
             membership_turn: tokio::sync::Mutex::default(),
         }
     }

@@ -1,7 +1,5 @@
 //! Consensus with a state machine in memory: openraft's own tests for storage, restarts and crashes.
 
-mod restart;
-
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
@@ -72,9 +70,6 @@ impl Machine for Memory {
         for entry in entries.take(ENTRIES_A_CALL) {
             match entry.body {
                 EntryBody::Blank => {}
-                EntryBody::Command(command) if command.starts_with(restart::MEMBERS) => {
-                    content.membership = Some((entry.log_id, command.slice(restart::MEMBERS.len()..)));
-                }
                 EntryBody::Command(command) => content.commands.push(command),
                 EntryBody::Membership { opaque, .. } => content.membership = Some((entry.log_id, opaque)),
             }
@@ -418,7 +413,7 @@ fn the_log_is_purged_below_the_persisted_state() {
 
 /// Waits until the log is purged up to an entry at least.
 async fn purged(raft: &Raft, index: u64) {
-    let wait = raft.shared.context.core.wait(Some(Duration::from_secs(60)));
+    let wait = raft.shared.context.core().wait(Some(Duration::from_secs(60)));
     let reached = wait.metrics(|metrics| metrics.purged.is_some_and(|at| at.index >= index), "purged").await;
     reached.expect("the log is purged");
 }
@@ -494,7 +489,7 @@ fn a_purge_that_waits_for_a_member_is_not_taken_back() {
         }
         // The log gets new snapshots until the leader gives up the connection.
         let begin =
-            || raft.shared.context.core.metrics().borrow_watched().purged.map_or(0, |at| at.index + 1);
+            || raft.shared.context.core().metrics().borrow_watched().purged.map_or(0, |at| at.index + 1);
         while begin() < 2_000 {
             propose(&raft, 0..100).await;
         }

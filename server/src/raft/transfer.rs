@@ -9,6 +9,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::membership::has_caught_up;
+use super::probes::Answer;
 use super::types::Vote;
 use super::{Context, Raft};
 use crate::base::error::Unavailable;
@@ -40,9 +41,10 @@ impl Raft {
 impl Context {
     /// On the leader: of the other voters that answer, the one with the most log entries. A slow disk comes last.
     pub(super) fn successor(&self) -> Option<u64> {
-        let matched = self.core.metrics().borrow_watched().replication.clone().unwrap_or_default();
+        let matched = self.core().metrics().borrow_watched().replication.clone().unwrap_or_default();
         let (answers, slow) = (self.peers.answers(), self.peers.timeouts().election);
-        let able = self.core.voter_ids().filter_map(|id| Some((id, answers.get(&id)?)));
+        let core = self.core();
+        let able = core.voter_ids().filter_map(|id| Some((id, answers.get(&id)?)));
         able.max_by_key(|(id, answer)| (answer.log_write < slow, matched.get(id).copied())).map(|(id, _)| id)
     }
 
@@ -74,14 +76,19 @@ impl Context {
     async fn until_ready(&self, heir: u64) {
         let timeouts = self.peers.timeouts();
         loop {
-            let votes = self.core.voter_ids().any(|voter| voter == heir);
-            let is_current = votes && has_caught_up(&self.core.metrics().borrow_watched(), heir);
-            if is_current
-                && self.peers.ping(heir).await.is_ok_and(|answer| answer.log_write < timeouts.hang())
-            {
+            let votes = self.core().voter_ids().any(|voter| voter == heir);
+            let is_current = votes && has_caught_up(&self.core().metrics().borrow_watched(), heir);
+            if is_current && self.ping(heir).await.is_ok_and(|answer| answer.log_write < timeouts.hang()) {
                 return;
             }
             sleep(timeouts.retry_pause()).await;
+        }
+    }
+
+    async fn ping(&self, to: u64) -> Result<Answer, tonic::Status> {
+        match self.etcd() {
+            Some(etcd) => etcd.ping(&*self.peers.link(to)?).await,
+            None => self.peers.ping(to).await,
         }
     }
 
@@ -93,12 +100,13 @@ impl Context {
         while self.status.vote() == vote {
             if Instant::now() >= ask_at {
                 ask_at = Instant::now() + timeouts.election;
-                if self.core.trigger().transfer_leader(heir).await.is_err() {
+                // Beside etcd, another openraft may follow.
+                if self.core().trigger().transfer_leader(heir).await.is_err() && self.etcd().is_none() {
                     return;
                 }
             }
             // openraft sends no heartbeats during a transfer. Without any, another voter would compete with the heir.
-            self.heartbeats.send_empty(&vote, self.core.voter_ids());
+            self.heartbeats.send_empty(&vote, self.core().voter_ids());
             sleep(timeouts.heartbeat).await;
         }
         std::future::pending().await
@@ -113,7 +121,7 @@ impl Context {
     /// The measured time of a round trip and a sync, for the slowest member of the fastest quorum.
     pub(super) fn voting_time(&self) -> Duration {
         let answers = self.peers.answers();
-        let voters: Vec<u64> = self.core.voter_ids().collect();
+        let voters: Vec<u64> = self.core().voter_ids().collect();
         let own = self.status.log_write_time();
         let times = voters.iter().filter_map(|id| answers.get(id));
         let mut times: Vec<Duration> =

@@ -21,15 +21,7 @@ impl Raft {
     /// # Errors
     /// When the request is malformed, or consensus has ended.
     pub async fn on_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        let mut request = wire::to_vote_request(request)?;
-        if self.stays_with_leader(&request) {
-            return Ok(self.answer(false));
-        }
-        self.shared.context.status.term_asked.fetch_max(request.vote.leader_id.term, Ordering::Relaxed);
-        // This turns openraft's own rule off.
-        request.leadership_transfer = true;
-        let answer = self.shared.context.core.vote(request).await;
-        Ok(wire::vote_response(&answer.map_err(|ended| Status::unavailable(ended.to_string()))?))
+        Ok(wire::vote_response(&self.shared.context.vote(wire::to_vote_request(request)?).await?))
     }
 
     /// Another member asks whether it would get this member's vote. The answer changes nothing.
@@ -37,15 +29,32 @@ impl Raft {
     /// # Errors
     /// When the request is malformed.
     pub fn on_pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        let (request, status) = (wire::to_vote_request(request)?, &self.shared.context.status);
-        let is_current =
-            request.vote >= status.vote() && request.last_log_id >= last_log_id(&self.shared.log);
-        Ok(self.answer(is_current && !self.stays_with_leader(&request) && !status.disk_hangs()))
+        Ok(wire::vote_response(&self.shared.context.pre_vote(&wire::to_vote_request(request)?)))
+    }
+}
+
+impl Context {
+    pub(super) async fn vote(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Status> {
+        if self.stays_with_leader(&request) {
+            return Ok(self.answer(false));
+        }
+        self.status.term_asked.fetch_max(request.vote.leader_id.term, Ordering::Relaxed);
+        // This turns openraft's own rule off.
+        request.leadership_transfer = true;
+        self.core().vote(request).await.map_err(|ended| Status::unavailable(ended.to_string()))
+    }
+
+    pub(super) fn pre_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
+        let is_current = request.vote >= self.status.vote() && request.last_log_id >= last_log_id(&self.log);
+        self.answer(is_current && !self.stays_with_leader(request) && !self.status.disk_hangs())
     }
 
     /// Whether the leader is alive, and does not want this election.
-    fn stays_with_leader(&self, request: &VoteRequest<TypeConfig>) -> bool {
-        let Context { status, peers, .. } = &self.shared.context;
+    pub(super) fn stays_with_leader(&self, request: &VoteRequest<TypeConfig>) -> bool {
+        let Context { status, peers, .. } = self;
         let (own, asked) = (status.vote(), request.vote.leader_id);
         let is_heir = request.leadership_transfer && own.leader_id.term.checked_add(1) == Some(asked.term);
         if !own.is_committed() || is_heir || asked.voted_for == own.leader_id.voted_for {
@@ -57,8 +66,7 @@ impl Raft {
         }
     }
 
-    fn answer(&self, granted: bool) -> pb::VoteResponse {
-        let vote = self.shared.context.status.vote();
-        wire::vote_response(&VoteResponse::new(vote, last_log_id(&self.shared.log), granted))
+    fn answer(&self, granted: bool) -> VoteResponse<TypeConfig> {
+        VoteResponse::new(self.status.vote(), last_log_id(&self.log), granted)
     }
 }

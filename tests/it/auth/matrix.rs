@@ -29,13 +29,14 @@ use super::session::{self, Session, status_text, watch_text};
 use crate::undecoded::Undecoded;
 
 /// The files with the services on the client port.
-const PROTO_FILES: [&str; 6] = [
+const PROTO_FILES: [&str; 7] = [
     include_str!("../../../proto/etcd/etcdserverpb.proto"),
     include_str!("../../../proto/etcd/v3lockpb.proto"),
     include_str!("../../../proto/etcd/v3electionpb.proto"),
     include_str!("../../../proto/grpc/health.proto"),
     include_str!("../../../proto/quorate/insight.proto"),
     include_str!("../../../proto/quorate/quota.proto"),
+    include_str!("../../../proto/quorate/adoption.proto"),
 ];
 /// The paths of the services that etcd does not have begin with this.
 const QUORATE: &str = "/quorate.";
@@ -224,6 +225,7 @@ fn requests(path: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("Insight", "Sample") => {
             one(SampleRequest { depth: 1, prefixes_max: 1, ..Default::default() }.encode_to_vec())
         }
+        ("Adoption", "FinishAdoption") => one(Vec::new()),
         ("Quota", "SetQuota") => one(SetQuotaRequest { bytes: 0 }.encode_to_vec()),
         // The request messages of these RPCs have no fields, or the defaults are enough.
         ("Lease", "LeaseLeases")

@@ -9,19 +9,19 @@ use proto::raftpb::{self, Entry, Kind, Message, request::Body};
 
 use super::*;
 
-/// Posts to the learner's peer port as a member of this cluster. Returns the whole response.
-fn post(learner: &Member, cluster_id: u64, path: &str, body: &[u8]) -> Result<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", learner.peer_port()))?;
+/// Posts to a peer port as a member of this cluster. Returns the whole response.
+pub fn post(to: &Member, cluster_id: u64, path: &str, body: &[u8]) -> Result<String> {
+    let mut stream = TcpStream::connect(("127.0.0.1", to.peer_port()))?;
     let head = format!(
         "POST {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\nX-Etcd-Cluster-ID: {cluster_id:x}\r\n\
-         X-Server-Version: 3.7.3\r\nContent-Length: {}\r\n\r\n",
+         X-Server-Version: 3.7.3\r\nX-Min-Cluster-Version: 3.0.0\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
     stream.write_all(&[head.as_bytes(), body].concat())?;
     Ok(std::io::read_to_string(stream).unwrap_or_default())
 }
 
-async fn fails_with(member: &mut Member, text: &str) -> Result<()> {
+pub async fn fails_with(member: &mut Member, text: &str) -> Result<()> {
     let status = member.wait_exit(EXIT_TIME).await?;
     ensure!(
         status.code() == Some(1) && member.log().contains(text),
@@ -120,11 +120,11 @@ async fn bad_requests_change_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_and_an_unknown_release_are_refused_before_the_first_start() -> Result<()> {
+async fn unfit_releases_are_refused_before_the_first_start() -> Result<()> {
     for (release, is_learner, cause) in [
         ("3.4.37", true, "follows only 3.5, 3.6 and 3.7"),
         ("3.8.0", true, "follows only 3.5, 3.6 and 3.7"),
-        ("3.7.3", false, "add this member again with --learner"),
+        ("3.5.9", false, "upgrade all members to 3.5.20"),
     ] {
         let etcd = TcpListener::bind("127.0.0.1:0")?;
         let mut member =

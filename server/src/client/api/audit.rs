@@ -8,7 +8,7 @@ use datadir::ids::hex;
 use prost::Message;
 use proto::authpb::permission::Type as PermissionType;
 use proto::etcdserverpb::{self as pb, request_op::Request};
-use proto::insight::SetQuotaRequest;
+use proto::insight::{FinishAdoptionRequest, SetQuotaRequest};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Code;
@@ -150,6 +150,9 @@ fn describe(subject: &mut Subject, method: Method, message: &Bytes) -> Option<()
             let request: pb::DowngradeRequest = of(message)?;
             subject.name("action", request.action().as_str_name());
             subject.name("version", &request.version);
+        }
+        Method::FinishAdoption => {
+            subject.name("dry_run", &of::<FinishAdoptionRequest>(message)?.dry_run.to_string())
         }
         Method::SetQuota => subject.name("bytes", &of::<SetQuotaRequest>(message)?.bytes.to_string()),
 

@@ -96,6 +96,7 @@ methods! {
     Resign "v3electionpb.Election" "Resign" Refused Keys;
     Sample "quorate.Insight" "Sample" Served Root;
     SetQuota "quorate.Quota" "SetQuota" Refused Root;
+    FinishAdoption "quorate.Adoption" "FinishAdoption" Refused Root;
 }
 
 /// The metrics of each method, in the order of the variants. Quorate's own service has none.

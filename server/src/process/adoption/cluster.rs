@@ -45,7 +45,7 @@ use crate::raft::peer::dial::Dialer;
 use crate::raft::peer::http::{ADOPTION, PeerHttp};
 
 /// The pause between two rounds in which all other members are asked.
-const PAUSE: Duration = Duration::from_millis(500);
+pub(super) const PAUSE: Duration = Duration::from_millis(500);
 /// The time limit for the answer of a member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same line is logged at most once in this time.

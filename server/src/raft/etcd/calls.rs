@@ -11,15 +11,15 @@ use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use proto::peer::Method;
 use proto::raftpb::{Entry, Kind, Message};
 use serde::Deserialize;
-use state::Reply;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Etcd, Proposal};
+use super::Etcd;
+use super::services::{KEEP_ALIVE, NO_LEASE, PROMOTE, TIME_TO_LIVE};
 use crate::base::error::Unavailable;
 use crate::raft::peer::http::MEMBERS;
-use crate::raft::requests::{Read, reply};
+use crate::raft::requests::Read;
 
 /// The response to `/members/hashkv`.
 #[derive(Default, Deserialize)]
@@ -36,25 +36,6 @@ struct HashHeader {
 }
 
 impl Etcd {
-    /// Sends an entry to the leader, and returns its reply once this member has applied it. etcd does not report a
-    /// proposal that it drops.
-    ///
-    /// # Errors
-    /// Only after [`Unavailable::NoLeader`] may the entry be proposed again.
-    pub async fn propose(&self, proposal: Proposal) -> Result<Reply, Unavailable> {
-        let (answer, written) = oneshot::channel();
-        // No later term proves that the entry is lost.
-        let entries = vec![proposal.entry(self.status.forwarded.register(u64::MAX, answer, None))];
-        match self
-            .outbox
-            .propose(self.status.status().leader, Message { entries, ..Message::default() })
-            .await
-        {
-            true => reply(written).await,
-            false => Err(Unavailable::NoLeader),
-        }
-    }
-
     /// Asks the leader until it answers. Each repetition has a new id: etcd knows its round of heartbeats by this id, and
     /// would take late responses for new ones.
     pub(in crate::raft) async fn read_index(&self, leader: u64) -> Read {
@@ -65,7 +46,9 @@ impl Etcd {
             let id = self.next_read.fetch_add(1, Ordering::Relaxed);
             self.reads.lock().insert(id, answer.clone());
             let entries = vec![Entry { data: id.to_be_bytes().to_vec().into(), ..Entry::default() }];
-            if !self.outbox.send(Kind::ReadIndex, leader, Message { entries, ..Message::default() }) {
+            if self.is_finished()
+                || !self.outbox.send(Kind::ReadIndex, leader, Message { entries, ..Message::default() })
+            {
                 return Err(Unavailable::NoLeader);
             }
             if let Ok(Some(index)) = timeout(self.peers.timeouts().election / 2, answers.recv()).await {
@@ -90,13 +73,12 @@ impl Etcd {
                 let pb::LeaseKeepAliveRequest { id } = prost::Message::decode(&body[..]).map_err(failed)?;
                 let unknown =
                     || pb::LeaseKeepAliveResponse { id, ..Default::default() }.encode_to_vec().into();
-                self.ask_lessor(to, "/leases", body).await?.unwrap_or_else(unknown)
+                self.ask_lessor(to, KEEP_ALIVE, body).await?.unwrap_or_else(unknown)
             }
             Method::LeaseTimeToLive => {
                 let request = pb::LeaseTimeToLiveRequest::decode(body).map_err(failed)?;
                 let body = LeaseInternalRequest { lease_time_to_live_request: Some(request) }.encode_to_vec();
-                let response =
-                    self.ask_lessor(to, "/leases/internal", body.into()).await?.unwrap_or_default();
+                let response = self.ask_lessor(to, TIME_TO_LIVE, body.into()).await?.unwrap_or_default();
                 let found =
                     LeaseInternalResponse::decode(response).map_err(failed)?.lease_time_to_live_response;
                 let unknown = pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
@@ -109,7 +91,13 @@ impl Etcd {
             // The port tells only that the member runs, and its release.
             Method::Status => {
                 success(self.request(to, Request::get("/version"), Bytes::new()).await?)?;
-                let version = self.releases.lock().get(&to).map(ToString::to_string).unwrap_or_default();
+                let version = self
+                    .programs
+                    .lock()
+                    .get(&to)
+                    .and_then(Option::as_ref)
+                    .map(ToString::to_string)
+                    .unwrap_or_default();
                 pb::StatusResponse { version, leader: self.status.status().leader, ..Default::default() }
                     .encode_to_vec()
                     .into()
@@ -146,7 +134,7 @@ impl Etcd {
     /// # Errors
     /// The error for the client.
     pub async fn promote(&self, id: u64, token: Option<HeaderValue>) -> Result<(), Status> {
-        let mut head = Request::post(format!("/members/promote/{id}"));
+        let mut head = Request::post(format!("{PROMOTE}{id}"));
         if let Some(token) = token {
             head = head.header(http::header::AUTHORIZATION, token);
         }
@@ -164,7 +152,7 @@ impl Etcd {
     /// `None`: the lease does not exist.
     async fn ask_lessor(&self, leader: u64, path: &str, body: Bytes) -> Result<Option<Bytes>, Status> {
         let response = self.request(leader, Request::post(path), body).await?;
-        let is_unknown = response.status() == StatusCode::NOT_FOUND && text(&response) == "lease not found";
+        let is_unknown = response.status() == StatusCode::NOT_FOUND && text(&response) == NO_LEASE;
         if is_unknown { Ok(None) } else { success(response).map(Some) }
     }
 

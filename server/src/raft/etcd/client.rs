@@ -18,12 +18,13 @@ use hyper_util::client::legacy::{self, connect};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tonic::body::Body;
 
-use crate::config::help::ETCD_VERSION;
+use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
 use crate::raft::RaftConfig;
 use crate::raft::peer::connection_errors::describe_connection_error;
 use crate::raft::peer::dial::{Dialer, Stream};
-use crate::raft::peer::http::CLUSTER_ID;
+use crate::raft::peer::http::{CLUSTER_ID, PROGRAM};
 use crate::raft::peers::Link;
 
 /// The header with the sender's release.
@@ -39,7 +40,7 @@ pub(super) struct Client {
     dialer: Dialer,
     /// The headers of all requests, and of the responses with streams.
     pub headers: HeaderMap,
-    pools: Mutex<HashMap<String, legacy::Client<Connector, Full<Bytes>>>>,
+    pools: Mutex<HashMap<String, legacy::Client<Connector, Body>>>,
     calls: Semaphore,
 }
 
@@ -50,21 +51,24 @@ impl Client {
             ("x-server-from", format!("{:x}", config.member_id)),
             (VERSION, ETCD_VERSION.to_owned()),
             ("x-min-cluster-version", "3.0.0".to_owned()),
+            (PROGRAM, QUORATE_VERSION.to_owned()),
+            // An etcd that does not know this member yet answers at these URLs.
+            ("x-peerurls", config.peer_urls.join(",")),
         ];
         let header =
-            |(name, value)| (HeaderName::from_static(name), HeaderValue::try_from(value).expect("ASCII"));
+            |(name, value)| Some((HeaderName::from_static(name), HeaderValue::try_from(value).ok()?));
         Self {
             dialer: config.dialer.clone(),
-            headers: headers.into_iter().map(header).collect(),
+            headers: headers.into_iter().filter_map(header).collect(),
             pools: Mutex::default(),
             calls: Semaphore::new(CALLS_MAX),
         }
     }
 
     /// Sends a request whose URI is only a path. The caller sets the time limit.
-    pub async fn open(&self, link: &Link, head: Builder, body: Bytes) -> anyhow::Result<Response<Incoming>> {
+    pub async fn open(&self, link: &Link, head: Builder, body: Body) -> anyhow::Result<Response<Incoming>> {
         let url = Url::parse(link.url()).map_err(anyhow::Error::msg)?;
-        let mut request = head.header(TO, link.name()).body(Full::new(body))?;
+        let mut request = head.header(TO, link.name()).body(body)?;
         request.headers_mut().extend(self.headers.clone());
         let host = if url.is_unix() { "localhost" } else { url.address() };
         *request.uri_mut() = format!("http://{host}{}", request.uri()).parse()?;
@@ -81,7 +85,7 @@ impl Client {
     /// Like [`Client::open`], and reads the response.
     pub async fn call(&self, link: &Link, head: Builder, body: Bytes) -> anyhow::Result<Response<Bytes>> {
         let _turn = self.calls.acquire().await?;
-        let (head, body) = self.open(link, head, body).await?.into_parts();
+        let (head, body) = self.open(link, head, Body::new(Full::new(body))).await?.into_parts();
         Ok(Response::from_parts(head, read(body).await?))
     }
 }

@@ -1,43 +1,41 @@
-//! Gives the leader's messages to openraft, one after the other, and answers them.
+//! Gives the messages of leaders and candidates to openraft, one after the other, and answers them.
 //!
-//! Only this task changes the log. So the log is still the same when openraft gets a [`plan`]'s step. Messages that
+//! Only this task changes a follower's log. So the log is still the same when openraft gets a [`plan`]'s step. Messages that
 //! arrive during a sync share the next one.
 
+use std::io;
 use std::sync::Arc;
 
+use adoption::entries;
 use openraft::EntryPayload;
 use openraft::errors::Fatal;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
-use prost::Message as _;
-use proto::command::{self, EtcdEntry, command::Op};
+use parking_lot::Mutex;
 use proto::peer::MESSAGE_BYTES_MAX;
-use proto::raftpb::{Entry, EntryKind, Envelope, Kind, Message};
+use proto::raftpb::{Entry, Kind, Message};
 use state::LogId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tracing::warn;
 
 use super::plan::{self, Step, Unfit};
-use super::snapshot::Received;
-use super::{Etcd, NUMBER_BITS, Release, stop};
-use crate::raft::Inner;
-use crate::raft::apply::Applier;
+use super::snapshot::{self, Checked};
+use super::{Etcd, Release, stop};
 use crate::raft::state_machine::StateFiles;
 use crate::raft::status::{FOUNDING_TERM, consensus_term};
 use crate::raft::types::{
-    Command, OpenraftEntry, OpenraftLogId, Origin, SnapshotMeta, TypeConfig, Vote, log_index,
-    openraft_log_id, state_index,
+    OpenraftEntry, OpenraftLogId, TypeConfig, Vote, log_index, openraft_log_id, state_index,
 };
+use crate::raft::{Context, codec};
 
 /// Messages that may wait. Then the streams are not read, and etcd holds further ones back.
 const MESSAGES_MAX: usize = 4096;
-/// openraft learns of no further commit while more entries wait for the apply thread. Otherwise its queue for that
-/// thread would fill, it would stop appending, and etcd would purge the entries meanwhile.
-const BACKLOG_MAX: u64 = 1000;
 
 /// The queue of the follower.
 pub(super) struct Inbox {
     inputs: mpsc::Sender<Input>,
+    /// Until the follower starts.
+    receiver: Mutex<Option<mpsc::Receiver<Input>>>,
     free_bytes: Arc<Semaphore>,
 }
 
@@ -45,24 +43,28 @@ pub(super) struct Input {
     message: Message,
     /// The sender's release.
     release: Release,
-    snapshot: Option<Received>,
+    snapshot: Option<Checked>,
     memory: Option<OwnedSemaphorePermit>,
 }
 
 impl Inbox {
-    pub fn new() -> (Self, mpsc::Receiver<Input>) {
+    pub fn new() -> Self {
         let (inputs, receiver) = mpsc::channel(MESSAGES_MAX);
-        (Self { inputs, free_bytes: Arc::new(Semaphore::new(MESSAGE_BYTES_MAX)) }, receiver)
+        Self {
+            inputs,
+            receiver: Mutex::new(Some(receiver)),
+            free_bytes: Arc::new(Semaphore::new(MESSAGE_BYTES_MAX)),
+        }
     }
 
     pub async fn push(&self, message: Message, release: Release) {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
         let memory = Arc::clone(&self.free_bytes).acquire_many_owned(bytes as u32).await.ok();
-        // After an error, the member stops.
+        // After an error, the member stops or speaks its own protocol.
         self.inputs.send(Input { message, release, snapshot: None, memory }).await.ok();
     }
 
-    pub async fn push_snapshot(&self, message: Message, release: Release, snapshot: Received) {
+    pub async fn push_snapshot(&self, message: Message, release: Release, snapshot: Checked) {
         self.inputs.send(Input { message, release, snapshot: Some(snapshot), memory: None }).await.ok();
     }
 }
@@ -78,45 +80,70 @@ pub(super) fn in_state(id: LogId) -> LogId {
     LogId { term: consensus_term(id.term), ..id }
 }
 
-fn in_openraft(id: LogId) -> Option<OpenraftLogId> {
+pub(super) fn in_openraft(id: LogId) -> Option<OpenraftLogId> {
     openraft_log_id(in_state(id))
+}
+
+/// The opposite of [`in_openraft`].
+pub(super) fn in_etcd(id: Option<OpenraftLogId>) -> LogId {
+    id.map_or(LogId::default(), |id| LogId {
+        term: id.leader_id.term + FOUNDING_TERM,
+        index: state_index(id.index),
+    })
+}
+
+/// The term of a vote, as etcd counts it.
+pub(super) fn term_of(vote: &Vote) -> u64 {
+    vote.leader_id.term + FOUNDING_TERM
 }
 
 pub(super) struct Follower {
     etcd: Arc<Etcd>,
-    core: Inner,
-    applier: Applier,
-    /// The index of the last snapshot. No entry may be applied before its import has ended.
-    installed: u64,
+    context: Context,
+    inbox: mpsc::Receiver<Input>,
+    /// True: a snapshot has brought other members.
+    has_installed: bool,
 }
 
 impl Follower {
-    pub fn new(etcd: Arc<Etcd>, core: Inner, applier: Applier) -> Self {
-        Self { etcd, core, applier, installed: 0 }
+    pub fn new(etcd: Arc<Etcd>, context: Context) -> Self {
+        let inbox = etcd.inbox.receiver.lock().take().expect("a member has one follower");
+        Self { etcd, context, inbox, has_installed: false }
     }
 
-    pub async fn run(mut self, mut inbox: mpsc::Receiver<Input>) {
-        let mut inputs = Vec::new();
-        while inbox.recv_many(&mut inputs, MESSAGES_MAX).await > 0 {
+    /// Returns between two messages, when openraft must restart.
+    pub async fn run(&mut self) -> anyhow::Result<()> {
+        let (etcd, mut inputs) = (Arc::clone(&self.etcd), Vec::new());
+        while !std::mem::take(&mut self.has_installed) {
+            tokio::select! {
+                biased;
+                () = etcd.restart_is_due() => break,
+                _ = self.inbox.recv_many(&mut inputs, MESSAGES_MAX) => {}
+            }
             let began = tokio::time::Instant::now();
             let _memory: Vec<_> = inputs.iter_mut().filter_map(|input| input.memory.take()).collect();
             inputs.dedup_by(|next, before| plan::merge(&mut before.message, &mut next.message));
             for input in inputs.drain(..) {
-                // If openraft has failed, `supervise` reports it.
-                if self.take(input).await.is_err() {
-                    return;
+                let _turn = etcd.turn.read().await;
+                match input.message.kind() {
+                    Kind::Vote | Kind::PreVote => {
+                        etcd.answer_candidate(&self.context, &input.message).await?
+                    }
+                    Kind::TimeoutNow => etcd.take_over(&input.message).await?,
+                    Kind::AppendResponse | Kind::HeartbeatResponse => {
+                        self.context.vote_for_nobody(consensus_term(input.message.term)).await;
+                    }
+                    _ => self.take(input).await?,
                 }
             }
-            if !self.etcd.settings.serves {
-                tokio::time::sleep_until(began + self.etcd.peers.timeouts().linger()).await;
+            if !etcd.settings.serves && etcd.status.status().is_learner {
+                tokio::time::sleep_until(began + etcd.peers.timeouts().linger()).await;
             }
         }
+        Ok(())
     }
 
-    async fn take(
-        &mut self,
-        Input { message, release, snapshot, .. }: Input,
-    ) -> Result<(), Fatal<TypeConfig>> {
+    async fn take(&mut self, Input { message, release, snapshot, .. }: Input) -> anyhow::Result<()> {
         let Some(vote) = vote_of(&message).filter(|vote| *vote >= self.etcd.status.vote()) else {
             return Ok(());
         };
@@ -129,9 +156,9 @@ impl Follower {
         match self.plan(message).await? {
             Ok(Step::Append { previous, entries, commit }) => {
                 request.prev_log_id = in_openraft(previous);
-                request.entries = entries.into_iter().map(|entry| self.entry(entry, release)).collect();
-                // Each later heartbeat repeats the commit.
-                request.leader_commit = commit.filter(|_| self.may_commit()).and_then(in_openraft);
+                request.entries =
+                    entries.into_iter().map(|entry| self.entry(entry, release)).collect::<io::Result<_>>()?;
+                request.leader_commit = commit.and_then(in_openraft);
             }
             Ok(Step::Reject(hint)) => {
                 response = Message {
@@ -142,9 +169,7 @@ impl Follower {
                     ..response
                 };
             }
-            Ok(Step::Install(last)) => {
-                install = Some((last, snapshot.expect("this kind of message has a file")))
-            }
+            Ok(Step::Install(_)) => install = Some(snapshot.expect("this kind of message has a file")),
             Err(error @ Unfit::Malformed) => {
                 warn!(%error, from = format!("{leader:x}"), "ignored a message of a peer");
                 return Ok(());
@@ -152,15 +177,16 @@ impl Follower {
             Err(error) => stop(&error),
         }
         // This also stores the vote, before a snapshot replaces the log.
-        if !self.core.append_entries(request).await.map_err(|_| Fatal::Stopped)?.is_success() {
+        if !self.etcd.core().append_entries(request).await?.is_success() {
             return Ok(());
         }
-        if let Some((last, received)) = install {
-            let meta = SnapshotMeta { last_log_id: in_openraft(last), ..SnapshotMeta::default() };
-            let snapshot = StateFiles::OfEtcd(self.etcd.settings.dir.clone());
-            self.core.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?;
-            self.installed = last.index;
-            tokio::spawn(received.import(self.applier.clone()));
+        if let Some(Checked { database, file: _file }) = install {
+            let snapshot =
+                Snapshot { meta: snapshot::meta(&database)?, snapshot: StateFiles::OfEtcd(database) };
+            if self.etcd.core().install_full_snapshot(vote, snapshot).await?.vote != vote {
+                return Ok(());
+            }
+            self.has_installed = true;
         }
         if kind != Kind::Heartbeat {
             self.etcd.outbox.send(Kind::AppendResponse, leader, response);
@@ -170,7 +196,8 @@ impl Follower {
 
     async fn plan(&self, message: Message) -> Result<Result<Step, Unfit>, Fatal<TypeConfig>> {
         let index = |id: Option<&OpenraftLogId>| id.map_or(0, |id| state_index(id.index));
-        let planned = self.core.with_raft_state(move |state| {
+        let core = self.etcd.core();
+        let planned = core.with_raft_state(move |state| {
             let term_at = &|index| Some(state.log_ids.get(log_index(index)?)?.leader_id.term + FOUNDING_TERM);
             let log = plan::Log {
                 term_at,
@@ -182,30 +209,12 @@ impl Follower {
         planned.await
     }
 
-    fn may_commit(&self) -> bool {
-        let status = self.etcd.status.status();
-        status.applied >= self.installed && status.committed - status.applied < BACKLOG_MAX
-    }
-
-    fn entry(
-        &self,
-        Entry { kind, term, index, data }: Entry,
-        Release { minor, patch }: Release,
-    ) -> OpenraftEntry {
-        let log_id = in_openraft(LogId { term, index }).expect("the plan has checked the index");
-        if kind == EntryKind::Normal as i32 && data.is_empty() {
-            return OpenraftEntry { log_id, payload: EntryPayload::Blank };
+    fn entry(&self, entry: Entry, release: Release) -> io::Result<OpenraftEntry> {
+        let (rules, origin) = self.etcd.label(&entry, release, self.etcd.peers.member_id());
+        let mut entry = codec::decode_entry(entries::to_log(entry, &rules))?;
+        if let EntryPayload::Normal(command) = &mut entry.payload {
+            command.origin = origin;
         }
-        // The state machine reports invalid data, if the entry is ever committed.
-        let envelope = Envelope::decode(&data[..]).unwrap_or_default();
-        let number = envelope.header.map_or(envelope.request_id, |header| header.request_id);
-        let member_id = self.etcd.peers.member_id();
-        let is_own = (number >> NUMBER_BITS) as u16 == member_id as u16;
-        let (lease_ttl_min, learners_max) =
-            (self.etcd.settings.lease_ttl_min, self.etcd.settings.learners_max);
-        let entry = EtcdEntry { kind, data, minor, patch, lease_ttl_min, learners_max, is_own };
-        let bytes = command::Command::from(Op::EtcdEntry(entry)).encode_to_vec().into();
-        let origin = is_own.then_some(Origin { member_id, number });
-        OpenraftEntry { log_id, payload: EntryPayload::Normal(Command { origin, bytes }) }
+        Ok(entry)
     }
 }

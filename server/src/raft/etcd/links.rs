@@ -1,19 +1,19 @@
-//! Receives the messages of each member, on a stream that this member opens, and probes the members.
+//! The connections that this member opens to each peer: a stream with its messages, single messages, and probes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use adoption::beside::RELEASE;
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
 use http::{Request, StatusCode};
-use proto::raftpb::{Kind, Message};
+use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
+use tonic::body::Body;
 use tracing::warn;
 
-use super::client::{VERSION, header, next_bytes, read};
-use super::follower::vote_of;
+use super::client::{VERSION, next_bytes, read};
 use super::frames::Frames;
 use super::release::Versions;
 use super::{Etcd, Release, stop};
@@ -25,50 +25,52 @@ use crate::raft::probes::Answer;
 static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
 
 impl Etcd {
-    /// Keeps the peers equal to the members in the state. Until the state has this member, those from its first start
-    /// are newer.
-    pub(super) async fn track_members(&self) -> Infallible {
-        loop {
-            let members = self.settings.reader.members();
-            if members.iter().any(|member| member.id == self.peers.member_id()) {
-                self.peers.set_all(members.iter().map(|member| (member.id, &member.peer_ur_ls[..])));
-                self.releases.lock().retain(|id, _| members.iter().any(|member| member.id == *id));
+    /// Keeps the connections to all members.
+    pub(super) async fn connect(self: Arc<Self>) {
+        let keep = |link: Arc<Link>| {
+            let etcd = Arc::clone(&self);
+            async move {
+                tokio::join!(etcd.listen(&link), etcd.post(&link), etcd.probe(&link));
             }
-            sleep(self.peers.timeouts().probe_pause()).await;
-        }
+        };
+        tokio::join!(self.peers.for_each_link(keep), self.remember_release());
     }
 
-    pub(super) async fn keep(self: Arc<Self>, link: Arc<Link>) {
-        tokio::join!(self.listen(&link), self.probe(&link));
+    /// Probes a peer now.
+    pub(in crate::raft) async fn ping(&self, link: &Link) -> Result<Answer, Status> {
+        let answer = timeout(self.peers.timeouts().probe(), self.ask_version(link))
+            .await
+            .context("no answer")
+            .flatten();
+        answer.map_err(|error| Status::unavailable(error.root_cause().to_string()))
     }
 
-    /// Takes a message of another member. Waits while too many entries are not on disk.
-    pub(super) async fn receive(&self, message: Message, release: Release) {
-        // The heartbeat of an idle stream has no receiver.
-        if message.to != self.peers.member_id() {
-            return;
-        }
-        match message.kind() {
-            Kind::ReadIndexResponse => self.read_index_found(&message),
-            Kind::Append | Kind::Heartbeat => {
-                let Some(vote) = vote_of(&message).filter(|vote| *vote >= self.status.vote()) else { return };
-                self.status.heard_from_leader();
-                if message.kind() == Kind::Heartbeat {
-                    // A slow disk does not delay this response.
-                    let context = message.context.clone();
-                    let response = Message { term: message.term, context, ..Message::default() };
-                    self.outbox.send(Kind::HeartbeatResponse, message.from, response);
-                    if vote == self.status.vote() && message.commit <= self.status.status().committed {
-                        return;
-                    }
-                }
-                self.inbox.push(message, release).await;
+    /// The members need etcd's release even when none of them runs etcd.
+    async fn remember_release(&self) {
+        let mut release = self.release.subscribe();
+        release.mark_changed();
+        while release.changed().await.is_ok() {
+            if let Some(release) = self.release()
+                && let Err(error) = self.record(RELEASE, release.to_string()).await
+            {
+                warn!(error = format!("{error:#}"), "cannot record the release of etcd");
             }
-            _ => {}
         }
     }
 
-    async fn listen(&self, link: &Link) {
+    async fn post(&self, link: &Link) {
+        let (mut posts, timeouts) = (self.outbox.posts(link.id), self.peers.timeouts());
+        while let Some(message) = posts.recv().await {
+            let call = self.client.call(link, Request::post("/raft"), message.encode_to_vec().into());
+            if !matches!(timeout(timeouts.request(), call).await, Ok(Ok(_))) {
+                // The probes report the failure. The waiting messages are old by now.
+                sleep(timeouts.retry_pause()).await;
+                while posts.try_recv().is_ok() {}
+            }
+        }
+    }
+
+    async fn listen(self: &Arc<Self>, link: &Link) {
         loop {
             let Err(error) = self.read_stream(link).await;
             let (peer, error) = (link.name(), error.root_cause().to_string());
@@ -80,11 +82,11 @@ impl Etcd {
     }
 
     /// etcd also offers a stream only for entries. Without it, they come on this one.
-    async fn read_stream(&self, link: &Link) -> anyhow::Result<Infallible> {
+    async fn read_stream(self: &Arc<Self>, link: &Link) -> anyhow::Result<Infallible> {
         let head = Request::get(format!("/raft/stream/message/{:x}", self.peers.member_id()));
         let limit = self.peers.timeouts().request();
         let (head, mut body) =
-            timeout(limit, self.client.open(link, head, Bytes::new())).await??.into_parts();
+            timeout(limit, self.client.open(link, head, Body::empty())).await??.into_parts();
         if head.status == StatusCode::GONE {
             self.peers.failed(link, ConnectionKind::Control, &Status::permission_denied("removed"));
         }
@@ -92,9 +94,8 @@ impl Etcd {
             let text = timeout(limit, read(body)).await??;
             bail!("{}: {:.200}", head.status, String::from_utf8_lossy(&text).trim());
         }
-        let version = header(&head.headers, VERSION);
-        ensure!(!version.is_empty(), "this URL is not the peer port of a member");
-        let release = Release::parse(version).unwrap_or_else(|error| stop(&error));
+        ensure!(head.headers.contains_key(VERSION), "this URL is not the peer port of a member");
+        let release = Release::of_sender(&head.headers).unwrap_or_else(|error| stop(&error));
         let mut frames = Frames::default();
         loop {
             let bytes = timeout(limit, next_bytes(&mut body)).await??.context("the peer ended the stream")?;
@@ -111,11 +112,9 @@ impl Etcd {
         let timeouts = self.peers.timeouts();
         // The last time when the peer was connected, or did not run.
         let mut in_order = Instant::now();
-        loop {
-            let url = link.url();
-            let answer =
-                timeout(timeouts.probe(), self.ask_version(link)).await.context("no answer").flatten();
-            let answer = answer.map_err(|error| Status::unavailable(error.root_cause().to_string()));
+        while !self.is_finished() {
+            let (url, answer) = (link.url(), self.ping(link).await);
+            let pause = if answer.is_ok() { timeouts.probe_pause() } else { timeouts.retry_pause() };
             match &answer {
                 Ok(answer) => link.probed.lock().record(*answer),
                 Err(status) => self.peers.failed(link, ConnectionKind::Control, status),
@@ -130,20 +129,21 @@ impl Etcd {
                     "a peer runs, but does not connect to this member: check this member's peer URL in `etcdctl member list`, its --listen-peer-urls and its certificate"
                 );
             }
-            sleep(timeouts.probe_pause()).await;
+            sleep(pause).await;
         }
     }
 
     async fn ask_version(&self, link: &Link) -> anyhow::Result<Answer> {
         let asked = Instant::now();
-        let (head, body) = self.client.open(link, Request::get("/version"), Bytes::new()).await?.into_parts();
+        let (head, body) =
+            self.client.open(link, Request::get("/version"), Body::empty()).await?.into_parts();
         ensure!(head.status.is_success(), "it answers {}", head.status);
         let Versions { etcdserver } = serde_json::from_slice(&read(body).await?)?;
-        // Another learner of ours only repeats a release.
-        if !head.headers.contains_key(PROGRAM) {
-            let release = Release::parse(&etcdserver)?;
-            self.releases.lock().insert(link.id, release);
-        }
+        let (release, mut programs) = (Release::parse(&etcdserver)?, self.programs.lock());
+        programs.insert(link.id, Some(release).filter(|_| !head.headers.contains_key(PROGRAM)));
+        // Quorate only repeats a release.
+        let lowest = programs.values().flatten().min().copied().or(self.release()).unwrap_or(release);
+        self.release.send_if_modified(|known| known.replace(lowest) != Some(lowest));
         let log_version = state::log_version::WITH_AUTH;
         Ok(Answer { asked, round_trip: asked.elapsed(), log_write: Duration::ZERO, log_version })
     }

@@ -1,4 +1,4 @@
-//! Sends messages to the members, on the streams that they open.
+//! Sends messages to the members, on the streams that they open. Without a stream, each message is a request.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,39 +15,41 @@ use super::frames::frame;
 
 /// Short messages that may wait for one stream. Further ones are lost, as Raft allows.
 const MESSAGES_MAX: usize = 4096;
-/// Proposals that may wait for one stream. Further ones stay with their clients' requests.
-const PROPOSALS_MAX: usize = 64;
+/// Messages with entries that may wait for one stream. Further proposals wait, and further appends are lost.
+const LONG_MAX: usize = 256;
+/// Messages that may wait for a member without a stream. Further ones are lost.
+const POSTS_MAX: usize = 16;
 /// etcd closes a stream that is silent for five seconds.
 const PULSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Outbox {
     member_id: u64,
     streams: Mutex<HashMap<u64, Queues>>,
+    posts: Mutex<HashMap<u64, mpsc::Sender<Message>>>,
 }
 
 struct Queues {
     messages: mpsc::Sender<Bytes>,
-    proposals: mpsc::Sender<Bytes>,
+    entries: mpsc::Sender<Bytes>,
 }
 
 impl Outbox {
     pub fn new(member_id: u64) -> Self {
-        Self { member_id, streams: Mutex::default() }
+        Self { member_id, streams: Mutex::default(), posts: Mutex::default() }
     }
 
     /// The frames for a member. Its earlier stream ends.
     pub fn open(&self, to: u64) -> impl Stream<Item = Bytes> + use<> {
-        let ((messages, short), (proposals, long)) =
-            (mpsc::channel(MESSAGES_MAX), mpsc::channel(PROPOSALS_MAX));
+        let ((messages, short), (entries, long)) = (mpsc::channel(MESSAGES_MAX), mpsc::channel(LONG_MAX));
         let mut streams = self.streams.lock();
         streams.retain(|_, queues| !queues.messages.is_closed());
-        streams.insert(to, Queues { messages, proposals });
+        streams.insert(to, Queues { messages, entries });
         let idle = pulses(frame(&Message { kind: Kind::Heartbeat.into(), ..Message::default() }));
         stream::unfold((short, long, idle), |(mut short, mut long, mut idle)| async {
             let next = tokio::select! {
                 biased;
-                message = short.recv() => message,
-                proposal = long.recv() => proposal,
+                Some(message) = short.recv() => Some(message),
+                entries = long.recv() => entries,
                 pulse = idle.next() => pulse,
             };
             Some((next?, (short, long, idle)))
@@ -59,22 +61,43 @@ impl Outbox {
         self.streams.lock().get(&to).is_some_and(|queues| !queues.messages.is_closed())
     }
 
-    /// Queues a short message. Returns false if it is lost at once.
+    /// The messages for a member while it has no stream.
+    pub fn posts(&self, to: u64) -> mpsc::Receiver<Message> {
+        let (sender, posts) = mpsc::channel(POSTS_MAX);
+        self.posts.lock().insert(to, sender);
+        posts
+    }
+
+    /// Ends the streams of all other members, after their waiting messages.
+    pub fn retain(&self, stays: impl Fn(u64) -> bool) {
+        self.streams.lock().retain(|id, _| stays(*id));
+        self.posts.lock().retain(|id, _| stays(*id));
+    }
+
+    /// Queues a message. Returns false if it is lost at once.
     pub fn send(&self, kind: Kind, to: u64, message: Message) -> bool {
-        let frame = self.frame(kind, to, message);
-        self.streams.lock().get(&to).is_some_and(|queues| queues.messages.try_send(frame).is_ok())
+        let message = self.addressed(kind, to, message);
+        match self.streams.lock().get(&to).filter(|queues| !queues.messages.is_closed()) {
+            Some(queues) if kind == Kind::Append => queues.entries.try_send(frame(&message)).is_ok(),
+            Some(queues) => queues.messages.try_send(frame(&message)).is_ok(),
+            None => self.posts.lock().get(&to).is_some_and(|posts| posts.try_send(message).is_ok()),
+        }
     }
 
     /// Waits for room, and queues a proposal. Returns false if it has certainly not left this member.
     pub async fn propose(&self, to: u64, message: Message) -> bool {
-        let Some(queue) = self.streams.lock().get(&to).map(|queues| queues.proposals.clone()) else {
+        let Some(queue) = self.streams.lock().get(&to).map(|queues| queues.entries.clone()) else {
             return false;
         };
-        queue.reserve().await.map(|room| room.send(self.frame(Kind::Proposal, to, message))).is_ok()
+        queue
+            .reserve()
+            .await
+            .map(|room| room.send(frame(&self.addressed(Kind::Proposal, to, message))))
+            .is_ok()
     }
 
-    fn frame(&self, kind: Kind, to: u64, message: Message) -> Bytes {
-        frame(&Message { kind: kind.into(), to, from: self.member_id, ..message })
+    fn addressed(&self, kind: Kind, to: u64, message: Message) -> Message {
+        Message { kind: kind.into(), to, from: self.member_id, ..message }
     }
 }
 

@@ -3,10 +3,10 @@
 //! `/members/hashkv` is not among them. So etcd cannot raise the alarm CORRUPT for this member.
 
 use std::convert::Infallible;
-use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
@@ -15,36 +15,47 @@ use http_body_util::StreamBody;
 use hyper::body::Incoming;
 use prost::Message as _;
 use proto::raftpb::Message;
+use tokio::time::timeout;
+use tonic::Status;
 use tonic::body::Body;
 use tracing::warn;
 
-use super::client::{TO, VERSION, header, read};
+use super::client::{TO, header, read};
 use super::outbox::pulses;
-use super::{Etcd, Release};
+use super::{Etcd, Release, services};
 use crate::config::help::QUORATE_VERSION;
 use crate::net::http::{plain_error, respond};
 use crate::observe::repeats::Repeats;
 use crate::raft::peer::connection_errors::OTHER_CLUSTER;
-use crate::raft::peer::http::{CLUSTER_ID, EtcdRoutes, PROGRAM};
-
-impl EtcdRoutes for Etcd {
-    fn serves(&self, path: &str) -> bool {
-        matches!(path, "/version" | "/raft" | "/raft/snapshot") || path.starts_with("/raft/stream/")
-    }
-
-    fn answer(
-        &self,
-        request: Request<Incoming>,
-    ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
-        Box::pin(self.check_and_route(request))
-    }
-}
+use crate::raft::peer::http::{CLUSTER_ID, PROGRAM};
 
 impl Etcd {
-    async fn check_and_route(&self, request: Request<Incoming>) -> Response<Body> {
+    /// Whether a path belongs to etcd's protocol.
+    pub fn serves(path: &str) -> bool {
+        matches!(path, "/version" | "/raft" | "/raft/snapshot")
+            || path.starts_with("/raft/stream/")
+            || services::serves(path)
+    }
+
+    /// Answers a request for such a path. `call` executes the requests that need more than consensus.
+    pub async fn answer<F>(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        call: impl FnOnce(proto::peer::Method, Bytes) -> F,
+    ) -> Response<Body>
+    where
+        F: Future<Output = Result<Bytes, Status>>,
+    {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(10));
         if request.uri().path() == "/version" {
             return self.version();
+        }
+        if services::serves(request.uri().path()) {
+            let answer = timeout(self.peers.timeouts().request(), services::answer(request, call)).await;
+            let answer = answer.context("request timed out").flatten();
+            return answer
+                .unwrap_or_else(|error| plain_error(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))
+                .map(Body::new);
         }
         let answered = match self.check_caller(request.headers()) {
             Ok(release) => {
@@ -76,27 +87,37 @@ impl Etcd {
     }
 
     /// An unknown member passes: it may have joined while this one was down.
-    fn check_caller(&self, headers: &HeaderMap) -> anyhow::Result<Release> {
+    fn check_caller(&self, headers: &HeaderMap) -> anyhow::Result<Option<Release>> {
         ensure!(header(headers, CLUSTER_ID) == format!("{:x}", self.cluster_id), OTHER_CLUSTER);
         let to = header(headers, TO);
         ensure!(to.is_empty() || to == format!("{:x}", self.peers.member_id()), "to field mismatch");
-        Release::parse(header(headers, VERSION))
+        Release::of_sender(headers)
     }
 
-    async fn route(&self, request: Request<Incoming>, release: Release) -> anyhow::Result<Response<Body>> {
+    async fn route(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        release: Option<Release>,
+    ) -> anyhow::Result<Response<Body>> {
         let (head, body) = request.into_parts();
         match (head.method, &head.uri.path().split('/').skip(2).collect::<Vec<_>>()[..]) {
             (Method::GET, ["stream", "message", from]) => {
                 let from = u64::from_str_radix(from, 16)?;
+                if self.settings.reader.removed(from) {
+                    return Ok(plain_error(StatusCode::GONE, "removed member").map(Body::new));
+                }
                 let sent = self.peers.link(from).ok().map(|link| link.sent.clone());
                 let count = move |frame: &Bytes| sent.iter().for_each(|sent| sent.inc_by(frame.len() as u64));
                 return Ok(streaming(self.outbox.open(from).inspect(count)));
             }
-            // The stream for entries. A learner sends none.
+            // A second stream for entries. This member sends them on the first one.
             (Method::GET, ["stream", "msgapp", _]) => return Ok(streaming(pulses(Bytes::from_static(&[0])))),
             // etcd uses this way while this member has no stream from it.
             (Method::POST, []) => self.receive(Message::decode(read(body).await?)?, release).await,
-            (Method::POST, ["snapshot"]) => self.receive_snapshot(body, release).await?,
+            (Method::POST, ["snapshot"]) => {
+                self.receive_snapshot(body, release.or(self.release()).context("the member is starting")?)
+                    .await?
+            }
             _ => bail!("no such method or path"),
         }
         Ok(Response::builder().status(StatusCode::NO_CONTENT).body(Body::empty())?)

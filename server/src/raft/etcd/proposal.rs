@@ -16,7 +16,9 @@ use proto::etcdserverpb::{self as pb, AlarmType};
 use proto::raftpb::member_change::Action;
 use proto::raftpb::publication::Attributes;
 use proto::raftpb::request::Body;
-use proto::raftpb::{Entry, EntryKind, Envelope, Header, Login, MemberChange, Publication, Request};
+use proto::raftpb::{
+    ClusterVersion, Entry, EntryKind, Envelope, Header, Login, MemberChange, Publication, Request,
+};
 use snapshot::schema::Member;
 use state::{EntryBody, KeyRange};
 
@@ -26,7 +28,7 @@ use crate::raft::Change;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unsupported {
     /// etcd has no such entry.
-    #[error("this member follows etcd, which lacks this feature")]
+    #[error("this member follows etcd, which lacks this feature: it needs `etcdctl finish-adoption`")]
     Feature,
     /// Only etcd's members change the version of the cluster.
     #[error("this member follows etcd: send the request to a member that runs etcd")]
@@ -34,9 +36,9 @@ pub enum Unsupported {
     /// etcd would panic when it applies the entry.
     #[error("this member follows etcd, whose members would crash at {0}")]
     Crash(&'static str),
-    /// This member is to get a vote.
-    #[error("this member follows etcd, and cannot vote yet")]
-    Vote,
+    /// Quorate's members would stop, because etcd's result depends on an unstable sort.
+    #[error("this member follows etcd: revoke this permission before you change its type")]
+    Regrant,
 }
 
 /// An entry that etcd can apply, still without the id of its request.
@@ -78,9 +80,10 @@ impl Proposal {
                     attributes: Some(Attributes { name, client_urls }),
                 })
             }
-            Op::ClusterVersion(_) | Op::Downgrade(_) => return Err(Unsupported::Version),
-            Op::LeaseCheckpoint(_)
-            | Op::Login(_)
+            Op::LeaseCheckpoint(request) => Body::LeaseCheckpoint(request),
+            Op::ClusterVersion(request) => Body::ClusterVersion(ClusterVersion { version: request.version }),
+            Op::Downgrade(_) => return Err(Unsupported::Version),
+            Op::Login(_)
             | Op::Archived(_)
             | Op::Quota(_)
             | Op::PrefixQuotas(_)
@@ -98,7 +101,7 @@ impl Proposal {
     /// The entry for a change of these members.
     ///
     /// # Errors
-    /// When etcd must not get it. Only the leader can check a promotion.
+    /// When etcd must not get it.
     pub fn of_change(change: Change, members: &[pb::Member]) -> Result<Self, Unsupported> {
         let (action, id, peer_urls, is_learner) = match change {
             Change::Add(node) => (
@@ -118,7 +121,14 @@ impl Proposal {
                 return Err(Unsupported::Crash("the removal of the last voter"));
             }
             Change::Remove(id) => (Action::Remove, id, Vec::new(), false),
-            Change::Promote(_) => return Err(Unsupported::Feature),
+            Change::Promote(member_id) => {
+                let context = serde_json::json!({ "id": member_id, "isPromote": true }).to_string().into();
+                return Ok(Self(Content::Members(MemberChange {
+                    member_id,
+                    context,
+                    ..MemberChange::default()
+                })));
+            }
         };
         if action != Action::Remove
             && (peer_urls.is_empty() || peer_urls.iter().any(|url| Url::parse(url).is_err()))

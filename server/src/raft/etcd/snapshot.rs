@@ -13,6 +13,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use adoption::beside::{DATABASE, MESSAGE, Waiting};
 use anyhow::{Context, bail, ensure};
 use bytes::BytesMut;
 use hyper::body::Incoming;
@@ -21,23 +22,23 @@ use proto::raftpb::{Kind, Message};
 use snapshot::bbolt::Database;
 use snapshot::directory::V2Store;
 use snapshot::schema::{Bucket, CONSISTENT_INDEX};
+use state::LogId;
 use state::etcd_log::Uncertain;
 use state::snapshot::Sent;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tracing::{info, warn};
 
 use super::client::next_bytes;
-use super::follower::in_state;
+use super::follower::{in_openraft, in_state};
 use super::frames::Frames;
 use super::plan::end_of;
 use super::{Etcd, Release, stop};
 use crate::base::threads;
 use crate::raft::apply::Applier;
+use crate::raft::state_machine::stored;
+use crate::raft::types::SnapshotMeta;
 
 const PART: &str = "snapshot.part";
-const DATABASE: &str = "snapshot.db";
-/// The leader's message. It has the v2 store only if the members in it count.
-const MESSAGE: &str = "snapshot.message";
 const IMPORT: &str = "import";
 /// The file is written and synced in pieces of this size. One large sync would delay other writes to the disk.
 const PIECE_BYTES: usize = 8 << 20;
@@ -50,12 +51,35 @@ pub(super) struct Received {
     _turn: OwnedMutexGuard<()>,
 }
 
+/// A complete snapshot.
+pub(super) struct Checked {
+    pub database: Waiting,
+    pub file: Received,
+}
+
 impl Etcd {
+    /// Makes the received file count as the state, also after a crash.
+    pub(in crate::raft) async fn keep_snapshot(&self, database: Waiting) -> io::Result<()> {
+        let dir = self.dir();
+        let keeping = threads::blocking(move || {
+            // The name of the message must be on disk first.
+            File::open(&dir)?.sync_all()?;
+            fs::rename(dir.join(PART), dir.join(DATABASE))?;
+            File::open(dir)?.sync_all()
+        });
+        keeping.await.map_err(io::Error::other)??;
+        self.backlog.send_modify(|backlog| backlog.database = Some(database));
+        Ok(())
+    }
+
     /// Stores a snapshot, and queues its message. After an error, the leader sends another one.
     pub(super) async fn receive_snapshot(&self, mut body: Incoming, release: Release) -> anyhow::Result<()> {
         // The wait is short, because etcd cannot reuse the pages of its file meanwhile. But it slows the repetitions down.
-        let turn =
-            tokio::time::timeout(self.peers.timeouts().election, self.snapshot_turn.clone().lock_owned());
+        let turn = tokio::time::timeout(self.peers.timeouts().election, async {
+            let turn = self.snapshot_turn.clone().lock_owned().await;
+            self.imported().await;
+            turn
+        });
         let Ok(_turn) = turn.await else { bail!("this member still imports an earlier snapshot") };
         let received = Received { dir: self.settings.dir.clone(), _turn };
         let mut frames = Frames::default();
@@ -89,9 +113,11 @@ impl Etcd {
             }
         }
         let received = received.write(PART, false, piece).await?.0;
-        let received =
-            threads::blocking(move || check(&received.dir.join(PART), index).map(|()| received)).await??;
-        self.inbox.push_snapshot(message, release, received).await;
+        let sent = message.clone();
+        let checked = threads::blocking(move || {
+            check(&received.dir.join(PART), &sent).map(|database| Checked { database, file: received })
+        });
+        self.inbox.push_snapshot(message, release, checked.await??).await;
         Ok(())
     }
 }
@@ -122,30 +148,6 @@ impl Received {
         });
         Ok(writing.await?)
     }
-
-    /// Replaces the state by the file that openraft has accepted.
-    pub async fn import(self, applier: Applier) {
-        let ((sender, built), dir) = (oneshot::channel(), self.dir.clone());
-        // Not a thread of the runtime, for which a member that stops would wait.
-        threads::spawn_or_run("import", move || {
-            sender
-                .send(
-                    read_message(&dir)
-                        .and_then(|message| build(&dir, &message))
-                        .unwrap_or_else(|error| stop(&error)),
-                )
-                .ok();
-        });
-        if let Ok(files) = built.await
-            && applier.install(files).await.is_ok()
-        {
-            threads::spawn_or_run("import", move || {
-                // The next snapshot replaces the message, which must then have no file.
-                remove_database(&self.dir).unwrap_or_else(|error| stop(&error));
-                drop(self);
-            });
-        }
-    }
 }
 
 impl Drop for Received {
@@ -156,47 +158,61 @@ impl Drop for Received {
     }
 }
 
-/// Makes the received file count as the state, also after a crash.
-pub(in crate::raft) fn keep_snapshot(dir: &Path) -> io::Result<()> {
-    // The name of the message must be on disk first.
-    File::open(dir)?.sync_all()?;
-    fs::rename(dir.join(PART), dir.join(DATABASE))?;
-    File::open(dir)?.sync_all()
+/// The position and the members of a database, for openraft.
+pub(super) fn meta(database: &Waiting) -> io::Result<SnapshotMeta> {
+    let nodes = database.roster.members.iter().cloned();
+    let nodes = nodes.map(|one| state::Node {
+        id: one.id,
+        name: one.name,
+        peer_urls: one.peer_urls,
+        learner: one.is_learner,
+    });
+    let members = (in_state(last_of(database)), raftformat::encode_roles(nodes.collect()));
+    Ok(SnapshotMeta { last_log_id: in_openraft(last_of(database)), last_membership: stored(Some(members))? })
 }
 
-/// Imports the file that the last process has left.
-pub(super) fn resume(dir: &Path, state: &mut state::State) -> anyhow::Result<()> {
+/// Replaces the state by the database.
+pub(super) async fn import(dir: PathBuf, database: Waiting, applier: &Applier) -> io::Result<()> {
+    let ((sender, built), source) = (oneshot::channel(), dir.clone());
+    // Not a thread of the runtime, for which a member that stops would wait.
+    threads::spawn_or_run("import", move || {
+        sender.send(build(&source, database).unwrap_or_else(|error| stop(&error))).ok();
+    });
+    applier.install(built.await.map_err(io::Error::other)?).await?;
+    // The next snapshot replaces the message, which must then have no file.
+    threads::blocking(move || remove_database(&dir)).await.map_err(io::Error::other)?
+}
+
+/// The database that the last process has left, unless the state with the entry `applied` has it.
+pub(super) fn resume(dir: &Path, applied: u64) -> anyhow::Result<Option<Waiting>> {
     unless_missing(fs::remove_file(dir.join(PART)))?;
-    if dir.join(DATABASE).try_exists()? {
-        let message = read_message(dir)?;
-        if end_of(&message).index > state.applied().index {
-            state.install(&build(dir, &message)?)?;
-        }
-        remove_database(dir)?;
+    let waiting = Waiting::find(dir, applied)?;
+    if waiting.is_none() {
+        unless_missing(remove_database(dir))?;
     }
-    Ok(())
+    Ok(waiting)
 }
 
-/// Checks that the file is complete, and has no entry after `index`.
-fn check(path: &Path, index: u64) -> anyhow::Result<()> {
+/// Checks that the file is complete, and has no entry after that of the message.
+fn check(path: &Path, message: &Message) -> anyhow::Result<Waiting> {
+    let index = end_of(message).index;
     let image = Database::open(path).context("the snapshot is cut off or damaged")?;
     let meta = image.bucket(Bucket::Meta.name().as_bytes())?.context("the snapshot has no bucket `meta`")?;
     let found = meta.get(CONSISTENT_INDEX.as_bytes())?.context("the snapshot has no index")?;
     let found = u64::from_be_bytes(found[..].try_into()?);
     ensure!(found <= index, "the snapshot for entry {index} ends at entry {found}");
-    Ok(())
+    Waiting::of(&image, message)
 }
 
 /// Builds a state from the file, and returns its directory.
-fn build(dir: &Path, message: &Message) -> anyhow::Result<PathBuf> {
+fn build(dir: &Path, database: Waiting) -> anyhow::Result<PathBuf> {
     let (began, files) = (Instant::now(), dir.join(IMPORT));
     unless_missing(fs::remove_dir_all(&files))?;
     let image = Database::open(&dir.join(DATABASE))?;
     info!(bytes = image.image_len(), "importing etcd's snapshot");
-    let members = v2_store(message).map(|store| (store.members, store.removed_ids.into_iter().collect()));
     let mut options = state::Options::new(&files);
     (options.memory_budget, options.open_files_max) = (IMPORT_MEMORY, datadir::storage_files_max());
-    let sent = Sent { applied: in_state(end_of(message)), members };
+    let sent = Sent { applied: in_state(last_of(&database)), roster: database.roster };
     let built = state::snapshot::follow(options, &image, sent).context("import etcd's snapshot")?;
     info!(
         revision = built.revision,
@@ -206,8 +222,8 @@ fn build(dir: &Path, message: &Message) -> anyhow::Result<PathBuf> {
     Ok(files)
 }
 
-fn read_message(dir: &Path) -> anyhow::Result<Message> {
-    Ok(Message::decode(&fs::read(dir.join(MESSAGE))?[..])?)
+fn last_of(database: &Waiting) -> LogId {
+    LogId { term: database.applied.term, index: database.applied.index }
 }
 
 fn v2_store(message: &Message) -> Option<V2Store> {

@@ -55,7 +55,7 @@ pub trait Cluster: Send + Sync + 'static {
     fn is_unused(&self) -> bool {
         false
     }
-    /// `None` unless the member follows etcd.
+    /// `None` unless the member speaks etcd's protocol.
     fn etcd(&self) -> Option<&dyn EtcdRoutes> {
         None
     }
@@ -104,6 +104,11 @@ impl PeerHttp {
     /// Sets the answer to [`ADOPTION`] until the cluster is set.
     pub fn set_adoption(&self, report: String) {
         *self.adoption.lock() = Some(report);
+    }
+
+    /// Takes that answer back.
+    pub fn withdraw_adoption(&self) {
+        *self.adoption.lock() = None;
     }
 
     /// Tells the other members that this one has no data, and would found the cluster with this id.
@@ -161,9 +166,9 @@ impl PeerHttp {
                 in_cluster(cluster.as_ref(), response)
             }
             "/version" => {
-                let (cluster, storage) = (cluster.version(), cluster.storage_version());
-                let body = version_body(cluster.as_deref(), storage.as_deref());
-                respond(StatusCode::OK, "application/json", body)
+                let (version, storage) = (cluster.version(), cluster.storage_version());
+                let body = version_body(version.as_deref(), storage.as_deref());
+                in_cluster(cluster.as_ref(), respond(StatusCode::OK, "application/json", body))
             }
             _ => plain_error(StatusCode::NOT_FOUND, "404 page not found"),
         }

@@ -11,19 +11,27 @@
 //!
 //! [`adopt_offline`] and [`check()`] are the commands of `etcdutl migrate`. A member that starts calls [`convert()`]
 //! itself, after it has agreed with the other members on the one that continues the cluster.
+//!
+//! In a cluster that goes on, [`replace()`] keeps the member's place in Raft, and [`undo()`] gives it back to etcd.
 
+pub mod beside;
 mod check;
 mod convert;
+pub mod entries;
+mod replace;
 mod requests;
 mod restored;
 mod rights;
 mod rows;
+mod undo;
 
 use snapshot::schema::Member;
 
 pub use check::{Outlook, check};
 pub use convert::{Standing, adopt_offline, convert, identity, log_v2_keys};
+pub use replace::{has_users_enabled, replace};
 pub use requests::accused;
+pub use undo::undo;
 
 /// The member's name, or its id if it has never started.
 pub fn member_name(member: &Member) -> String {

@@ -52,30 +52,48 @@ pub fn create_log(
     commands: Vec<Bytes>,
 ) -> anyhow::Result<()> {
     let leader = *voters.first().context("a cluster has voters")?;
-    let disk = Arc::new(RealDisk::open(dir)?);
-    let log = Log::open(disk, log_options(member_id), Arc::new(NoObserver))?;
-    let (term, index) = (last.term, log_index(last.index).context("the log begins behind an entry")?);
-    log.purge(raftlog::LogId { term, index })?;
-    let vote = VoteRecord { term, voted_for: leader, committed: true }.encode_to_vec().into();
-    let entries: Vec<raftlog::Entry> = (index + 1..)
-        .zip(commands)
-        .map(|(index, payload)| raftlog::Entry {
-            log_id: raftlog::LogId { term, index },
-            tag: COMMAND,
-            payload,
-        })
-        .collect();
-    if let Some(entry) = entries.last() {
-        let committed = entry.log_id;
-        // The vote below reports a failure of this write too.
-        log.append(entries, Box::new(|_| {}))?;
-        log.hint_committed(Some(committed));
+    let term = last.term;
+    let entries = (last.index..).zip(commands);
+    let entries = entries.map(|(index, payload)| raftlog::Entry {
+        log_id: raftlog::LogId { term, index },
+        tag: COMMAND,
+        payload,
+    });
+    let vote = VoteRecord { term, voted_for: leader, committed: true };
+    Content { purged: last, entries: entries.collect(), committed: u64::MAX, vote }.write(dir, member_id)
+}
+
+/// The content of a new log. Indexes outside of the entries begin at 1.
+pub struct Content {
+    pub purged: state::LogId,
+    pub entries: Vec<raftlog::Entry>,
+    pub committed: u64,
+    pub vote: VoteRecord,
+}
+
+impl Content {
+    /// Creates the log in the empty directory `dir`. It is on disk when the call returns.
+    pub fn write(self, dir: &Path, member_id: u64) -> anyhow::Result<()> {
+        let log = open(dir, member_id)?;
+        let index = log_index(self.purged.index).context("the log begins behind an entry")?;
+        log.purge(raftlog::LogId { term: self.purged.term, index })?;
+        let committed = self.entries.iter().map(|entry| entry.log_id).rfind(|id| id.index < self.committed);
+        if !self.entries.is_empty() {
+            // The vote below reports a failure of this write too.
+            log.append(self.entries, Box::new(|_| {}))?;
+            log.hint_committed(committed);
+        }
+        let (sender, written) = std::sync::mpsc::channel();
+        // All other writes were queued before the vote. So they are on disk when the vote is.
+        log.save_vote(self.vote.encode_to_vec().into(), Box::new(move |result| drop(sender.send(result))))?;
+        written.recv()??;
+        Ok(log.close()?)
     }
-    let (sender, written) = std::sync::mpsc::channel();
-    // All other writes were queued before the vote. So they are on disk when the vote is.
-    log.save_vote(vote, Box::new(move |result| drop(sender.send(result))))?;
-    written.recv()??;
-    Ok(log.close()?)
+}
+
+/// Opens the log of a member, or creates it.
+pub fn open(dir: &Path, member_id: u64) -> anyhow::Result<Log> {
+    Ok(Log::open(Arc::new(RealDisk::open(dir)?), log_options(member_id), Arc::new(NoObserver))?)
 }
 
 #[cfg(test)]

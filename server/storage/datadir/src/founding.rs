@@ -34,7 +34,7 @@ pub struct Founding {
     pub peers: Vec<Member>,
     /// The last entry of the log with which this cluster continued a cluster of etcd. `None`: it did not continue one.
     pub adopted: Option<Position>,
-    /// True if the member joined a running cluster of etcd, as a learner.
+    /// True if the member joined a running cluster of etcd, or replaced a member in it.
     pub follows_etcd: bool,
 }
 

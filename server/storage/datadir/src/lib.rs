@@ -10,7 +10,7 @@
 //!       reserve                 reserved disk space; a start on a full disk frees it
 //!       wal/                    the Raft log (or --wal-dir, with a lock of its own)
 //!       snap/state/db/          the storage engine's files
-//!       snap/state/etcd/        only beside etcd: its snapshot during an import, and the progress of the archive
+//!       snap/state/etcd/        only beside etcd: its database during an import, and the stage of the move
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
 //!       snap/db                 a marker at the path of etcd's database (`docs/decisions/0013-place-of-the-database.md`)
 //!     member.restoring/         an unfinished restore; no member starts on it
@@ -23,6 +23,7 @@
 
 mod access;
 mod founding;
+mod giving_back;
 pub mod ids;
 mod keeping;
 mod marker;
@@ -108,6 +109,8 @@ impl DataDir {
     fn open_and_lock(data_dir: &Path, wal_dir: &Path, adopts: bool) -> anyhow::Result<DataDir> {
         let member = data_dir.join("member");
         restoring::finish_interrupted(data_dir)?;
+        Self::complete_giving_back(data_dir, wal_dir)?;
+        taking_over::cancel_unless_blocked(&member)?;
         let restored = match read_founding(&member)? {
             None => {
                 restoring::return_log(&member, wal_dir)?;

@@ -13,6 +13,10 @@
 //! Before the second step, etcd can still start on the directory. After it, only this server can. If the process is
 //! killed, the next start continues the first step or finishes the third. The third step also moves a state of format
 //! 1.
+//!
+//! If the other members go on, the first step only links the database, as `taking-over/etcd/snapshot.db`. No other file of
+//! etcd is kept, because an etcd with old votes could elect a second leader. The conversion counts once the marker has
+//! replaced `member/snap/db`.
 
 use std::fs::{self, File};
 use std::io;
@@ -25,8 +29,8 @@ use snapshot::directory::{LogEnd, Refusal, Restored, is_database};
 use tracing::warn;
 
 use super::{
-    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, keeping, make_dir, prepare, steps, sync_parent,
-    to_text, write,
+    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, keeping, lock, make_dir, marker, prepare,
+    read_founding, steps, sync_parent, to_text, write,
 };
 
 /// The directory of the new files until they are moved.
@@ -193,7 +197,8 @@ impl DataDir {
     /// # Errors
     /// If the disk fails. The next start continues.
     pub fn take_over(&mut self, founding: Founding) -> anyhow::Result<()> {
-        if self.restored.as_ref().is_some_and(|restored| restored.log_end.is_some()) {
+        if !founding.follows_etcd && self.restored.as_ref().is_some_and(|restored| restored.log_end.is_some())
+        {
             keeping::keep(&self.member, &self.wal)?;
         }
         let new_files = self.member.join("snap").join(NEW_FILES);
@@ -257,10 +262,13 @@ pub(super) fn finish(member: &Path, wal_dir: &Path, founding: &Founding) -> anyh
         write(member, IDENTITY_FILE, &pending_text(founding)?)?;
     }
     // Before etcd's files are removed.
-    keeping::complete(member)?;
+    match founding.follows_etcd {
+        true => block_etcd(&snap.join("db"))?,
+        false => keeping::complete(member)?,
+    }
     // The log is moved before the state. So if the state is in its place, the log is too.
     move_log(wal_dir).with_context(|| format!("take over the log in {}", wal_dir.display()))?;
-    if snap.join(NEW_FILES).join("db").exists() {
+    if founding.follows_etcd || snap.join(NEW_FILES).join("db").exists() {
         let logs = files(wal_dir, ".log").with_context(|| format!("read {}", wal_dir.display()))?;
         ensure!(
             !logs.is_empty(),
@@ -271,6 +279,28 @@ pub(super) fn finish(member: &Path, wal_dir: &Path, founding: &Founding) -> anyh
     }
     move_state(&snap).with_context(|| format!("take over the state in {}", snap.display()))?;
     write(member, IDENTITY_FILE, &to_text(founding)?)
+}
+
+/// Replaces etcd's database by the marker, in one step.
+fn block_etcd(db: &Path) -> anyhow::Result<()> {
+    steps::begin()?;
+    marker::set(db, true);
+    ensure!(!is_database(db)?, "cannot replace {}: the warning above has the cause", db.display());
+    Ok(sync_parent(db)?)
+}
+
+/// Forgets a conversion that was interrupted before [`block_etcd`]: etcd may have run since.
+pub(super) fn cancel_unless_blocked(member: &Path) -> anyhow::Result<()> {
+    let path = member.join(IDENTITY_FILE);
+    if fs::read_to_string(&path).is_ok_and(|text| has_pending_moves(&text)) {
+        let _lock = lock(member)?;
+        let follows_etcd = read_founding(member)?.is_some_and(|founding| founding.follows_etcd);
+        if follows_etcd && is_database(&member.join("snap").join("db"))? {
+            steps::remove_file(&path)?;
+            sync_parent(&path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the new files of an interrupted first start whose restored files no longer exist.

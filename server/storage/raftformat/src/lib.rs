@@ -65,6 +65,11 @@ pub fn encode_membership(configs: &[BTreeSet<u64>], mut nodes: Vec<state::Node>)
     record.encode_to_vec().into()
 }
 
+/// Encodes a [`MembershipRecord`] in which all members but the learners vote, as in etcd.
+pub fn encode_roles(nodes: Vec<state::Node>) -> Bytes {
+    encode_membership(&[nodes.iter().filter(|node| !node.learner).map(|node| node.id).collect()], nodes)
+}
+
 /// The nodes of a cluster's first membership.
 pub fn founders(founding: &Founding) -> Vec<state::Node> {
     let nodes = founding.founders.iter().map(|member| state::Node {

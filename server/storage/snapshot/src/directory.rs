@@ -16,6 +16,8 @@ mod digest;
 mod members;
 mod raft;
 mod rewritten;
+mod roster;
+mod seat;
 mod stopped;
 #[cfg(test)]
 mod tests;
@@ -39,6 +41,8 @@ use rewritten::Rewritten;
 use wal::Kind;
 
 pub use digest::Digest;
+pub use roster::Roster;
+pub use seat::Seat;
 pub use stopped::{LogEnd, Position};
 pub use v2::Store as V2Store;
 pub use wal::{FIRST, PREALLOCATED};
@@ -146,44 +150,21 @@ impl Restored {
         let file = file.into_inner().map_err(|error| io(error.into_error()))?;
         file.sync_all().map_err(io)?;
         progress(of, of);
-        write(
-            &snap.join(format!("{TERM:016x}-{:016x}.snap", self.last_index())),
-            &self.snapshot(),
-            0,
-            0o666,
-        )?;
+        self.roster().save(self.last(), snap)?;
         write(&wal.join(FIRST), &self.log(), PREALLOCATED, 0o600)?;
         Ok(rows.bumped())
     }
 
-    fn conf_state(&self) -> raft::ConfState {
-        raft::ConfState {
-            voters: self.members.iter().map(|member| member.id).collect(),
-            learners: Vec::new(),
-        }
+    fn roster(&self) -> Roster {
+        Roster { members: self.members.clone(), ..Roster::default() }
     }
 
-    fn snapshot(&self) -> Vec<u8> {
-        let metadata = raft::SnapshotMetadata {
-            conf_state: Some(self.conf_state()),
-            index: Some(self.last_index()),
-            term: Some(TERM),
-        };
-        let snapshot =
-            raft::Snapshot { data: Some(members::to_json(&self.members)), metadata: Some(metadata) };
-        let data = snapshot.encode_to_vec();
-        raft::SnapshotFile { crc: Some(crc32c::crc32c(&data)), data: Some(data) }.encode_to_vec()
+    fn last(&self) -> Position {
+        Position { term: TERM, index: self.last_index() }
     }
 
     fn log(&self) -> Vec<u8> {
-        let mut log = wal::Writer::default();
-        let metadata = raft::Metadata { node_id: Some(self.member_id), cluster_id: Some(self.cluster_id) };
-        let snapshot = |index, term, conf_state| {
-            raft::WalSnapshot { index: Some(index), term: Some(term), conf_state }.encode_to_vec()
-        };
-        log.put(Kind::Crc, None);
-        log.put(Kind::Metadata, Some(metadata.encode_to_vec()));
-        log.put(Kind::Snapshot, Some(snapshot(0, 0, None)));
+        let mut log = wal::Writer::new(self.cluster_id, self.member_id);
         for (index, member) in (1..).zip(&self.members) {
             let change = raft::ConfChange {
                 kind: Some(raft::CHANGE_ADD_NODE),
@@ -201,7 +182,7 @@ impl Restored {
         let vote = self.members.first().map_or(0, |member| member.id);
         let state = raft::HardState { term: Some(TERM), vote: Some(vote), commit: Some(self.last_index()) };
         log.put(Kind::State, Some(state.encode_to_vec()));
-        log.put(Kind::Snapshot, Some(snapshot(self.last_index(), TERM, Some(self.conf_state()))));
+        log.put(Kind::Snapshot, Some(self.roster().record(self.last())));
         log.finish()
     }
 

@@ -61,6 +61,8 @@ pub struct State {
     row_sum: RowSum,
     /// True while the state applies a [marker](crate::Moment::marker) of the data check.
     at_marker: bool,
+    /// True while it applies an entry of etcd. Members store these in different forms, so the entry hash begins again.
+    at_etcd_entry: bool,
 }
 
 /// The results of one call of [`State::apply`].
@@ -146,6 +148,7 @@ impl State {
             entry_hash,
             row_sum,
             at_marker: false,
+            at_etcd_entry: false,
         })
     }
 
@@ -192,7 +195,10 @@ impl State {
             let reply = Reply { revision: self.mvcc.revision(), result };
             reply_bytes += reply.bytes();
             self.applied = log_id;
-            self.entry_hash = self.entry_hash.with(digest, &reply);
+            self.entry_hash = match std::mem::take(&mut self.at_etcd_entry) {
+                true => EntryHash::starting_after(log_id.index),
+                false => self.entry_hash.with(digest, &reply),
+            };
             self.row_sum = self.row_sum.with(log_id.index, self.mvcc.take_row_hashes());
             if log_id.index.is_multiple_of(FINGERPRINT_INTERVAL) {
                 done.fingerprints.push((log_id.index, self.fingerprint()));

@@ -26,7 +26,7 @@ use proto::command::command::Op;
 use proto::command::{Caller, Login};
 use proto::etcdserverpb::{self as pb, request_op::Request};
 
-pub(crate) use rows::{Table, check, is_enabled, put, rows, store};
+pub(crate) use rows::{Table, check, is_enabled, put, put_defaults, rows, store};
 pub use users::{Access, Users};
 
 use crate::error::Stop;

@@ -21,6 +21,11 @@ use proto::raftpb::{Header, Request, V2Request};
 use sha2::{Digest, Sha256};
 use snapshot::schema::{Member, member_id};
 
+pub use rules::depends_on_sort;
+
+/// The term of the entries that create a cluster of etcd. The terms in the state and the log are lower by this number.
+pub const FOUNDING_TERM: u64 = 1;
+
 /// The reason why an entry has no certain result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Uncertain {

@@ -236,6 +236,19 @@ impl Reader {
         Ok(take(&Image::of(&source.storage, wanted)?))
     }
 
+    /// Like [`Reader::image`], for an etcd that continues the same log. The image has etcd's term.
+    ///
+    /// # Errors
+    /// If RocksDB cannot read.
+    pub fn image_for_etcd<R>(
+        &self,
+        wanted: &dyn Fn() -> bool,
+        take: impl FnOnce(&Image<'_>) -> R,
+    ) -> Result<R, Fault> {
+        let source = self.source.load_full();
+        Ok(take(&Image::of(&source.storage, wanted)?.for_etcd()))
+    }
+
     /// The stored rows as they are now.
     ///
     /// # Errors

@@ -270,7 +270,7 @@ impl Member {
         self.silent_peers =
             health.silent_peers.iter().map(|peer| (peer.member_id, peer.seconds as f64)).collect();
         // The links and flags of a learner must not decide about those of etcd.
-        let counts = health.following.is_none();
+        let counts = health.following.is_none() || !self.is_learner;
         self.round_trip =
             (counts && health.round_trip_nanos > 0).then(|| health.round_trip_nanos as f64 / 1e9);
         let flags =

@@ -6,38 +6,76 @@ use crate::text::time;
 use crate::{Cluster, Finding, Member};
 
 const GUIDE: &str = "server/docs/beside-etcd.md";
+const MOVING: &str = "server/docs/moving-from-etcd.md#one-member-at-a-time";
 
-/// One finding for each such member.
+/// The stage of a move, and the results of the comparisons with etcd.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
+    let has_etcd = cluster.members.iter().any(|member| member.following.is_none());
     let finding = |member: &Member| {
-        Some(describe(member, member.following.as_ref()?, cluster.unix_seconds).of(member).see(GUIDE))
+        let following =
+            member.following.as_ref().filter(|following| has_etcd || !following.difference.is_empty())?;
+        Some(describe(member, following, cluster.unix_seconds).of(member).see(GUIDE))
     };
-    cluster.members.iter().filter_map(finding).collect()
+    let stage = stage(cluster).map(|stage| stage.see(MOVING));
+    stage.into_iter().chain(cluster.members.iter().filter_map(finding)).collect()
+}
+
+/// `None`: no voter has been replaced.
+fn stage(cluster: &Cluster) -> Option<Finding> {
+    const FINISH: &str = "etcdctl finish-adoption";
+    let (moved, others): (Vec<&Member>, Vec<&Member>) =
+        cluster.members.iter().partition(|member| member.following.is_some());
+    if moved.iter().all(|member| member.is_learner) {
+        return None;
+    }
+    if moved.iter().filter_map(|member| member.following.as_ref()).any(|following| following.is_sealed) {
+        let fact = "The last step of the move from etcd was interrupted".to_owned();
+        return Some(
+            Finding::warning("adoption", fact, "Some members cannot go back. Repeat the step.").run([FINISH]),
+        );
+    }
+    let fact = format!(
+        "The cluster moves from etcd: Quorate answers on {} of {} members",
+        moved.len(),
+        cluster.members.len()
+    );
+    let back = "To go back, stop a member, and run `etcdutl undo-adoption` on its host.";
+    Some(match others.first() {
+        None => {
+            Finding::note("adoption", fact, &format!("{back} The last step closes this way.")).run([FINISH])
+        }
+        Some(_) if others.iter().any(|member| member.status.is_err()) => {
+            Finding::note("adoption", fact, "Replace no further member until all answer.")
+                .run(["etcdctl endpoint health --cluster"])
+        }
+        Some(next) => Finding::note(
+            "adoption",
+            fact,
+            &format!(
+                "Next, stop etcd on {}, and start Quorate with the same flags and --adopt. {back}",
+                next.label()
+            ),
+        ),
+    })
 }
 
 fn describe(member: &Member, following: &Following, now: i64) -> Finding {
-    let Following { release, same_revision, same_unix_seconds } = following;
+    let Following { release, same_revision, same_unix_seconds, difference, .. } = following;
     let label = member.label();
-    if member.is_listed && !member.is_learner {
-        let fact = format!(
-            "{label} was promoted, but Quorate cannot vote beside etcd yet: in an election it counts as a dead member"
-        );
-        let advice = "Remove it now, before you stop any member. You can then add it as a new learner.";
-        return Finding::fault("vote", fact, advice).run([&format!("etcdctl member remove {:x}", member.id)]);
+    if !difference.is_empty() {
+        let advice = "Replace no further member. Compare the hashes, remove the members in the minority, and add new ones.";
+        return Finding::fault("following", format!("{label} reports: {difference}"), advice)
+            .run(["etcdctl endpoint hashkv --cluster"]);
     }
     let (data, when) = match same_revision {
         0 => (
             "it has not compared its data yet".to_owned(),
-            "A large database waits for two compactions, or a pause of the writes. ".to_owned(),
+            "A large database waits for two compactions, or a pause of the writes.".to_owned(),
         ),
         revision => {
             let age = time(now.saturating_sub(same_unix_seconds.cast_signed()).max(0) as f64);
-            (format!("same data at revision {revision}"), format!("It compared the hashes {age} ago. "))
+            (format!("same data at revision {revision}"), format!("It compared the hashes {age} ago."))
         }
     };
-    Finding::note(
-        "following",
-        format!("{label} follows etcd {release}; {data}"),
-        &format!("{when}Do not promote it: it cannot vote."),
-    )
+    Finding::note("following", format!("{label} follows etcd {release}; {data}"), &when)
 }

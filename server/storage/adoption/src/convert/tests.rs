@@ -5,8 +5,10 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use datadir::killed_after;
+use prost::Message;
+use proto::raftpb::Entry;
 use snapshot::bbolt::{Plan, Source, Unwritable, Visitor};
-use snapshot::directory::{FIRST, Position};
+use snapshot::directory::{FIRST, Position, Roster, Seat};
 use snapshot::schema::{Bucket, KeyValue, RevisionKey};
 
 use super::*;
@@ -314,5 +316,83 @@ fn a_refused_directory_stays_unchanged() {
         assert!(dir.data.join("member/snap/db").is_file());
         assert!(dir.wal.join(FIRST).is_file());
         assert_eq!(fs::read_dir(dir.data.join("member/snap")).unwrap().count(), 2);
+    }
+}
+
+/// A stopped member of a running cluster, with a vote, a committed entry and an uncommitted one.
+fn seated_dir(outside: bool) -> (TestDir, Seat) {
+    let dir = restored_dir(outside, &Rows);
+    let entry = |index| Entry { term: 3, index, ..Entry::default() }.encode_to_vec();
+    let roster = Roster { members: dir.restored.members.clone(), ..Roster::default() };
+    let seat = Seat {
+        applied: Position { term: 1, index: 2 },
+        roster,
+        entries: vec![entry(3), entry(4)],
+        term: 4,
+        vote: 4,
+        commit: 3,
+    };
+    dir.write_seat(&seat);
+    (dir, seat)
+}
+
+impl TestDir {
+    fn write_seat(&self, seat: &Seat) {
+        fs::remove_file(self.wal.join(FIRST)).unwrap();
+        seat.clone().write(0xc1, 9, tempfile::tempdir().unwrap().path(), &self.wal).unwrap();
+    }
+
+    /// `None`: etcd cannot start.
+    fn seat(&self) -> Option<Seat> {
+        let image = Database::open(&self.data.join("member/snap/db")).ok()?;
+        Some(Seat::read(&image, &self.wal, &self.restored).unwrap())
+    }
+
+    fn replace(&self) -> anyhow::Result<()> {
+        let mut dir = DataDir::open_or_adopt(&self.data, &self.wal)?;
+        if dir.restored_dir().is_some() { crate::replace(&mut dir, &Default::default()) } else { Ok(()) }
+    }
+}
+
+#[test]
+fn a_killed_replacement_forgets_nothing_even_if_etcd_runs_again() {
+    for outside in [false, true] {
+        for changes in 0.. {
+            let (dir, mut seat) = seated_dir(outside);
+            let was_killed = killed_after(changes, || drop(dir.replace()));
+            if let Some(found) = dir.seat() {
+                assert!(was_killed && found == seat, "after {changes} changes");
+                seat.term += 1;
+                dir.write_seat(&seat);
+            }
+            dir.replace().unwrap();
+            assert!(dir.seat().is_none() && !dir.data.join("member.etcd").exists());
+            crate::undo(&dir.data, &dir.wal).unwrap();
+            assert_eq!(dir.seat(), Some(seat), "after {changes} changes");
+            if !was_killed {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_killed_way_back_forgets_nothing() {
+    for (outside, returns) in [(false, true), (true, false)] {
+        for changes in 0.. {
+            let (dir, seat) = seated_dir(outside);
+            dir.replace().unwrap();
+            let was_killed = killed_after(changes, || drop(crate::undo(&dir.data, &dir.wal)));
+            assert!(dir.seat().is_none_or(|found| found == seat), "after {changes} changes");
+            if returns {
+                dir.replace().unwrap();
+            }
+            crate::undo(&dir.data, &dir.wal).unwrap();
+            assert_eq!(dir.seat(), Some(seat), "after {changes} changes");
+            assert!(!dir.data.join("member/snap/state").exists());
+            if !was_killed {
+                break;
+            }
+        }
     }
 }

@@ -2,13 +2,14 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::schema::{Member, member_key};
+use super::Roster;
+use crate::schema::member_key;
 
 /// The capacity of the store's event history.
 const EVENTS: usize = 1000;
 
 /// The store as JSON. etcd 3.7 ignores it, earlier releases read it.
-pub(super) fn to_json(members: &[Member]) -> Vec<u8> {
+pub(super) fn to_json(Roster { members, removed_ids, version }: &Roster) -> Vec<u8> {
     let node = |path: &str, index: usize, children: Map<String, Value>| {
         json!({
             "Path": path,
@@ -19,19 +20,35 @@ pub(super) fn to_json(members: &[Member]) -> Vec<u8> {
             "Children": children,
         })
     };
-    let below = |name: &str, child: Value| Map::from_iter([(name.to_owned(), child)]);
+    let leaf = |parent: &str, name: &str, index, value: String| {
+        let mut leaf = node(&format!("{parent}/{name}"), index, Map::new());
+        (leaf["Value"], leaf["Children"]) = (value.into(), Value::Null);
+        (name.to_owned(), leaf)
+    };
     let mut listed = Map::new();
-    for (at, member) in members.iter().enumerate() {
-        let (index, key) = (at + 1, member_key(member.id));
-        let path = format!("/0/members/{key}");
-        let mut attributes = node(&format!("{path}/raftAttributes"), index, Map::new());
-        attributes["Value"] = Value::String(json!({ "peerURLs": member.peer_urls }).to_string());
-        attributes["Children"] = Value::Null;
-        listed.insert(key, node(&path, index, below("raftAttributes", attributes)));
+    for (index, member) in (1..).zip(members) {
+        let key = member_key(member.id);
+        let (path, mut of_raft) = (format!("/0/members/{key}"), json!({ "peerURLs": member.peer_urls }));
+        if member.is_learner {
+            of_raft["isLearner"] = true.into();
+        }
+        let mut parts = Map::from_iter([leaf(&path, "raftAttributes", index, of_raft.to_string())]);
+        if !member.client_urls.is_empty() {
+            let published = json!({ "name": member.name, "clientURLs": member.client_urls });
+            parts.extend([leaf(&path, "attributes", index, published.to_string())]);
+        }
+        listed.insert(key, node(&path, index, parts));
     }
     let members_node = node("/0/members", usize::from(!listed.is_empty()), listed);
+    let mut cluster = Map::from_iter([("members".to_owned(), members_node)]);
+    if !removed_ids.is_empty() {
+        let path = "/0/removed_members";
+        let removed = removed_ids.iter().map(|id| leaf(path, &member_key(*id), 1, String::new()));
+        cluster.insert("removed_members".to_owned(), node(path, 1, removed.collect()));
+    }
+    cluster.extend(version.clone().map(|version| leaf("/0", "version", 1, version)));
     let tops = Map::from_iter([
-        ("0".to_owned(), node("/0", 0, below("members", members_node))),
+        ("0".to_owned(), node("/0", 0, cluster)),
         ("1".to_owned(), node("/1", 0, Map::new())),
     ]);
     let queue =

@@ -103,7 +103,7 @@ fn read_v2(snap: &Path, wal: &Path) -> Result<(Vec<Member>, LogEnd), Refusal> {
 
 /// The rows of the bucket `members`. Earlier releases of etcd left removed members there, and after a restore those of the
 /// old cluster.
-fn member_rows(image: &Database) -> Result<Vec<Member>, Refusal> {
+pub(super) fn member_rows(image: &Database) -> Result<Vec<Member>, Refusal> {
     let bucket = Bucket::Members;
     let mut members = Vec::new();
     if let Some(rows) = image.bucket(bucket.name().as_bytes()).map_err(Error::from)? {
@@ -116,7 +116,7 @@ fn member_rows(image: &Database) -> Result<Vec<Member>, Refusal> {
 }
 
 /// The members that Raft knows. `None`: the database does not list them, as in etcd 3.4, or lacks the row of a voter.
-fn known_to_raft(rows: &[Member], meta: &Meta) -> Option<Vec<Member>> {
+pub(super) fn known_to_raft(rows: &[Member], meta: &Meta) -> Option<Vec<Member>> {
     let known = meta.conf_state.as_ref()?;
     // If a learner got its vote from etcd 3.5.1 to 3.5.19, its row still says that it is a learner.
     let member =
@@ -134,7 +134,7 @@ fn with_names(member: Member, rows: &[Member]) -> Member {
 }
 
 /// The ids of the members that were removed from the cluster.
-fn removed_ids(image: &Database) -> Result<HashSet<u64>, Refusal> {
+pub(super) fn removed_ids(image: &Database) -> Result<HashSet<u64>, Refusal> {
     let bucket = Bucket::MembersRemoved;
     let mut ids = HashSet::new();
     if let Some(rows) = image.bucket(bucket.name().as_bytes()).map_err(Error::from)? {
@@ -168,18 +168,20 @@ fn last_files(wal: &Path, applied: u64) -> Result<(u64, Vec<PathBuf>), Refusal> 
 
 /// The end of a log, as far as it has been read.
 #[derive(Default)]
-struct Tail {
+pub(super) struct Tail {
     /// The last entry in the database, or in the v2 store.
     applied: u64,
+    /// The term of that entry; 0 until it has been read.
+    pub applied_term: u64,
     /// True: only requests of the v2 API are kept.
     only_v2: bool,
     owner: Option<raft::Metadata>,
     /// The last entry. Its term is 0 until an entry has been read.
-    last: Position,
+    pub last: Position,
     /// The entries after `applied`.
-    lacking: Vec<raft::Entry>,
-    /// The index of the last entry that is known as committed.
-    committed: u64,
+    pub lacking: Vec<raft::Entry>,
+    /// The last term, vote and commit index.
+    pub state: raft::HardState,
     /// The members as of the entry `applied`.
     members: Vec<Member>,
     /// The members that were removed before.
@@ -188,7 +190,15 @@ struct Tail {
 
 impl Tail {
     /// Reads the entries after `applied` from the directory `wal`.
-    fn read(mut self, wal: &Path) -> Result<(Restored, LogEnd), Refusal> {
+    pub fn after(applied: u64, wal: &Path) -> Result<Self, Refusal> {
+        Self { applied, ..Self::default() }.scan(wal)
+    }
+
+    fn read(self, wal: &Path) -> Result<(Restored, LogEnd), Refusal> {
+        self.scan(wal)?.finish()
+    }
+
+    fn scan(mut self, wal: &Path) -> Result<Self, Refusal> {
         let (before, files) = last_files(wal, self.applied)?;
         self.last = Position { term: 0, index: before };
         for path in files {
@@ -202,7 +212,7 @@ impl Tail {
                 self.applied
             )));
         }
-        self.finish()
+        Ok(self)
     }
 
     fn add(&mut self, kind: Kind, data: &[u8]) -> Result<(), RecordError> {
@@ -253,11 +263,11 @@ impl Tail {
                     )));
                 }
             }
-            Kind::State => {
-                let state: raft::HardState = decode("raftpb.HardState", data)?;
-                self.committed = state.commit.unwrap_or_default();
-            }
+            Kind::State => self.state = decode("raftpb.HardState", data)?,
             Kind::Crc => {}
+        }
+        if self.last.index == self.applied {
+            self.applied_term = self.last.term;
         }
         Ok(())
     }
@@ -265,7 +275,7 @@ impl Tail {
     fn finish(mut self) -> Result<(Restored, LogEnd), Refusal> {
         let (mut requests, mut removed) = (Vec::new(), Vec::new());
         for entry in std::mem::take(&mut self.lacking) {
-            let is_committed = entry.index.unwrap_or_default() <= self.committed;
+            let is_committed = entry.index.unwrap_or_default() <= self.state.commit();
             let data = entry.data.unwrap_or_default();
             match entry.kind.unwrap_or_default() {
                 // The first entry of a leader.

@@ -34,6 +34,17 @@ pub(super) struct Writer {
 }
 
 impl Writer {
+    /// A log with the records with which etcd begins each one.
+    pub(super) fn new(cluster_id: u64, member_id: u64) -> Self {
+        let owner = raft::Metadata { node_id: Some(member_id), cluster_id: Some(cluster_id) };
+        let start = raft::WalSnapshot { index: Some(0), term: Some(0), conf_state: None };
+        let mut log = Self::default();
+        log.put(Kind::Crc, None);
+        log.put(Kind::Metadata, Some(owner.encode_to_vec()));
+        log.put(Kind::Snapshot, Some(start.encode_to_vec()));
+        log
+    }
+
     pub(super) fn put(&mut self, kind: Kind, data: Option<Vec<u8>>) {
         self.crc = crc32c::crc32c_append(self.crc, data.as_deref().unwrap_or_default());
         let record = raft::Record { kind: Some(kind.into()), crc: Some(self.crc), data };

@@ -9,7 +9,7 @@ use proto::command::{AuthChange, Caller, EtcdEntry};
 use proto::raftpb::{EntryKind, request::Body};
 
 use super::{Changes, State};
-use crate::auth::{AuthError, Regrant};
+use crate::auth::{self, AuthError, Regrant};
 use crate::error::Stop;
 use crate::etcd_log::{self, Uncertain, members, rules};
 use crate::txn::Checks;
@@ -22,10 +22,14 @@ impl State {
         entry: &EtcdEntry,
         changes: &mut Changes<'_>,
     ) -> Result<Response, Stop> {
+        self.at_etcd_entry = true;
+        if log_id.index == 1 {
+            auth::put_defaults(self.mvcc.batch());
+        }
         if entry.kind == EntryKind::MemberChange as i32 {
             let nodes =
                 members::after(entry, &self.members.published().load()).map_err(|why| self.uncertain(why))?;
-            // The consensus library of a learner needs no membership.
+            // The first encoded membership marks the end of the adoption.
             self.members.set(self.mvcc.batch(), log_id, Bytes::new(), nodes.ok_or(Refusal::MemberChange)?);
             return Ok(Response::Done);
         }

@@ -65,6 +65,11 @@ pub(super) fn put_store(batch: &mut Batch, enabled: bool, revision: u64) {
     put(batch, Table::Store, AUTH_REVISION.as_bytes(), &revision.to_be_bytes());
 }
 
+/// Writes the rows that etcd may omit. So members that take over its data at different entries have the same rows.
+pub(crate) fn put_defaults(batch: &mut Batch) {
+    put_store(batch, false, FIRST_REVISION);
+}
+
 /// Checks a row of a snapshot. A member does not start on a user or a role that it cannot read.
 pub(crate) fn check(table: Table, value: &[u8]) -> Result<(), Malformed> {
     let (message, decoded) = match table {

@@ -93,7 +93,7 @@ pub(crate) fn has_backward_range(txn: &TxnRequest, users: &Users, caller: &Calle
 }
 
 /// Whether the rights after a grant depend on the order in which etcd has sorted permissions with the same key.
-pub(crate) fn depends_on_sort(permissions: &[Permission], new: &Permission) -> bool {
+pub fn depends_on_sort(permissions: &[Permission], new: &Permission) -> bool {
     let same_key = || permissions.iter().filter(|one| one.key == new.key);
     permissions.len() > STABLE_SORT_MAX
         && same_key().count() > 1

@@ -2,6 +2,7 @@
 
 use proto::etcdserverpb as pb;
 use snapshot::bbolt::{Source, Visitor};
+use snapshot::directory::Roster;
 use snapshot::schema::{Bucket, ConfState, Downgrade, MEMBER_REMOVED, Member, Meta, member_key};
 
 use super::ExportError;
@@ -54,6 +55,22 @@ impl<'a> Image<'a> {
     /// version.
     pub fn storage_version(&self) -> &str {
         self.cluster.storage_version.as_deref().unwrap_or_default()
+    }
+
+    /// The members and the version of the cluster.
+    pub fn roster(&self) -> Roster {
+        let Cluster { members, removed, version, .. } = &self.cluster;
+        let (members, removed_ids) =
+            (members.values().map(to_etcd_member).collect(), removed.iter().copied().collect());
+        Roster { members, removed_ids, version: version.clone() }
+    }
+
+    /// Makes this the database of an etcd that continues the same log. [`Image::applied`] then has etcd's term.
+    pub(crate) fn for_etcd(mut self) -> Self {
+        self.progress.applied.term += crate::etcd_log::FOUNDING_TERM;
+        // Later releases know a database of etcd 3.5 by its lack of a version.
+        self.cluster.storage_version.take_if(|version| version.starts_with("3.5."));
+        self
     }
 
     fn rows(&self, bucket: Bucket, with_grants: bool, emit: Emit<'_>) -> Result<(), ExportError> {

@@ -11,6 +11,7 @@ use prost::Message;
 use proto::command::MemberAttributes;
 use proto::mvccpb::KeyValue;
 use snapshot::bbolt::Database;
+use snapshot::directory::Roster;
 use snapshot::schema::{self, Alarm, Bucket, Lease, Malformed, Meta, RevisionKey};
 
 use super::{ImportError, Problem, STORAGE_VERSION, version};
@@ -42,8 +43,8 @@ pub struct Restore {
 pub struct Sent {
     /// The last entry that the file contains.
     pub applied: LogId,
-    /// The members and the removed ids, if those of the file do not count.
-    pub members: Option<(Vec<schema::Member>, Vec<u64>)>,
+    /// The members. Those of the file do not count.
+    pub roster: Roster,
 }
 
 /// The progress of a restore.
@@ -133,6 +134,10 @@ fn build(
     let meta = import.meta()?;
     import.cluster(meta.storage_version.as_ref())?;
     import.alarms()?;
+    let follows_etcd = sent.is_some();
+    if follows_etcd {
+        auth::put_defaults(import.mvcc.batch());
+    }
     for (bucket, table) in [
         (Bucket::Auth, auth::Table::Store),
         (Bucket::AuthRoles, auth::Table::Roles),
@@ -162,7 +167,8 @@ fn build(
     let value = [revision, compacted, finished]
         .iter()
         .fold(u64::from(crc), |before, number| before.rotate_left(21) ^ number.cast_unsigned());
-    let entry_hash = EntryHash { since: applied.index, value };
+    // Each of etcd's members has another file for the same state.
+    let entry_hash = EntryHash { since: applied.index, value: if follows_etcd { 0 } else { value } };
     mvcc.finish_import(ImportedState { revision, compacted, finished, applied, entry_hash })?;
     reader::flush(&storage, applied)?;
     let keys_without_lease = lease::count_keys_without_lease(&storage, |id| leases.contains(&id))?;
@@ -338,7 +344,8 @@ impl Import<'_> {
             removed.push(schema::member_id(key)?);
             Ok(())
         })?;
-        let (members, removed) = sent.and_then(|sent| sent.members).unwrap_or((members, removed));
+        let (members, removed) =
+            sent.map_or((members, removed), |sent| (sent.roster.members, sent.roster.removed_ids));
         let mut table = members::Table::load(self.storage)?;
         let node = |member: &schema::Member| Node {
             id: member.id,

@@ -1,0 +1,47 @@
+//! `finish-adoption`: the last step of a move from etcd.
+
+use proto::insight::FinishAdoptionRequest;
+use tonic::Code;
+
+use crate::client::{CallError, Client};
+use crate::failure::{Failure, exit};
+use crate::globals::Globals;
+use crate::output::Reply;
+
+/// The help text.
+pub const ABOUT: &str = "Ends a move from etcd, and enables Quorate's own features. All members must run Quorate, and answer.
+
+This cannot be undone: afterwards, only a snapshot leads back to etcd. Without --yes, the command only checks.";
+
+/// The flag of `finish-adoption`.
+#[derive(Debug, clap::Args)]
+pub struct FinishAdoption {
+    #[arg(long, help = "close the way back to etcd")]
+    yes: bool,
+}
+
+impl FinishAdoption {
+    /// Succeeds if the adoption is finished afterwards.
+    pub async fn run(self, globals: Globals) -> Result<(), Failure> {
+        let settings = globals.into_settings(&[])?;
+        let client = Client::open(&settings).await?;
+        let response =
+            client.finish_adoption(client.deadline(), FinishAdoptionRequest { dry_run: !self.yes }).await;
+        let response = response.map_err(|error| match error {
+            CallError::Status(status) if status.code() == Code::Unimplemented => {
+                Failure::new(exit::BAD_FEATURE, "this endpoint runs etcd: replace all members first")
+            }
+            error => Failure::general(error),
+        })?;
+        let message = match (response.was_finished, self.yes) {
+            (true, _) => "The cluster has no adoption to finish",
+            (false, true) => "The adoption is finished. This cannot be undone",
+            (false, false) => {
+                return Err(Failure::general(
+                    "all members are ready, but this step cannot be undone: save a snapshot, and repeat the command with --yes",
+                ));
+            }
+        };
+        settings.printer.print(&Reply::Done(message, None))
+    }
+}

@@ -1,0 +1,88 @@
+//! Replaces one member of a cluster that still speaks etcd's protocol.
+
+use adoption::{has_users_enabled, replace};
+use anyhow::{Context, ensure};
+use datadir::{DataDir, RestoredDir};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use proto::command::EtcdEntry;
+use snapshot::bbolt::Database;
+use snapshot::directory::Roster;
+use tokio::time::{Duration, Instant, timeout_at};
+
+use super::blocking;
+use crate::config::Config;
+use crate::process::bootstrap::{RunningCluster, fetch_members_from};
+use crate::process::parts::etcd_rules;
+use crate::raft::etcd::{Release, releases};
+use crate::raft::peer::dial::Dialer;
+
+/// The release whose rules this member takes. `None`: the cluster has stopped as a whole.
+///
+/// # Errors
+/// When this member cannot vote beside the running members.
+pub(super) async fn release(
+    left: &RestoredDir,
+    config: &Config,
+    dialer: &Dialer,
+) -> anyhow::Result<Option<Release>> {
+    let (flags, own) = (&config.flags, &left.restored);
+    let urls =
+        own.members.iter().filter(|member| member.id != own.member_id).flat_map(|member| &member.peer_urls);
+    let running = running(urls, own.cluster_id, config, dialer).await;
+    let has_moved = running.iter().any(|(_, cluster)| cluster.quorate);
+    if flags.adopt_reversibly {
+        ensure!(!has_moved, "the other members have left etcd for good: start with --adopt");
+        ensure!(!flags.force_new_cluster, "--force-new-cluster cannot be undone: start with --adopt");
+    } else if has_moved || flags.force_new_cluster || running.is_empty() {
+        return Ok(None);
+    }
+    let releases = releases(running.iter().map(|(url, _)| *url), dialer).await?;
+    let image = Database::open(&left.db)?;
+    let version = Roster::read(&image)?.version.filter(|version| version != "3.0.0");
+    let of_cluster = version.as_deref().map(Release::of_cluster).transpose()?;
+    let lowest = releases.iter().min().copied().or(of_cluster);
+    let lowest = lowest.context("the cluster has no version yet: run etcd on all members first")?;
+    ensure!(
+        releases.iter().chain(&of_cluster).all(|release| release.minor == lowest.minor),
+        "an upgrade from etcd {lowest} is under way: complete it first"
+    );
+    lowest.check_voting(has_users_enabled(&image)?)?;
+    Ok(Some(lowest))
+}
+
+/// The members of this cluster that answer. After the first one, a lost host delays this by one election timeout.
+async fn running<'a>(
+    urls: impl Iterator<Item = &'a String>,
+    cluster_id: u64,
+    config: &Config,
+    dialer: &Dialer,
+) -> Vec<(&'a String, RunningCluster)> {
+    let mut answers: FuturesUnordered<_> =
+        urls.map(async |url| (url, fetch_members_from(url, dialer).await)).collect();
+    let (mut running, mut until) = (Vec::new(), Instant::now() + dialer.request_time());
+    while let Ok(Some((url, answer))) = timeout_at(until, answers.next()).await {
+        if let Some(cluster) = answer.ok().filter(|cluster| cluster.cluster_id == cluster_id) {
+            running.push((url, cluster));
+            until = until.min(Instant::now() + Duration::from_millis(config.flags.election_timeout));
+        }
+    }
+    running
+}
+
+/// Returns once [`release`] finds a running member. The others may have been out of reach, or restarting.
+pub(super) async fn appears(left: &RestoredDir, config: &Config, dialer: &Dialer) {
+    while !matches!(release(left, config, dialer).await, Ok(Some(_))) {
+        tokio::time::sleep(super::cluster::PAUSE).await;
+    }
+}
+
+/// Converts the directory.
+pub(super) async fn take_place(
+    mut dir: DataDir,
+    config: &Config,
+    Release { minor, patch }: Release,
+) -> anyhow::Result<DataDir> {
+    let rules = EtcdEntry { minor, patch, ..etcd_rules(config) };
+    blocking(move || replace(&mut dir, &rules).map(|()| dir)).await.context("cannot take the place of etcd")
+}

@@ -1,0 +1,76 @@
+//! Gives committed entries and etcd's databases to the apply thread.
+//!
+//! openraft only reports how far the log is committed. So it never waits for an import: the member stores entries, votes and
+//! even leads meanwhile. A restart of openraft does not disturb this task either.
+
+use std::io;
+use std::sync::Arc;
+
+use adoption::beside::Waiting;
+use openraft::EntryPayload;
+use openraft::storage::RaftLogReader;
+
+use super::{Etcd, Stage, snapshot};
+use crate::raft::apply::Applier;
+use crate::raft::log_store::LogStore;
+use crate::raft::state_machine::queue;
+
+/// The work of the feed.
+pub(super) struct Backlog {
+    /// The database that replaces the state before any further entry.
+    pub database: Option<Waiting>,
+    /// The last committed entry.
+    pub committed: u64,
+}
+
+impl Etcd {
+    /// Whether the state still lacks a database of etcd.
+    pub fn is_importing(&self) -> bool {
+        self.backlog.borrow().database.is_some()
+    }
+
+    /// Returns when no database waits for its import.
+    pub async fn imported(&self) {
+        self.backlog.subscribe().wait_for(|backlog| backlog.database.is_none()).await.ok();
+    }
+
+    pub(in crate::raft) fn committed(&self, index: u64) {
+        self.backlog.send_modify(|backlog| backlog.committed = backlog.committed.max(index));
+    }
+
+    /// Returns when the adoption ends. The entry that ends it stays unapplied, so no snapshot in etcd's format covers it.
+    pub(super) async fn feed(self: Arc<Self>, applier: Applier) -> io::Result<()> {
+        let mut log = LogStore::new(self.log.clone(), Arc::clone(&self.status));
+        let (mut backlog, mut fed) = (self.backlog.subscribe(), self.status.status().applied);
+        loop {
+            let (database, committed) = {
+                let backlog = backlog.borrow_and_update();
+                (backlog.database.clone(), backlog.committed)
+            };
+            if let Some(database) = database {
+                fed = database.applied.index;
+                snapshot::import(self.dir(), database, &applier).await?;
+                self.backlog.send_modify(|backlog| backlog.database = None);
+                continue;
+            }
+            let mut entries =
+                if fed < committed { log.limited_get_log_entries(fed, committed).await? } else { Vec::new() };
+            if let Some(end) =
+                entries.iter().position(|entry| matches!(entry.payload, EntryPayload::Membership(_)))
+            {
+                entries.truncate(end);
+                self.advance(Stage::Finishing);
+            }
+            if entries.is_empty() {
+                tokio::select! {
+                    biased;
+                    _ = backlog.changed() => continue,
+                    () = self.reached(Stage::Switching) => return Ok(()),
+                }
+            }
+            fed += entries.len() as u64;
+            let entries = futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
+            queue(&applier, self.peers.member_id(), entries).await?;
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The last step: the cluster changes from etcd's protocol to Quorate's, without an election.
+//!
+//! ```text
+//!   each member is sealed ─► the leader appends the same members ─► a member learns that this entry is committed
+//!   (no etcd can return)     in openraft's form                      (from its log, or from a call in Quorate's protocol)
+//! ```
+//!
+//! No change of the members comes between the first seal and that entry, and a sealed member has the members on its disk.
+//! So all members have the same quorum, whichever protocol they speak.
+
+use std::sync::Arc;
+
+use adoption::beside::SEALED;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{EntryPayload, Precondition};
+
+use super::Etcd;
+use crate::base::error::Unavailable;
+use crate::base::threads;
+use crate::raft::types::Term;
+
+/// The progress of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    /// It can go back to etcd.
+    Open,
+    /// It cannot.
+    Sealed,
+    /// It knows that the last step is committed.
+    Finishing,
+    /// It takes no further entry or snapshot in etcd's protocol.
+    Switching,
+    /// It speaks Quorate's protocol.
+    Finished,
+}
+
+impl Etcd {
+    /// Whether the way back is closed.
+    pub fn is_sealed(&self) -> bool {
+        *self.stage.borrow() >= Stage::Sealed
+    }
+
+    /// Closes the way back, after all applied entries are on disk.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn seal(&self) -> anyhow::Result<()> {
+        let reader = self.settings.reader.clone();
+        threads::blocking(move || reader.flush()).await??;
+        self.record(SEALED, String::new()).await?;
+        self.advance(Stage::Sealed);
+        Ok(())
+    }
+
+    /// On the leader: begins the last step. Await the result once all members are sealed. It fails if the members or the
+    /// leader have changed since this call.
+    pub fn begin_finish(self: &Arc<Self>) -> impl Future<Output = Result<(), Unavailable>> + Send + use<> {
+        let (etcd, mut changes, (_, term)) = (Arc::clone(self), self.changes.watch(), self.status.leader());
+        let finishing = async move {
+            let turn = etcd.turn.write().await;
+            if etcd.changes.first().is_some() || changes.has_changed().unwrap_or(true) {
+                return Err(Unavailable::NoLeader);
+            }
+            let core = etcd.core();
+            let members = core.metrics().borrow_watched().membership_config.membership().clone();
+            let in_term = Precondition::CommittedLeaderId { committed_leader_id: Term::new(term) };
+            tokio::select! {
+                biased;
+                _appended = changes.changed() => drop(turn),
+                _refused = core.append_membership(members, EntryPayload::Blank, [in_term]) => return Err(Unavailable::NoLeader),
+            }
+            let finished = tokio::time::timeout(etcd.peers.timeouts().request(), etcd.finished());
+            finished.await.map_err(|_elapsed| Unavailable::TimedOut)
+        };
+        // A task of its own holds the turn even if the client leaves.
+        let runtime = self.peers.runtime();
+        async move { runtime.spawn(finishing).await.unwrap_or(Err(Unavailable::Stopped)) }
+    }
+
+    /// Another member calls in Quorate's protocol. Returns true once this one speaks it too, and false if it must not.
+    pub async fn follow_finished_peer(&self) -> bool {
+        if self.is_sealed() {
+            self.advance(Stage::Finishing);
+            self.finished().await;
+        }
+        self.is_finished()
+    }
+
+    /// Returns when this member speaks Quorate's protocol.
+    pub async fn finished(&self) {
+        self.reached(Stage::Finished).await;
+    }
+
+    pub(in crate::raft) fn is_finished(&self) -> bool {
+        *self.stage.borrow() == Stage::Finished
+    }
+
+    pub(super) fn advance(&self, to: Stage) {
+        self.stage.send_modify(|stage| *stage = to.max(*stage));
+    }
+
+    pub(super) async fn reached(&self, stage: Stage) {
+        self.stage.subscribe().wait_for(|now| *now >= stage).await.ok();
+    }
+}

@@ -1,0 +1,44 @@
+//! Converts etcd's entries to those of the log, and back. etcd's bytes stay unchanged.
+
+use bytes::Bytes;
+use prost::Message;
+use proto::command::{Command, EtcdEntry, command::Op};
+use proto::raftpb::{Entry, EntryKind};
+use raftformat::{BLANK, COMMAND, FORWARDED, MEMBERSHIP, ORIGIN_LEN, state_index};
+use state::etcd_log::FOUNDING_TERM;
+
+/// The command for an entry. `rules` has the release and the settings by which it is applied.
+pub fn command(Entry { kind, data, .. }: Entry, rules: &EtcdEntry) -> Bytes {
+    Command::from(Op::EtcdEntry(EtcdEntry { kind, data, ..*rules })).encode_to_vec().into()
+}
+
+/// An entry for the log. Its term and index must not be 0.
+pub fn to_log(entry: Entry, rules: &EtcdEntry) -> raftlog::Entry {
+    let log_id = raftlog::LogId { term: entry.term - FOUNDING_TERM, index: entry.index - 1 };
+    let (tag, payload) = match EntryKind::try_from(entry.kind) {
+        Ok(EntryKind::Normal) if entry.data.is_empty() => (BLANK, entry.data),
+        Ok(EntryKind::Finish) => (MEMBERSHIP, entry.data),
+        _ => (COMMAND, command(entry, rules)),
+    };
+    raftlog::Entry { log_id, tag, payload }
+}
+
+/// The opposite of [`to_log`]. `None`: the entry has a command of Quorate.
+pub fn to_etcd(raftlog::Entry { log_id, tag, payload }: &raftlog::Entry) -> Option<Entry> {
+    let of_command = |command| match Command::decode(command).ok()?.op? {
+        Op::EtcdEntry(entry) => Some((entry.kind, entry.data)),
+        _ => None,
+    };
+    let (kind, data) = match *tag {
+        BLANK => (EntryKind::Normal.into(), Bytes::new()),
+        MEMBERSHIP => (EntryKind::Finish.into(), payload.clone()),
+        FORWARDED => of_command(payload.slice(ORIGIN_LEN.min(payload.len())..))?,
+        _ => of_command(payload.clone())?,
+    };
+    Some(Entry { kind, term: log_id.term + FOUNDING_TERM, index: state_index(log_id.index), data })
+}
+
+/// Whether an entry changes the members, or ends the adoption.
+pub fn is_change(entry: &raftlog::Entry) -> bool {
+    to_etcd(entry).is_some_and(|entry| entry.kind != EntryKind::Normal as i32)
+}

@@ -1,0 +1,94 @@
+//! Converts the directory of one etcd member while its cluster goes on.
+//!
+//! The member keeps its id, term, vote and entries. The database only gets another name, so its size does not matter. The
+//! member imports it while it already votes.
+
+use std::fs::File;
+use std::io::Write;
+
+use anyhow::{Context, bail, ensure};
+use datadir::{DataDir, Founding, RestoredDir};
+use prost::Message as _;
+use proto::command::EtcdEntry;
+use proto::raftpb::{Entry, Kind, Message, Snapshot};
+use raftformat::VoteRecord;
+use snapshot::bbolt::Database;
+use snapshot::directory::{Restored, Seat};
+use snapshot::schema::{AUTH_ENABLED, Bucket};
+use state::etcd_log::{self, FOUNDING_TERM};
+use tracing::info;
+
+use crate::beside::{DATABASE, MESSAGE, RELEASE, link};
+use crate::{convert, entries, requests, restored, rows};
+
+/// Converts the directory. `rules` has etcd's release, and the settings by which entries are applied.
+///
+/// # Errors
+/// When the data cannot move, or the disk fails. etcd can then start again, or the next start continues.
+pub fn replace(dir: &mut DataDir, rules: &EtcdEntry) -> anyhow::Result<()> {
+    let left = dir.restored_dir().context("there is nothing to take over")?;
+    let image = Database::open(&left.db)?;
+    check(left, &image)?;
+    let seat = Seat::read(&image, dir.wal(), &left.restored)?;
+    let places = dir.recreate_dirs(left)?;
+
+    let files = places.state.with_file_name("etcd");
+    datadir::make_dir(&files)?;
+    link(&left.db, &files.join(DATABASE))?;
+    let snapshot = Some(Snapshot::decode(&seat.roster.raft_snapshot(seat.applied)[..])?);
+    let mut message = File::create(files.join(MESSAGE))?;
+    message.write_all(
+        &Message { kind: Kind::Snapshot.into(), snapshot, ..Message::default() }.encode_to_vec(),
+    )?;
+    message.sync_all()?;
+    // This syncs the directory too.
+    datadir::write(&files, RELEASE, &format!("3.{}.{}", rules.minor, rules.patch))?;
+
+    let entries = seat.entries.iter().map(|entry| Ok(entries::to_log(Entry::decode(&entry[..])?, rules)));
+    let content = restored::Content {
+        purged: state::LogId { term: seat.applied.term - FOUNDING_TERM, index: seat.applied.index },
+        entries: entries.collect::<anyhow::Result<_>>()?,
+        committed: seat.commit,
+        vote: VoteRecord { term: seat.term - FOUNDING_TERM, voted_for: seat.vote, committed: false },
+    };
+    content.write(&places.wal, left.restored.member_id)?;
+
+    let known = convert::founding(Restored { members: seat.roster.members, ..left.restored });
+    dir.take_over(Founding { founders: Vec::new(), peers: known.founders, follows_etcd: true, ..known })?;
+    info!(
+        term = seat.term,
+        applied = seat.applied.index,
+        later_entries = seat.entries.len(),
+        "replaced etcd: `etcdutl undo-adoption` goes back, until `etcdctl finish-adoption`"
+    );
+    Ok(())
+}
+
+/// Whether authentication is enabled in etcd's database.
+///
+/// # Errors
+/// When the database cannot be read.
+pub fn has_users_enabled(image: &Database) -> anyhow::Result<bool> {
+    Ok(rows::find(image, Bucket::Auth, AUTH_ENABLED)?.is_some_and(|value| value[..] == [1]))
+}
+
+fn check(left: &RestoredDir, image: &Database) -> anyhow::Result<()> {
+    let end = left.log_end.as_ref().context("no etcd has run on it")?;
+    if let Some(key) = end.v2_keys.first() {
+        bail!(etcd_log::Uncertain::V2(key.clone()));
+    }
+    ensure!(
+        requests::accused(image, &end.requests)?.is_empty(),
+        "etcd has the alarm CORRUPT: replace the damaged member, and disarm the alarm"
+    );
+    let disk = rustix::fs::statvfs(&left.db)?;
+    let (needed, free) = (image.image_len(), disk.f_bavail.saturating_mul(disk.f_frsize));
+    ensure!(
+        free > needed,
+        "the import may need {} on the disk of {}, but only {} are free: defragment etcd, or enlarge the disk",
+        gotext::size(needed),
+        left.db.display(),
+        gotext::size(free)
+    );
+    Ok(())
+}

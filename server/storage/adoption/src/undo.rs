@@ -1,0 +1,128 @@
+//! Converts the directory of a stopped member to etcd's format, with its id, term, vote and entries.
+//!
+//! etcd itself applies the entries that the state lacks. So this also works after an entry at which the member stops.
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Seek, SeekFrom, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use datadir::{DataDir, Identity, NewDirs};
+use prost::Message;
+use raftformat::{BLANK, FORWARDED, ORIGIN_LEN, VoteRecord, state_index};
+use raftlog::Log;
+use snapshot::bbolt::Plan;
+use snapshot::directory::{Position, Seat, is_database};
+use state::etcd_log::FOUNDING_TERM;
+use state::snapshot::{ExportError, Image};
+use state::{EntryBody, LogId, State};
+
+use crate::beside::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
+use crate::{entries, restored};
+
+const BY_SNAPSHOT: &str = "to go back, save a snapshot, and restore it for etcd";
+
+/// Converts the directory, unless it has etcd's format already.
+///
+/// # Errors
+/// When the member runs, the way back is closed, or the disk fails. No data is lost.
+pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
+    let member = data_dir.join("member");
+    if DataDir::complete_giving_back(data_dir, wal_dir)? || is_database(&member.join("snap").join("db"))? {
+        return Ok(());
+    }
+    let owner = fs::metadata(member.join("quorate-format"))
+        .context("it is not the data directory of a member")?
+        .uid();
+    ensure!(
+        owner == 0 || !rustix::process::geteuid().is_root(),
+        "etcd could not open files of root: run this command as the owner, with `sudo -u '#{owner}'`"
+    );
+    ensure!(wal_dir.is_dir(), "{} does not exist: use the member's --wal-dir", wal_dir.display());
+    let dir = DataDir::open(data_dir, wal_dir)?;
+    let founding = dir.founding().filter(|founding| founding.follows_etcd);
+    let identity = founding
+        .with_context(|| format!("its cluster does not speak etcd's protocol; {BY_SNAPSHOT}"))?
+        .identity;
+    ensure!(
+        !dir.beside_etcd().join(SEALED).exists(),
+        "`etcdctl finish-adoption` has closed this way; {BY_SNAPSHOT}"
+    );
+    if let Ok(reason) = fs::read_to_string(dir.beside_etcd().join(GIVEN_UP)) {
+        bail!("{reason}; remove the member, and add a new one");
+    }
+    let has_log =
+        fs::read_dir(wal_dir)?.flatten().any(|file| file.path().extension().is_some_and(|end| end == "log"));
+    ensure!(has_log, "{} has no log: use the member's --wal-dir", wal_dir.display());
+    dir.give_back(|dir, new| create(dir, identity, new))
+}
+
+fn create(dir: &DataDir, identity: Identity, new: &NewDirs) -> anyhow::Result<()> {
+    let log = restored::open(dir.wal(), identity.member_id)?;
+    let seat = database(dir, &log, &new.state.join("db")).and_then(|database| seat(&log, database));
+    log.close()?;
+    Ok(seat?.write(identity.cluster_id, identity.member_id, &new.state, &new.wal)?)
+}
+
+/// Writes etcd's database.
+fn database(dir: &DataDir, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
+    let mut options = state::Options::new(dir.state());
+    options.open_files_max = datadir::storage_files_max();
+    let (mut state, reader) = State::open(options)?;
+    if let Some(waiting) = Waiting::find(&dir.beside_etcd(), state.applied().index)? {
+        return link(&dir.beside_etcd().join(DATABASE), path).map(|()| waiting);
+    }
+    // etcd needs a database with members. A new member may have been killed before its first flush.
+    if state.applied().index == 0 && log.state().purged.is_none() {
+        state.apply(log.read(0..committed(log), usize::MAX)?.into_iter().map(for_state).collect())?;
+    }
+    ensure!(state.applied().index > 0, "the member has no data yet: start it, and stop it when it is ready");
+    reader.image_for_etcd(&|| true, |image| {
+        export(image, path).with_context(|| format!("write {}", path.display()))?;
+        let LogId { term, index } = image.applied();
+        Ok(Waiting { applied: Position { term, index }, roster: image.roster() })
+    })?
+}
+
+fn export(image: &Image<'_>, path: &Path) -> anyhow::Result<()> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    let (mut file, mut end, mut written) = (BufWriter::with_capacity(1 << 20, file), 0, Ok(()));
+    let exported = Plan::write_at_once(image, &mut |at, piece| {
+        let placed = if at == end { Ok(at) } else { file.seek(SeekFrom::Start(at)) };
+        (written, end) = (placed.and_then(|_| file.write_all(piece)), at + piece.len() as u64);
+        if written.is_ok() { Ok(()) } else { Err(ExportError::Unwanted) }
+    });
+    written?;
+    exported?;
+    Ok(file.into_inner()?.sync_all()?)
+}
+
+fn seat(log: &Log, Waiting { applied, roster }: Waiting) -> anyhow::Result<Seat> {
+    let vote = VoteRecord::decode(log.vote().context("the log has no vote: use the member's --wal-dir")?)?;
+    ensure!(
+        log.state().purged.is_none_or(|purged| state_index(purged.index) <= applied.index),
+        "the state is older than the beginning of the log"
+    );
+    let later = log.read(applied.index..u64::MAX, usize::MAX)?;
+    // A second change proves that the first one is committed. etcd's elections rely on knowing this.
+    let proven = later.iter().filter(|entry| entries::is_change(entry)).nth_back(1);
+    let commit = proven.map_or(applied.index, |entry| state_index(entry.log_id.index)).max(committed(log));
+    let entries: Option<Vec<_>> =
+        later.iter().map(|entry| Some(entries::to_etcd(entry)?.encode_to_vec())).collect();
+    let entries = entries.with_context(|| format!("the log has commands that etcd lacks; {BY_SNAPSHOT}"))?;
+    Ok(Seat { applied, roster, entries, term: vote.term + FOUNDING_TERM, vote: vote.voted_for, commit })
+}
+
+fn committed(log: &Log) -> u64 {
+    log.committed().map_or(0, |committed| state_index(committed.index))
+}
+
+fn for_state(raftlog::Entry { log_id, tag, payload }: raftlog::Entry) -> state::Entry {
+    let body = match tag {
+        BLANK => EntryBody::Blank,
+        FORWARDED => EntryBody::Command(payload.slice(ORIGIN_LEN..)),
+        _ => EntryBody::Command(payload),
+    };
+    state::Entry { log_id: LogId { term: log_id.term, index: state_index(log_id.index) }, body }
+}

@@ -1,0 +1,225 @@
+//! Replaces members of etcd one at a time, goes back, and takes the last step.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::task::JoinHandle;
+
+use super::refusals::fails_with;
+use super::*;
+use crate::cluster::move_leader;
+
+/// Stops a member, and starts the other program on its directory.
+pub async fn swap(member: &mut Member) -> Result<()> {
+    if member.runs() {
+        member.terminate().await?;
+    }
+    let other = if member.options().program.is_ours() { Program::etcd().unwrap() } else { Program::ours() };
+    member.change_program(other)?;
+    member.start_again().await
+}
+
+/// The output of `etcdctl`, or its error.
+pub fn ctl(member: &Member, args: &str) -> Result<String> {
+    let mut command = Command::new(Program::etcdctl());
+    command.args(args.split(' ')).args(["--command-timeout=30s", "--endpoints", &member.client_url()]);
+    let output = tokio::task::block_in_place(|| command.output())?;
+    ensure!(output.status.success(), "{args}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Writes new keys through all members, and reads each one through the next member.
+pub struct Writers(Arc<AtomicBool>, Vec<JoinHandle<Vec<String>>>);
+
+impl Writers {
+    pub fn start(cluster: &Cluster) -> Self {
+        let (stop, limit) = (Arc::new(AtomicBool::new(false)), Duration::from_secs(1));
+        let write = |at| {
+            let (client, next, stop) =
+                (cluster.client(at), cluster.client((at + 1) % cluster.len()), Arc::clone(&stop));
+            tokio::spawn(async move {
+                let mut written = Vec::new();
+                for key in (0..)
+                    .map(|number| format!("w/{at}/{number}"))
+                    .take_while(|_| !stop.load(Ordering::Relaxed))
+                {
+                    if let Ok(Ok(_)) = tokio::time::timeout(limit, client.put(key.clone(), "v")).await {
+                        let read = tokio::time::timeout(limit, next.get(key.clone())).await;
+                        assert!(!matches!(read, Ok(Ok(None))), "a stale read of {key}");
+                        written.push(key);
+                    }
+                    tokio::time::sleep(Duration::from_millis(40)).await;
+                }
+                written
+            })
+        };
+        let tasks = (0..cluster.len()).map(write).collect();
+        Self(stop, tasks)
+    }
+
+    /// Checks that no acknowledged put is lost, and none was applied twice.
+    pub async fn check(self, client: &Client) -> Result<()> {
+        self.0.store(true, Ordering::Relaxed);
+        let written = futures::future::try_join_all(self.1).await?.concat();
+        let found = eventually("a list", || async { Ok(client.list("w/").await?.kvs) }).await?;
+        ensure!(!written.is_empty() && found.iter().all(|kv| kv.version == 1));
+        let lost = written.iter().find(|key| found.iter().all(|kv| kv.key != **key));
+        ensure!(lost.is_none(), "{lost:?} is lost");
+        Ok(())
+    }
+}
+
+pub async fn put(client: Client) -> Result<()> {
+    eventually("a put", || async {
+        Ok(tokio::time::timeout(Duration::from_secs(2), client.put("k", "v")).await?.map(drop)?)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_members_move_there_back_and_there_again() -> Result<()> {
+    let Some(shape) = etcds(3) else { return Ok(()) };
+    let mut cluster = Cluster::prepare(shape).await?;
+    let wal = format!("--wal-dir={}", cluster.dir().join("wal").display());
+    cluster[1].options_mut().args.push(wal);
+    for at in 0..3 {
+        cluster[at].options_mut().env.push(("ETCD_DATA_CHECK_INTERVAL".into(), "1s".into()));
+    }
+    cluster.start_all().await?;
+    let writers = Writers::start(&cluster);
+    for (step, at) in [0, 1, 2, 1, 0, 2, 2, 0, 1].into_iter().enumerate() {
+        swap(&mut cluster[at]).await?;
+        eventually("a role", || async { ctl(&cluster[at], &format!("role add r{}", rand::random::<u32>())) })
+            .await?;
+        if step < 2 {
+            ensure!(
+                ctl(&cluster[at], "finish-adoption --yes").unwrap_err().to_string().contains("runs etcd")
+            );
+            let report = examine(&cluster[2].client_url(), &[])?.report.to_string();
+            ensure!(report.contains(&format!("Quorate answers on {} of 3", step + 1)), "{report}");
+            // The cluster needs the new member, which has the longer log.
+            cluster[2].kill().await?;
+            put(cluster.client(at)).await?;
+            cluster[1 - at].kill().await?;
+            cluster[2].start_again().await?;
+            cluster[1 - at].start_again().await?;
+        }
+    }
+    let refusal = async |member: &Member, args, cause| {
+        eventually(cause, || async {
+            let error = ctl(member, args).unwrap_err().to_string();
+            ensure!(error.contains(cause), "{error}");
+            Ok(())
+        })
+        .await
+    };
+    refusal(&cluster[0], "quota set 1GB", "finish-adoption").await?;
+    cluster[2].terminate().await?;
+    refusal(&cluster[0], "finish-adoption --yes", "does not answer").await?;
+    cluster[2].start_again().await?;
+    refusal(&cluster[0], "finish-adoption", "cannot be undone").await?;
+    ensure!((0..3).all(|at| !cluster[at].data_dir().join("member/snap/state/etcd/sealed").exists()));
+
+    eventually("the last step", || async { ctl(&cluster[0], "finish-adoption --yes") }).await?;
+    eventually("a command of Quorate", || async { ctl(&cluster[0], "quota set 1GB") }).await?;
+    let leader = cluster.leader().await?;
+    cluster[leader].logs("finished a round of the data check").await?;
+    cluster[leader].kill().await?;
+    ensure!(swap(&mut cluster[leader]).await.unwrap_err().to_string().contains("has closed this way"));
+    cluster[leader].start_again().await?;
+    writers.check(&cluster.client(leader)).await?;
+    ensure!(ctl(&cluster[0], "alarm list")?.is_empty());
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn our_leader_sends_snapshots_and_changes_the_members() -> Result<()> {
+    let Some(shape) = etcds(2) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape.with_tls()).await?;
+    swap(&mut cluster[0]).await?;
+    move_leader(&mut cluster, 0).await?;
+    let writers = Writers::start(&cluster);
+    // The log of the leader begins at its conversion, so each new member needs a snapshot.
+    for (program, via) in [(Program::etcd().unwrap(), 1), (Program::ours(), 0)] {
+        let new = cluster.create_member().await?;
+        cluster[new].options_mut().program = program;
+        let id = cluster.add(new, true, via).await?;
+        let promote = async |cluster: &Cluster, id| {
+            cluster.client(via).cluster.member_promote(pb::MemberPromoteRequest { id }).await
+        };
+        ensure!(promote(&cluster, id).await.unwrap_err().message().contains("in sync with leader"));
+        ensure!(promote(&cluster, 7).await.unwrap_err().message() == "etcdserver: member not found");
+        cluster[new].start_again().await?;
+        eventually("a promotion", || async { Ok(promote(&cluster, id).await?) }).await?;
+        ensure!(
+            promote(&cluster, id).await.unwrap_err().message()
+                == "etcdserver: can only promote a learner member"
+        );
+        cluster[new].kill().await?;
+        cluster[new].start_again().await?;
+    }
+    cluster[0].logs("sent database snapshot").await?;
+    move_leader(&mut cluster, 0).await?;
+    for (removed, via) in [(1, 0), (0, 2)] {
+        cluster.remove(cluster.id(removed).await?, via).await?;
+        cluster[removed].wait_exit(EXIT_TIME).await?;
+        put(cluster.client(2)).await?;
+    }
+    move_leader(&mut cluster, 3).await?;
+    swap(&mut cluster[3]).await?;
+    writers.check(&cluster.client(3)).await?;
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn our_leader_keeps_and_ends_the_leases_of_etcds_clients() -> Result<()> {
+    let Some(shape) = etcds(2) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape.arg("--bcrypt-cost=4")).await?;
+    swap(&mut cluster[0]).await?;
+    move_leader(&mut cluster, 0).await?;
+    for (id, ttl) in [(1, 600), (2, 8)] {
+        cluster.client(1).lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await?;
+        ctl(&cluster[1], &format!("put key{id} v --lease={id}"))?;
+    }
+    let root = |args: &str| ctl(&cluster[1], &format!("--user=root:pw {args}"));
+    root("user add root:pw")?;
+    root("auth enable")?;
+    ensure!(root("lease keep-alive --once 1")?.contains("TTL(600)"));
+    ensure!(root("lease timetolive --keys 1")?.contains("[key1]"));
+    eventually("the short lease ends on etcd", || async {
+        ensure!(root("get key2")?.is_empty());
+        Ok(())
+    })
+    .await?;
+    ensure!(
+        root("lease timetolive 2")?.contains("already expired") && root("lease keep-alive --once 2").is_err()
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_goes_back_with_its_last_write() -> Result<()> {
+    let Some(shape) = etcds(1) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape).await?;
+    let member = &mut cluster[0];
+    member.options_mut().env.push(("ETCD_ADOPT_REVERSIBLY".into(), "true".into()));
+    member.logs("cluster version").await?;
+    ctl(member, "put k first")?;
+    swap(member).await?;
+    ctl(member, "put k last")?;
+    member.kill().await?;
+
+    member.options_mut().program = Program::etcd().unwrap();
+    ensure!(member.start_again().await.is_err(), "etcd starts on our directory");
+    member.options_mut().program = Program::ours();
+    member.options_mut().args.push("--force-new-cluster".into());
+    member.spawn()?;
+    fails_with(member, "undo-adoption").await?;
+    member.options_mut().args.pop();
+    for _ in 0..2 {
+        swap(member).await?;
+        ensure!(ctl(member, "get k")? == "k\nlast\n");
+    }
+    ctl(member, "finish-adoption --yes")?;
+    ctl(member, "quota set 1GB").map(drop)
+}
