@@ -1,7 +1,7 @@
 //! One run and its evidence: runs it, saves the results, and checks a saved run
 //! again.
 //!
-//! The logs of the members are kept only if there were anomalies.
+//! The logs of the members are kept only if there were anomalies, or the nemesis failed.
 
 use std::fs;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub async fn run_cell(settings: &Settings, dir: &Path) -> Result<Results> {
     let mutant = settings.mutant_summary();
     let results = Results { notes, mutant, ..judge(&history, check) };
     report::leave(dir, &history, &results)?;
-    if results.anomalies.is_empty() {
+    if results.anomalies.is_empty() && results.notes.iter().all(|note| !note.starts_with("nemesis: ")) {
         fs::remove_dir_all(&logs).with_context(|| format!("cannot remove {}", logs.display()))?;
     }
     Ok(results)

@@ -102,6 +102,10 @@ func startCluster(t *testing.T) *cluster {
 }
 
 func startMembers(t *testing.T) *cluster {
+	return startMembersOf(t, binary(t, "ETCD_BIN"), "--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s")
+}
+
+func startMembersOf(t *testing.T, program string, flags ...string) *cluster {
 	dir := t.TempDir()
 	pki := newAuthority(t, dir)
 	c := &cluster{world: &world{dir: dir}, pki: pki, network: newNetwork()}
@@ -120,9 +124,9 @@ func startMembers(t *testing.T) *cluster {
 		name := fmt.Sprintf("node%d", at)
 		pki.issue(t, name)
 		c.members = append(c.members, &process{
-			name: name, log: file(name + ".log"), program: binary(t, "ETCD_BIN"), readyLine: "ready to serve client requests",
-			args: []string{
-				"--name=" + name, "--data-dir=" + file(name), "--feature-gates=InitialCorruptCheck=true",
+			name: name, log: file(name + ".log"), program: program, readyLine: "ready to serve client requests",
+			args: append([]string{
+				"--name=" + name, "--data-dir=" + file(name),
 				"--listen-client-urls=" + c.urls[at], "--advertise-client-urls=" + c.urls[at],
 				"--listen-peer-urls=" + listen[at], "--initial-advertise-peer-urls=" + c.peers[at],
 				"--initial-cluster=" + strings.Join(all, ","),
@@ -130,8 +134,8 @@ func startMembers(t *testing.T) *cluster {
 				"--trusted-ca-file=" + file("ca.crt"), "--client-cert-auth=true",
 				"--peer-cert-file=" + file(name+".crt"), "--peer-key-file=" + file(name+".key"),
 				"--peer-trusted-ca-file=" + file("ca.crt"), "--peer-client-cert-auth=true",
-				"--snapshot-count=10000", "--watch-progress-notify-interval=5s",
-			},
+				"--snapshot-count=10000",
+			}, flags...),
 		})
 	}
 	c.network.members = c.members

@@ -348,7 +348,8 @@ impl Cluster {
         for pair in seen.windows(2) {
             let (a, b) = (&pair[0], &pair[1]);
             ensure!(
-                (a.1, a.2, a.3) == (b.1, b.2, b.3),
+                // etcd 3.5 does not report the hashed revision.
+                (a.1, a.2) == (b.1, b.2) && (a.3 == b.3 || a.3.min(b.3) == 0),
                 "hash, compacted and hashed revision of member {}: {:?}, of member {}: {:?}",
                 a.0,
                 (a.1, a.2, a.3),

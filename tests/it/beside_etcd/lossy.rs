@@ -92,7 +92,8 @@ async fn five_members_work_with_lost_late_and_repeated_messages() -> Result<()> 
         let is_due =
             |old: &mut Message| (old.from, old.to) == (message.from, message.to) && rng.random_bool(0.02);
         let mut arriving: Vec<Message> = late.extract_if(.., is_due).collect();
-        late.extend(rng.random_bool(0.2).then(|| message.clone()));
+        // Fewer are repeated than lost. etcd answers each rejection with entries, so the traffic would grow without end.
+        late.extend(rng.random_bool(0.08).then(|| message.clone()));
         arriving.extend(rng.random_bool(0.9).then_some(message));
         arriving
     });

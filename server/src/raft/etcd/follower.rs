@@ -177,7 +177,8 @@ impl Follower {
             Err(error) => stop(&error),
         }
         // This also stores the vote, before a snapshot replaces the log.
-        if !self.etcd.core().append_entries(request).await?.is_success() {
+        let is_news = !response.reject || vote != self.etcd.status.vote();
+        if is_news && !self.etcd.core().append_entries(request).await?.is_success() {
             return Ok(());
         }
         if let Some(Checked { database, file: _file }) = install {

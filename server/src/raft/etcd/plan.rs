@@ -60,13 +60,18 @@ pub fn end_of(message: &Message) -> LogId {
 }
 
 /// Adds a message to the append before it, so that both need one sync. Returns false if they do not belong together.
+/// Until its first response arrives, a leader repeats the same entries at each heartbeat.
 pub fn merge(append: &mut Message, next: &mut Message) -> bool {
-    let follows =
-        next.kind() == Kind::Heartbeat || next.kind() == Kind::Append && start_of(next) == end_of(append);
+    let end = end_of(append);
+    let known =
+        end.index.checked_sub(next.index).filter(|_| next.index >= append.index).map(|known| known as usize);
+    let joint =
+        known.and_then(|known| std::iter::once(start_of(next)).chain(next.entries.iter().map(id)).nth(known));
+    let follows = next.kind() == Kind::Heartbeat || next.kind() == Kind::Append && joint == Some(end);
     let fits =
         follows && append.kind() == Kind::Append && (append.from, append.term) == (next.from, next.term);
     if fits {
-        append.entries.append(&mut next.entries);
+        append.entries.extend(next.entries.drain(..).skip(known.unwrap_or(0)));
         append.commit = append.commit.max(next.commit);
     }
     fits
@@ -124,6 +129,9 @@ fn append(message: Message, log: &Log<'_>) -> Result<Step, Unfit> {
     }
     let commit = Some(commit.min(end.index)).filter(|commit| *commit > log.committed);
     let commit = commit.and_then(|index| ids().find(|id| id.index == index).or_else(|| log.id_at(index)));
+    // Entries that the log has already cost no further work.
+    let later = ids().skip_while(|id| id.index <= previous.index);
+    let previous = later.take_while(|id| log.id_at(id.index) == Some(*id)).last().unwrap_or(previous);
     entries.retain(|entry| entry.index > previous.index);
     Ok(Step::Append { previous, entries, commit })
 }

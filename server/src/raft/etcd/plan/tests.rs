@@ -69,6 +69,15 @@ fn only_the_leaders_entries_are_acknowledged_and_committed() {
     });
 }
 
+/// A slow follower stored each repetition by itself, and never caught up.
+#[test]
+fn repeated_entries_are_stored_once() {
+    let mut message = append_of(&[1; 5], 1, 3, 1);
+    assert!(merge(&mut message, &mut append_of(&[1; 5], 1, 5, 1)));
+    assert_eq!(message, append_of(&[1; 5], 1, 5, 1));
+    assert!(matches!(on(&[1; 4], 1, message), Ok(Step::Append { entries, .. }) if entries.len() == 1));
+}
+
 #[test]
 fn impossible_messages_have_no_step() {
     assert_eq!(on(&[1, 2, 2], 3, append_of(&[1, 3, 3, 3], 1, 4, 4)), Err(Unfit::Contradicts(2)));
