@@ -220,3 +220,20 @@ func TestChartAdoptsEtcd(t *testing.T) {
 	r.install(t, secure(values{"env": values{"ETCD_ADOPT": "true"}}))
 	r.has(t, 3)
 }
+
+// TestChartReplacesEtcd changes the image of one pod after the other, as a StatefulSet does.
+func TestChartReplacesEtcd(t *testing.T) {
+	r := newRelease(t)
+	r.programs["etcd"] = binary(t, "REAL_ETCD_BIN")
+	r.install(t, secure(values{"env": values{"ETCD_ADOPT": "true"}}))
+	r.ask(t, "put", "key", "value")
+	r.programs["etcd"] = binary(t, "ETCD_BIN")
+	for at := len(r.members) - 1; at >= 0; at-- {
+		r.members[at].signal(t, syscall.SIGTERM)
+		<-r.members[at].done
+		r.start(t, at)
+		r.awaitReady(t)
+	}
+	r.ask(t, "finish-adoption", "--yes")
+	r.has(t, 3)
+}

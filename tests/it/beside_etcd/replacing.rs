@@ -223,3 +223,16 @@ async fn a_single_member_goes_back_with_its_last_write() -> Result<()> {
     ctl(member, "finish-adoption --yes")?;
     ctl(member, "quota set 1GB").map(drop)
 }
+
+/// Regression test: etcd noticed the end of an old stream after the replacement, and then refused new members.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_counts_a_replaced_member_as_connected() -> Result<()> {
+    let Some(shape) = etcds(3) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape.arg("--strict-reconfig-check=true")).await?;
+    // Between two followers, that stream is nearly silent.
+    move_leader(&mut cluster, 2).await?;
+    cluster[0].kill().await?;
+    swap(&mut cluster[0]).await?;
+    let new = cluster.create_member().await?;
+    cluster.add(new, true, 1).await.map(drop)
+}

@@ -1,4 +1,4 @@
-//! The connections that this member opens to each peer: a stream with its messages, single messages, and probes.
+//! The connections that this member opens to each peer: two streams with its messages, single messages, and probes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,6 +22,9 @@ use crate::raft::peer::http::PROGRAM;
 use crate::raft::peers::{ConnectionKind, Link};
 use crate::raft::probes::Answer;
 
+/// Takes the next message of a stream.
+type Pop = fn(&mut Frames) -> anyhow::Result<Option<proto::raftpb::Message>>;
+
 static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
 
 impl Etcd {
@@ -30,7 +33,13 @@ impl Etcd {
         let keep = |link: Arc<Link>| {
             let etcd = Arc::clone(&self);
             async move {
-                tokio::join!(etcd.listen(&link), etcd.post(&link), etcd.probe(&link));
+                // etcd can do without the second stream. But it would keep the dead one of a replaced etcd, and at its
+                // failure count this member as inactive for good.
+                let (messages, appends) = (
+                    etcd.listen(&link, "message", Frames::pop),
+                    etcd.listen(&link, "msgapp", Frames::pop_append),
+                );
+                tokio::join!(messages, appends, etcd.post(&link), etcd.probe(&link));
             }
         };
         tokio::join!(self.peers.for_each_link(keep), self.remember_release());
@@ -70,9 +79,9 @@ impl Etcd {
         }
     }
 
-    async fn listen(self: &Arc<Self>, link: &Link) {
+    async fn listen(self: &Arc<Self>, link: &Link, stream: &str, pop: Pop) {
         loop {
-            let Err(error) = self.read_stream(link).await;
+            let Err(error) = self.read_stream(link, stream, pop).await;
             let (peer, error) = (link.name(), error.root_cause().to_string());
             if LOGGED.allow(&format!("{peer} {}", without_current_time(&error))) {
                 warn!(remote_peer_id = peer, error, "lost TCP streaming connection with remote peer");
@@ -81,9 +90,13 @@ impl Etcd {
         }
     }
 
-    /// etcd also offers a stream only for entries. Without it, they come on this one.
-    async fn read_stream(self: &Arc<Self>, link: &Link) -> anyhow::Result<Infallible> {
-        let head = Request::get(format!("/raft/stream/message/{:x}", self.peers.member_id()));
+    async fn read_stream(
+        self: &Arc<Self>,
+        link: &Link,
+        stream: &str,
+        pop: Pop,
+    ) -> anyhow::Result<Infallible> {
+        let head = Request::get(format!("/raft/stream/{stream}/{:x}", self.peers.member_id()));
         let limit = self.peers.timeouts().request();
         let (head, mut body) =
             timeout(limit, self.client.open(link, head, Body::empty())).await??.into_parts();
@@ -102,7 +115,7 @@ impl Etcd {
             link.received.inc_by(bytes.len() as u64);
             frames.push(&bytes);
             // The leader would send a bad frame again and again.
-            while let Some(message) = frames.pop().unwrap_or_else(|error| stop(&error)) {
+            while let Some(message) = pop(&mut frames).unwrap_or_else(|error| stop(&error)) {
                 self.receive(message, release).await;
             }
         }
