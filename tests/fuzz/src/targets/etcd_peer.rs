@@ -27,7 +27,9 @@ pub fn run(input: &[u8]) {
         0 => read(&[&(input.0.len() as u64).to_be_bytes(), input.0].concat(), usize::MAX),
         piece => {
             assert_eq!(read(input.0, piece.into()), read(input.0, usize::MAX));
-            read(input.0, piece.into())
+            let appends = read_with(Frames::pop_append, input.0, piece.into());
+            assert_eq!(appends, read_with(Frames::pop_append, input.0, usize::MAX));
+            [read(input.0, piece.into()), appends].concat()
         }
     };
     messages.dedup_by(|next, before| plan::merge(before, next));
@@ -49,12 +51,16 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// The messages before the first error.
 fn read(stream: &[u8], piece: usize) -> Vec<Message> {
+    read_with(Frames::pop, stream, piece)
+}
+
+/// The messages before the first error.
+fn read_with(pop: fn(&mut Frames) -> anyhow::Result<Option<Message>>, stream: &[u8], piece: usize) -> Vec<Message> {
     let (mut frames, mut messages) = (Frames::default(), Vec::new());
     for bytes in stream.chunks(piece) {
         frames.push(bytes);
-        while let Some(message) = frames.pop().transpose() {
+        while let Some(message) = pop(&mut frames).transpose() {
             let Ok(message) = message else { return messages };
             messages.push(message);
         }
@@ -92,5 +98,6 @@ pub fn samples() -> Vec<Vec<u8>> {
         Message { snapshot, ..of(Kind::Snapshot) },
     ];
     let single = messages.iter().map(|message| sample(&[0], [message.encode_to_vec()]));
-    single.chain([[&[5][..], &messages.each_ref().map(frame).concat()].concat()]).collect()
+    let appends = [&[5, 0, 2][..], &frame(&messages[0]), &[1], &[1, 0, 4].map(u64::to_be_bytes).concat()].concat();
+    single.chain([appends, [&[5][..], &messages.each_ref().map(frame).concat()].concat()]).collect()
 }
