@@ -25,6 +25,7 @@ fn settings(workload: &str) -> Settings {
         mutant: None,
         control: false,
         learner: None,
+        mixed: None,
     }
 }
 

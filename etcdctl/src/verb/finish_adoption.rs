@@ -31,6 +31,9 @@ impl FinishAdoption {
             CallError::Status(status) if status.code() == Code::Unimplemented => {
                 Failure::new(exit::BAD_FEATURE, "this endpoint runs etcd: replace all members first")
             }
+            CallError::DeadlineExceeded => {
+                Failure::general("no answer in time, so the result is unknown: repeat the command with a longer --command-timeout")
+            }
             error => Failure::general(error),
         })?;
         let message = match (response.was_finished, self.yes) {

@@ -140,12 +140,14 @@ async fn other_settings(node: &Node, etcd: &Etcd) -> anyhow::Result<Option<Strin
         .granted_ttl;
     node.linearizable_view().await?;
     let is_same_lease = node.reader().lease(own.id).is_some_and(|now| now.granted_at == own.granted_at);
-    Ok((is_same_lease && theirs != own.ttl).then(|| {
-        format!(
-            "the lease {:x} has {theirs} seconds in etcd, and {} here: --election-timeout must be the same",
+    // etcd's members tolerate this among themselves too.
+    if is_same_lease && theirs != own.ttl && LOGGED.allow("lease") {
+        warn!(
+            "the lease {:x} has {theirs} seconds on the leader, and {} here: give all members the same --election-timeout",
             own.id, own.ttl
-        )
-    }))
+        );
+    }
+    Ok(None)
 }
 
 /// Returns the revision at which the data is the same, or the difference. Revision 0 is the voter's current one.

@@ -158,6 +158,6 @@ async fn settings_that_differ_from_etcds_are_named() -> Result<()> {
     cluster[1].options_mut().args.pop();
     cluster[1].start_again().await?;
     cluster.client(0).lease.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 70 }).await?;
-    fails_with(&mut cluster[1], "70 seconds in etcd, and 75 here").await?;
+    cluster[1].logs("70 seconds on the leader, and 75 here").await?;
     cluster.finish().await
 }

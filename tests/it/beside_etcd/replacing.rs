@@ -236,3 +236,23 @@ async fn etcd_counts_a_replaced_member_as_connected() -> Result<()> {
     let new = cluster.create_member().await?;
     cluster.add(new, true, 1).await.map(drop)
 }
+
+/// Regression test: each member stored its own shortest time for a lease, and the data check raised the alarm CORRUPT.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_with_different_election_timeouts_raise_no_alarm() -> Result<()> {
+    let Some(shape) = etcds(3) else { return Ok(()) };
+    let mut cluster = Cluster::prepare(shape).await?;
+    cluster[0].options_mut().args.push("--election-timeout=50000".into());
+    cluster.start_all().await?;
+    for at in 0..3 {
+        let grant = pb::LeaseGrantRequest { id: 0, ttl: 70 };
+        eventually("a lease", || async { Ok(cluster.client(at).lease.lease_grant(grant).await?) }).await?;
+        cluster[at].options_mut().args.push("--data-check-interval=1s".into());
+        swap(&mut cluster[at]).await?;
+    }
+    eventually("the last step", || async { ctl(&cluster[1], "finish-adoption --yes") }).await?;
+    let leader = cluster.leader().await?;
+    cluster[leader].logs("finished a round of the data check").await?;
+    ensure!(ctl(&cluster[leader], "alarm list")?.is_empty());
+    cluster.finish().await
+}

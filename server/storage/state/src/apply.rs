@@ -320,7 +320,7 @@ impl State {
                 Response::Compaction
             }
             Op::LeaseGrant(pb::LeaseGrantRequest { id, ttl }) => {
-                self.leases.grant(mvcc.batch(), id, ttl, index)?;
+                self.leases.grant(mvcc.batch(), id, ttl, index, self.at_etcd_entry)?;
                 changes.leases.push(LeaseChange::Granted { id, ttl, granted_at: index });
                 Response::LeaseGrant(pb::LeaseGrantResponse { id, ttl, ..Default::default() })
             }

@@ -79,6 +79,7 @@ struct Terms {
     ttl: i64,
     remaining: i64,
     granted_at: u64,
+    is_etcds: bool,
 }
 
 /// The row of a lease: the fields of `leasepb.Lease` and the log index of the grant. An older release ignores the
@@ -93,18 +94,21 @@ struct Record {
     remaining: i64,
     #[prost(uint64, tag = "100")]
     granted_at: u64,
+    /// True: it was granted by etcd's rules. Each member has then raised the time to its own minimum.
+    #[prost(bool, tag = "101")]
+    is_etcds: bool,
 }
 
 impl Record {
     /// The encoded fields that all members have. Some members lack the index of the grant.
     fn compared(&self) -> Vec<u8> {
-        Self { granted_at: 0, ..*self }.encode_to_vec()
+        Self { granted_at: 0, ttl: if self.is_etcds { 0 } else { self.ttl }, ..*self }.encode_to_vec()
     }
 }
 
 impl Terms {
     fn of(self, id: i64) -> Lease {
-        let Self { ttl, remaining, granted_at } = self;
+        let Self { ttl, remaining, granted_at, .. } = self;
         Lease { id, ttl, remaining, granted_at }
     }
 }
@@ -113,8 +117,8 @@ impl Table {
     pub(crate) fn load(storage: &Storage) -> Result<Self, Fault> {
         let mut leases = HashMap::new();
         for row in rows(storage) {
-            let (_, Record { id, ttl, remaining, granted_at }) = row?;
-            leases.insert(id, Terms { ttl, remaining, granted_at });
+            let (_, Record { id, ttl, remaining, granted_at, is_etcds }) = row?;
+            leases.insert(id, Terms { ttl, remaining, granted_at, is_etcds });
         }
         Ok(Self { leases: Arc::new(RwLock::new(leases)) })
     }
@@ -135,7 +139,14 @@ impl Table {
     }
 
     /// Grants a lease. `granted_at` is the log index of the entry that does so.
-    pub(crate) fn grant(&self, batch: &mut Batch, id: i64, ttl: i64, granted_at: u64) -> Result<(), Refusal> {
+    pub(crate) fn grant(
+        &self,
+        batch: &mut Batch,
+        id: i64,
+        ttl: i64,
+        granted_at: u64,
+        is_etcds: bool,
+    ) -> Result<(), Refusal> {
         if id == 0 {
             return Err(Refusal::LeaseNotFound);
         }
@@ -145,14 +156,14 @@ impl Table {
         if self.contains(id) {
             return Err(Refusal::LeaseExists);
         }
-        self.store(batch, Lease { id, ttl, remaining: 0, granted_at });
+        self.store(batch, id, Terms { ttl, remaining: 0, granted_at, is_etcds });
         Ok(())
     }
 
     /// Records the remaining time of a lease. False: the lease does not exist.
     pub(crate) fn checkpoint(&self, batch: &mut Batch, id: i64, remaining: i64) -> bool {
-        let Some(lease) = self.lookup(id) else { return false };
-        self.store(batch, Lease { remaining, ..lease });
+        let Some(terms) = self.leases.read().get(&id).copied() else { return false };
+        self.store(batch, id, Terms { remaining, ..terms });
         true
     }
 
@@ -162,9 +173,10 @@ impl Table {
         batch.delete(Column::Lease, &record_key(id));
     }
 
-    fn store(&self, batch: &mut Batch, Lease { id, ttl, remaining, granted_at }: Lease) {
-        self.leases.write().insert(id, Terms { ttl, remaining, granted_at });
-        let record = Record { id, ttl, remaining, granted_at };
+    fn store(&self, batch: &mut Batch, id: i64, terms: Terms) {
+        self.leases.write().insert(id, terms);
+        let Terms { ttl, remaining, granted_at, is_etcds } = terms;
+        let record = Record { id, ttl, remaining, granted_at, is_etcds };
         batch.put_compared_as(Column::Lease, &record_key(id), &record.encode_to_vec(), &record.compared());
     }
 }
@@ -209,7 +221,7 @@ pub(crate) fn records(
     rows(from).map(move |row| {
         let (key, record) = row?;
         let granted_at = if with_grants { record.granted_at } else { 0 };
-        Ok((key, Record { granted_at, ..record }.encode_to_vec()))
+        Ok((key, Record { granted_at, is_etcds: false, ..record }.encode_to_vec()))
     })
 }
 
@@ -225,6 +237,11 @@ fn rows(from: &impl Read) -> impl Iterator<Item = Result<(Bytes, Record), Fault>
 /// Writes the row of a lease as it is in a snapshot. Only for a restore, which runs before any [`Table`] is loaded.
 pub(crate) fn put_record(batch: &mut Batch, id: i64, record: &[u8]) {
     batch.put(Column::Lease, &record_key(id), record);
+}
+
+/// Marks an encoded lease as one that etcd has granted.
+pub(crate) fn marked_as_etcds(record: &[u8]) -> Bytes {
+    [record, &Record { is_etcds: true, ..Record::default() }.encode_to_vec()].concat().into()
 }
 
 /// The hash of a row of the lease column, without the parts in which members may differ.

@@ -28,7 +28,8 @@ fn stage(cluster: &Cluster) -> Option<Finding> {
     if moved.iter().all(|member| member.is_learner) {
         return None;
     }
-    if moved.iter().filter_map(|member| member.following.as_ref()).any(|following| following.is_sealed) {
+    let reports = || moved.iter().filter_map(|member| member.following.as_ref());
+    if reports().any(|following| following.is_sealed) {
         let fact = "The last step of the move from etcd was interrupted".to_owned();
         return Some(
             Finding::warning("adoption", fact, "Some members cannot go back. Repeat the step.").run([FINISH]),
@@ -41,6 +42,9 @@ fn stage(cluster: &Cluster) -> Option<Finding> {
     );
     let back = "To go back, stop a member, and run `etcdutl undo-adoption` on its host.";
     Some(match others.first() {
+        _ if reports().any(|following| !following.difference.is_empty()) => {
+            Finding::note("adoption", fact, back)
+        }
         None => {
             Finding::note("adoption", fact, &format!("{back} The last step closes this way.")).run([FINISH])
         }

@@ -56,7 +56,11 @@ fn read(stream: &[u8], piece: usize) -> Vec<Message> {
 }
 
 /// The messages before the first error.
-fn read_with(pop: fn(&mut Frames) -> anyhow::Result<Option<Message>>, stream: &[u8], piece: usize) -> Vec<Message> {
+fn read_with(
+    pop: fn(&mut Frames) -> anyhow::Result<Option<Message>>,
+    stream: &[u8],
+    piece: usize,
+) -> Vec<Message> {
     let (mut frames, mut messages) = (Frames::default(), Vec::new());
     for bytes in stream.chunks(piece) {
         frames.push(bytes);
@@ -98,6 +102,7 @@ pub fn samples() -> Vec<Vec<u8>> {
         Message { snapshot, ..of(Kind::Snapshot) },
     ];
     let single = messages.iter().map(|message| sample(&[0], [message.encode_to_vec()]));
-    let appends = [&[5, 0, 2][..], &frame(&messages[0]), &[1], &[1, 0, 4].map(u64::to_be_bytes).concat()].concat();
+    let appends =
+        [&[5, 0, 2][..], &frame(&messages[0]), &[1], &[1, 0, 4].map(u64::to_be_bytes).concat()].concat();
     single.chain([appends, [&[5][..], &messages.each_ref().map(frame).concat()].concat()]).collect()
 }

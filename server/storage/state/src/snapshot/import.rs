@@ -149,7 +149,7 @@ fn build(
             Ok(())
         })?;
     }
-    let leases = import.leases(restore.is_none())?;
+    let leases = import.leases(restore.is_none(), follows_etcd)?;
     let (taken, already_written, latest) = import.records(progress)?;
     // etcd 3.7 ignores a compaction to revision 0 that has not finished.
     let counts = |revision: &i64| *revision > 0 || restore.is_none();
@@ -270,7 +270,7 @@ impl Import<'_> {
     }
 
     /// Restores the leases. Returns their ids. `with_grants`: also the log indexes of their grants, if the file has them.
-    fn leases(&mut self, with_grants: bool) -> Result<HashSet<i64>, ImportError> {
+    fn leases(&mut self, with_grants: bool, follows_etcd: bool) -> Result<HashSet<i64>, ImportError> {
         let mut ids = HashSet::new();
         self.for_each_row(Bucket::Lease, |import, key, value| {
             let id = schema::lease_id(key)?;
@@ -280,6 +280,7 @@ impl Import<'_> {
             }
             ids.insert(id);
             let record = if with_grants { value } else { lease.to_bytes().into() };
+            let record = if follows_etcd { lease::marked_as_etcds(&record) } else { record };
             lease::put_record(import.mvcc.batch(), id, &record);
             Ok(())
         })?;
