@@ -29,7 +29,7 @@ impl FinishAdoption {
             client.finish_adoption(client.deadline(), FinishAdoptionRequest { dry_run: !self.yes }).await;
         let response = response.map_err(|error| match error {
             CallError::Status(status) if status.code() == Code::Unimplemented => {
-                Failure::new(exit::BAD_FEATURE, "this endpoint runs etcd: replace all members first")
+                Failure::new(exit::BAD_FEATURE, "a member still runs etcd: `etcdctl doctor` names the next one to replace")
             }
             CallError::DeadlineExceeded => {
                 Failure::general("no answer in time, so the result is unknown: repeat the command with a longer --command-timeout")

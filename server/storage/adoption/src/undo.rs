@@ -33,7 +33,7 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     let owner = fs::metadata(member.join("quorate-format"))
-        .context("it is not the data directory of a member")?
+        .context("name the directory that contains member/quorate-format")?
         .uid();
     ensure!(
         owner == 0 || !rustix::process::geteuid().is_root(),
@@ -43,7 +43,7 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
     let dir = DataDir::open(data_dir, wal_dir)?;
     let founding = dir.founding().filter(|founding| founding.follows_etcd);
     let identity = founding
-        .with_context(|| format!("its cluster does not speak etcd's protocol; {BY_SNAPSHOT}"))?
+        .with_context(|| format!("this member has not replaced etcd in a running cluster, or with --adopt-reversibly; {BY_SNAPSHOT}"))?
         .identity;
     ensure!(
         !dir.beside_etcd().join(SEALED).exists(),

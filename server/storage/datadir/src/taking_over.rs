@@ -89,9 +89,13 @@ impl RestoredDir {
             return Ok(None);
         }
         let used = |why: &str| {
-            let or_adopt = if adopts { "" } else { ", or start with --adopt to continue on these files" };
+            let adopt = if adopts {
+                ""
+            } else {
+                "start with --adopt to continue on these files (a cluster of one member needs --adopt-reversibly to go back), or "
+            };
             anyhow!(
-                "{} is a data directory of etcd, and {why}: take a snapshot of that member with `etcdctl snapshot save` and restore it into an empty directory{or_adopt}",
+                "{} is a data directory of etcd, and {why}: {adopt}take a snapshot of that member with `etcdctl snapshot save` and restore it into an empty directory",
                 member.parent().unwrap_or(member).display()
             )
         };

@@ -10,10 +10,12 @@ const MOVING: &str = "server/docs/moving-from-etcd.md#one-member-at-a-time";
 
 /// The stage of a move, and the results of the comparisons with etcd.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
-    let has_etcd = cluster.members.iter().any(|member| member.following.is_none());
+    let has_etcd = cluster.members.iter().any(|member| member.following.is_none() && member.status.is_ok());
     let finding = |member: &Member| {
-        let following =
-            member.following.as_ref().filter(|following| has_etcd || !following.difference.is_empty())?;
+        let following = member
+            .following
+            .as_ref()
+            .filter(|following| has_etcd || member.is_learner || !following.difference.is_empty())?;
         Some(describe(member, following, cluster.unix_seconds).of(member).see(GUIDE))
     };
     let stage = stage(cluster).map(|stage| stage.see(MOVING));
@@ -40,7 +42,7 @@ fn stage(cluster: &Cluster) -> Option<Finding> {
         moved.len(),
         cluster.members.len()
     );
-    let back = "To go back, stop a member, and run `etcdutl undo-adoption` on its host.";
+    let back = "To go back, stop Quorate on a host, run `etcdutl undo-adoption`, and start etcd.";
     Some(match others.first() {
         _ if reports().any(|following| !following.difference.is_empty()) => {
             Finding::note("adoption", fact, back)
