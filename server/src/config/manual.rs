@@ -4,8 +4,9 @@ use super::flags::{ALIASES, Alias, FLAGS, Flag, IGNORED, find};
 use super::gates::Gate;
 
 /// The flags that etcd lacks. An integration test compares their section of the page with etcd's help.
-const OWN: [&str; 17] = [
+const OWN: [&str; 18] = [
     "adopt",
+    "adopt-reversibly",
     "archive",
     "archive-base-interval",
     "archive-interval",
