@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use super::Cluster;
 
 impl Cluster {
-    /// Whether members can change their program.
+    /// True if members can change their program.
     pub fn is_mixed(&self) -> bool {
         self.mixed.is_some()
     }

@@ -84,7 +84,7 @@ pub struct Settings {
     pub reader: state::Reader,
     /// The settings by which entries are applied. They must be the same as etcd's.
     pub rules: EtcdEntry,
-    /// Whether clients wait for the entries of a learner. Otherwise it collects them for a moment, which saves syncs.
+    /// True if clients wait for the entries of a learner. Otherwise it collects them for a moment, which saves syncs.
     pub serves: bool,
     /// The database that the member must import first.
     pub waiting: Option<Waiting>,
@@ -195,7 +195,7 @@ impl Etcd {
         *self.release.borrow()
     }
 
-    /// Whether a peer ran etcd when it last answered. `None`: it has not answered yet.
+    /// True if a peer ran etcd when it last answered. `None`: it has not answered yet.
     pub fn runs_etcd(&self, id: u64) -> Option<bool> {
         self.programs.lock().get(&id).map(Option::is_some)
     }

@@ -24,7 +24,7 @@ pub(super) struct Backlog {
 }
 
 impl Etcd {
-    /// Whether the state still lacks a database of etcd.
+    /// True if the state still lacks a database of etcd.
     pub fn is_importing(&self) -> bool {
         self.backlog.borrow().database.is_some()
     }

@@ -35,7 +35,7 @@ pub(super) enum Stage {
 }
 
 impl Etcd {
-    /// Whether the way back is closed.
+    /// True if the way back is closed.
     pub fn is_sealed(&self) -> bool {
         *self.stage.borrow() >= Stage::Sealed
     }

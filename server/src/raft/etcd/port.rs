@@ -30,7 +30,7 @@ use crate::raft::peer::connection_errors::OTHER_CLUSTER;
 use crate::raft::peer::http::{CLUSTER_ID, PROGRAM};
 
 impl Etcd {
-    /// Whether a path belongs to etcd's protocol.
+    /// True if a path belongs to etcd's protocol.
     pub fn serves(path: &str) -> bool {
         matches!(path, "/version" | "/raft" | "/raft/snapshot")
             || path.starts_with("/raft/stream/")

@@ -38,7 +38,7 @@ pub fn to_etcd(raftlog::Entry { log_id, tag, payload }: &raftlog::Entry) -> Opti
     Some(Entry { kind, term: log_id.term + FOUNDING_TERM, index: state_index(log_id.index), data })
 }
 
-/// Whether an entry changes the members, or ends the adoption.
+/// True if an entry changes the members, or ends the adoption.
 pub fn is_change(entry: &raftlog::Entry) -> bool {
     to_etcd(entry).is_some_and(|entry| entry.kind != EntryKind::Normal as i32)
 }

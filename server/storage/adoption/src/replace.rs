@@ -64,7 +64,7 @@ pub fn replace(dir: &mut DataDir, rules: &EtcdEntry) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether authentication is enabled in etcd's database.
+/// True if authentication is enabled in etcd's database.
 ///
 /// # Errors
 /// When the database cannot be read.

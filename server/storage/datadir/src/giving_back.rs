@@ -84,7 +84,7 @@ fn complete(member: &Path, wal: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a file belongs to the log of this server.
+/// True if a file belongs to the log of this server.
 fn is_of_log(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_segment =
