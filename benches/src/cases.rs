@@ -25,6 +25,8 @@ use crate::load::{Seen, closed_loop};
 pub enum Case {
     /// Puts of 256-byte values under 64-byte keys by this many clients.
     Put(usize),
+    /// Puts of 12,000 random bytes by 100 clients.
+    LargePut,
     /// Reads of single keys by 100 clients.
     Range {
         /// Whether the reads are serializable, and so need no read index.
@@ -83,6 +85,7 @@ impl Case {
             Self::Put(_) => "put, 1,000 clients",
             Self::Range { serializable: false } => "range, linearizable",
             Self::Range { serializable: true } => "range, serializable",
+            Self::LargePut => "put of 12 KB",
             Self::List => "list 1,000",
             Self::ListAll => "list all",
             Self::StreamAll => "stream all",
@@ -100,6 +103,7 @@ impl Case {
             Self::Put(1) | Self::WatchLatency => 3_000.0,
             Self::Put(_) | Self::Txn => 60_000.0,
             Self::Range { .. } | Self::KeepAlive => 80_000.0,
+            Self::LargePut => 20_000.0,
             Self::List => 1_000.0,
             Self::ListAll | Self::StreamAll => 3.0,
             Self::Count => 200.0,
@@ -117,6 +121,7 @@ impl Case {
         let client = clients_of(channels);
         match self {
             Self::Put(clients) => puts(clients, requests, client, Caller::nobody()).await,
+            Self::LargePut => puts_of(12_000, 100, requests, client, Caller::nobody()).await,
             Self::Range { serializable } => {
                 reads(100, requests, client, Caller::nobody(), data, serializable).await
             }
@@ -213,8 +218,18 @@ pub(crate) async fn puts(
     client: impl Fn(usize) -> KvClient<Channel> + Send + Sync + 'static,
     caller: Caller,
 ) -> Result<Seen> {
+    puts_of(256, clients, requests, client, caller).await
+}
+
+async fn puts_of(
+    bytes: usize,
+    clients: usize,
+    requests: u64,
+    client: impl Fn(usize) -> KvClient<Channel> + Send + Sync + 'static,
+    caller: Caller,
+) -> Result<Seen> {
     closed_loop(clients, requests, move |at, _| {
-        let put = pb::PutRequest { key: random_key(), value: value(256), ..Default::default() };
+        let put = pb::PutRequest { key: random_key(), value: value(bytes), ..Default::default() };
         let (mut client, request) = (client(at), caller.request(put));
         async move {
             client.put(request).await?;

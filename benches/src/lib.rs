@@ -13,6 +13,7 @@ pub mod cases;
 pub mod cluster;
 pub mod compaction;
 pub mod growth;
+pub mod kubernetes;
 pub mod learner;
 pub mod load;
 pub mod logins;

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use tonic::transport::{Channel, Endpoint};
+use tests::{Client, KeyPair};
+use tonic::transport::Channel;
 
 /// The measurements of the clients.
 #[derive(Debug, Clone, Default)]
@@ -37,9 +38,17 @@ impl Seen {
 /// # Errors
 /// When the member does not answer.
 pub async fn connect(url: &str, connections: usize) -> Result<Vec<Channel>> {
+    connect_as(url, None, connections).await
+}
+
+/// Like [`connect`], with a certificate where one is given.
+///
+/// # Errors
+/// When the member does not answer.
+pub async fn connect_as(url: &str, tls: Option<&KeyPair>, connections: usize) -> Result<Vec<Channel>> {
     let mut channels = Vec::with_capacity(connections);
     for _ in 0..connections {
-        let endpoint = Endpoint::from_shared(url.to_owned())?
+        let endpoint = Client::endpoint(url, tls)?
             .tcp_nodelay(true)
             .initial_stream_window_size(8 << 20)
             .initial_connection_window_size(16 << 20);

@@ -1,5 +1,6 @@
 //! `side-by-side`: runs the same load on our server and on etcd in turns, with one member or a cluster.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
@@ -10,12 +11,14 @@ use benches::cases::{Case, Data, load};
 use benches::cluster::{failover, join, soak};
 use benches::compaction::compaction;
 use benches::growth::{self, Growth};
-use benches::load::connect;
+use benches::kubernetes::{self, Plan};
+use benches::load::connect_as;
 use benches::logins::{Storm, logins};
 use benches::process::{Usage, pid, reset_peak, usage};
 use benches::report::{Outcome, Turn, table};
 use benches::stress::{self, Scenario};
 use clap::Parser;
+use clap::builder::ArgPredicate;
 use futures::{StreamExt, TryStreamExt};
 use tests::{Cluster, Program, Shape};
 use tonic::transport::Channel;
@@ -41,9 +44,25 @@ struct Args {
     /// Only cases whose name contains this.
     #[arg(long)]
     only: Option<String>,
-    /// Members of each side.
-    #[arg(long, default_value_t = 1)]
+    /// Members of each side. With `--kubernetes`, the default is 3.
+    #[arg(long, default_value_t = 1, default_value_if("kubernetes", ArgPredicate::IsPresent, "3"))]
     members: usize,
+    /// Runs the cases with mutual TLS, also between the members.
+    #[arg(long)]
+    tls: bool,
+    /// Instead of the cases: the calls of six API servers for this many nodes, with mutual TLS. `--scale` multiplies the
+    /// stored objects. `--only ours` or `--only etcd` selects one server.
+    #[arg(long, value_name = "NODES")]
+    kubernetes: Option<NonZeroUsize>,
+    /// The length of a turn of `--kubernetes`.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..), requires = "kubernetes")]
+    seconds: u64,
+    /// The watches of `--kubernetes` do not ask for previous values.
+    #[arg(long, requires = "kubernetes")]
+    no_prev_kv: bool,
+    /// This many learners serve the API servers of `--kubernetes`, on our side.
+    #[arg(long, default_value_t = 0, requires = "kubernetes")]
+    replicas: usize,
     /// Instead of the cases: kills the leader this many times, and measures the time until the next write.
     #[arg(long)]
     failover: Option<usize>,
@@ -98,6 +117,12 @@ impl Args {
         self.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
     }
 
+    /// The servers that `--only` selects.
+    fn servers(&self, etcd: Program) -> Result<impl Iterator<Item = (&'static str, Program)>> {
+        ensure!(self.selects("ours") || self.selects("etcd"), "here, --only must be \"ours\" or \"etcd\"");
+        Ok([("ours", Program::ours()), ("etcd", etcd)].into_iter().filter(|(name, _)| self.selects(name)))
+    }
+
     /// Writes the picture, if `--plot` names a file.
     fn write_plot(&self, svg: &str) -> Result<()> {
         let Some(path) = &self.plot else { return Ok(()) };
@@ -120,10 +145,11 @@ const GROUPS: [(Via, &str); 3] = [
     (Via::Followers, "ours / etcd, followers"),
 ];
 
-const CASES: [Case; 13] = [
+const CASES: [Case; 14] = [
     Case::Put(1),
     Case::Put(100),
     Case::Put(1000),
+    Case::LargePut,
     Case::Txn,
     Case::KeepAlive,
     Case::WatchLatency,
@@ -137,11 +163,13 @@ const CASES: [Case; 13] = [
 ];
 
 /// The cases for clusters.
-const CLUSTER_CASES: [(Case, Via, &str); 10] = [
+const CLUSTER_CASES: [(Case, Via, &str); 12] = [
     (Case::Put(1), Via::Leader, "put, 1 client, leader"),
     (Case::Put(1), Via::Followers, "put, 1 client, follower"),
     (Case::Put(100), Via::All, "put, 100 clients"),
     (Case::Put(1000), Via::All, "put, 1,000 clients"),
+    (Case::LargePut, Via::All, "put of 12 KB"),
+    (Case::ListAll, Via::Leader, "list of all keys"),
     (Case::Txn, Via::All, "txn"),
     (Case::KeepAlive, Via::Leader, "keep-alive, leader"),
     (Case::KeepAlive, Via::Followers, "keep-alive, followers"),
@@ -161,11 +189,13 @@ struct Side {
 }
 
 impl Side {
-    async fn start(program: Program, members: usize) -> Result<Self> {
-        let cluster = Cluster::start(shape(program, members)).await?;
+    async fn start(program: Program, &Args { members, tls, .. }: &Args) -> Result<Self> {
+        let cluster = Cluster::start(Shape { tls, ..shape(program, members) }).await?;
         let mut channels = Vec::with_capacity(members);
-        for url in cluster.endpoints() {
-            channels.push(connect(&url, CONNECTIONS.div_ceil(members)).await?);
+        for (at, url) in cluster.endpoints().iter().enumerate() {
+            channels.push(
+                connect_as(url, cluster[at].options().tls.as_ref(), CONNECTIONS.div_ceil(members)).await?,
+            );
         }
         Ok(Self { cluster, channels })
     }
@@ -325,15 +355,12 @@ async fn compactions(etcd: Program, data: Data, clients: usize, pairs: usize) ->
 
 /// Runs a stress scenario on both servers.
 async fn stresses(etcd: Program, scenario: Scenario, data: Data, args: &Args) -> Result<()> {
-    let sides =
-        [("ours", Program::ours()), ("etcd", etcd)].into_iter().filter(|(name, _)| args.selects(name));
-    let runs = sides.map(async |(name, program)| {
+    let runs = args.servers(etcd)?.map(async |(name, program)| {
         anyhow::Ok((name, stress::run(scenario, program, data, args.scale).await.context(name)?))
     });
     // The churn takes an hour, and needs little CPU time. So both servers run it at the same time.
     let at_once = if scenario == Scenario::Churn { 2 } else { 1 };
     let recordings: Vec<_> = futures::stream::iter(runs).buffered(at_once).try_collect().await?;
-    ensure!(!recordings.is_empty(), "with --stress, --only must be \"ours\" or \"etcd\"");
     println!("{}", stress::report::table(&recordings));
     args.write_plot(&stress::report::picture(&recordings)?)
 }
@@ -413,6 +440,16 @@ async fn main() -> Result<()> {
         return archives(data, &args).await;
     }
     let etcd = Program::etcd().context("REAL_ETCD_BIN names no etcd to compare with")?;
+    if let Some(nodes) = args.kubernetes {
+        let Args { scale, pairs, replicas, .. } = args;
+        let turn = std::time::Duration::from_secs(args.seconds);
+        let plan = Plan { nodes: nodes.get(), scale, turn, pairs, prev_kv: !args.no_prev_kv, replicas };
+        return kubernetes::run(
+            args.servers(etcd)?.map(|(name, program)| (name, shape(program, args.members))),
+            plan,
+        )
+        .await;
+    }
     if let Some(rounds) = args.failover {
         return failovers(etcd, args.members, rounds).await;
     }
@@ -441,8 +478,8 @@ async fn main() -> Result<()> {
         let storm = Storm { per_second, cost: args.bcrypt_cost, clients: 10 };
         return storms(etcd, storm, args.pairs).await;
     }
-    let mut ours = Side::start(Program::ours(), args.members).await?;
-    let mut etcd = Side::start(etcd, args.members).await?;
+    let mut ours = Side::start(Program::ours(), &args).await?;
+    let mut etcd = Side::start(etcd, &args).await?;
     for (name, side) in [("ours", &mut ours), ("etcd", &mut etcd)] {
         let idle = side.usage()?;
         let channels = side.channels(Via::Leader).await?;

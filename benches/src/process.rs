@@ -1,5 +1,10 @@
 //! The resources that a process uses, from `/proc`: CPU, memory, bytes written to disk.
 
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use tests::Member;
 
@@ -62,6 +67,35 @@ pub fn usage(pid: u32) -> Result<Usage> {
         rss_peak: number(&status, "VmHWM:")? * 1024,
         disk: number(&io, "write_bytes:").unwrap_or(0),
     })
+}
+
+/// The CPU time of the running threads of a process, by name.
+///
+/// # Errors
+/// When there is no such process.
+pub fn thread_times(pid: u32) -> Result<BTreeMap<String, Duration>> {
+    let mut times = BTreeMap::new();
+    for task in std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
+        // A thread may end meanwhile.
+        if let [Ok(name), Ok(time)] =
+            ["comm", "schedstat"].map(|file| std::fs::read_to_string(task.path().join(file)))
+        {
+            *times.entry(name.trim().to_owned()).or_default() += Duration::from_nanos(number(&time, "")?);
+        }
+    }
+    Ok(times)
+}
+
+/// The disk space of the files below a folder, in bytes.
+///
+/// # Errors
+/// When a folder cannot be read.
+pub fn bytes_below(folder: &Path) -> Result<u64> {
+    let entries = std::fs::read_dir(folder).with_context(|| folder.display().to_string())?.flatten();
+    let entries = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
+    entries
+        .map(|(path, found)| if found.is_dir() { bytes_below(&path) } else { Ok(found.blocks() * 512) })
+        .sum()
 }
 
 /// Resets the peak of resident memory.

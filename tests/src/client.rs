@@ -58,7 +58,8 @@ impl Client {
         Ok(Client::on(endpoint.connect_lazy()))
     }
 
-    fn endpoint(url: &str, tls: Option<&KeyPair>) -> Result<Endpoint> {
+    /// The settings for a connection.
+    pub fn endpoint(url: &str, tls: Option<&KeyPair>) -> Result<Endpoint> {
         let mut endpoint = Endpoint::from_shared(url.to_owned())?.connect_timeout(Duration::from_secs(10));
         if let Some(tls) = tls {
             let identity = Identity::from_pem(std::fs::read(&tls.cert)?, std::fs::read(&tls.key)?);

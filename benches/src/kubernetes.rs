@@ -1,0 +1,145 @@
+//! The load of a Kubernetes cluster with some number of nodes, on members with mutual TLS.
+
+mod api_server;
+mod mix;
+mod objects;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use tests::{Cluster, Shape};
+use tokio::time::sleep;
+
+use self::mix::Mix;
+use crate::process::{Usage, bytes_below, pid, thread_times, usage};
+use crate::report::{Outcome, Turn, table};
+
+/// The background work of a turn has ended when a member needs less than this share of a core.
+const IDLE_CORES: f64 = 0.04;
+/// The longest wait for that, in seconds.
+const SETTLING_MAX: usize = 60;
+
+/// The size of a run.
+#[derive(Debug, Clone, Copy)]
+pub struct Plan {
+    /// The nodes of Kubernetes.
+    pub nodes: usize,
+    /// Multiplies the number of stored objects.
+    pub scale: f64,
+    /// The length of a turn.
+    pub turn: Duration,
+    /// The turns of each server.
+    pub pairs: usize,
+    /// True if the watches ask for the previous values, as those of kube-apiserver do.
+    pub prev_kv: bool,
+    /// The learners that our cluster has in addition. If there are any, the API servers use only these.
+    pub replicas: usize,
+}
+
+struct Side {
+    name: &'static str,
+    cluster: Cluster,
+    mix: Arc<Mix>,
+    turns: Vec<Turn>,
+}
+
+/// Runs the turns on one or two clusters in alternating order, and prints the figures.
+///
+/// # Errors
+/// When a call fails, or a watch misses an event.
+pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan) -> Result<()> {
+    let mut sides = Vec::new();
+    for (name, shape) in shapes {
+        sides.push(Side::start(name, shape, plan).await.context(name)?);
+    }
+    for pair in 0..plan.pairs {
+        for at in 0..sides.len() {
+            let at = (at + pair) % sides.len();
+            sides[at].turn(plan.turn).await.context(sides[at].name)?;
+        }
+    }
+    for side in &mut sides {
+        let (all, log) = (side.cluster[0].data_dir(), side.cluster[0].data_dir().join("member/wal"));
+        let (all, log) = (bytes_below(&all)? >> 20, bytes_below(&log)? >> 20);
+        println!("{}: a member has {all} MiB on disk, of which {log} MiB are its log", side.name);
+        side.cluster.hide_logs();
+    }
+    if let [ours, etcd] = &sides[..] {
+        let pairs = ours.turns.iter().cloned().zip(etcd.turns.iter().cloned()).collect();
+        println!(
+            "\n{}",
+            table(&[Outcome { case: format!("writes of {} nodes", plan.nodes), pairs }], "ours / etcd")
+        );
+    }
+    Ok(())
+}
+
+impl Side {
+    async fn start(name: &'static str, shape: Shape, plan: Plan) -> Result<Self> {
+        let (program, learners_max) =
+            (shape.program.clone(), format!("--max-learners={}", plan.replicas.max(1)));
+        let shape = shape
+            .with_tls()
+            .arg("--watch-progress-notify-interval=5s")
+            .arg("--quota-backend-bytes=68719476736");
+        let mut cluster = Cluster::start(shape.arg(learners_max)).await?;
+        let mut replicas = Vec::new();
+        while program.is_ours() && replicas.len() < plan.replicas {
+            let at = cluster.add_learner(program.clone(), &["--serve-as-learner"]).await?;
+            cluster[at].start_again().await?;
+            replicas.push(at);
+        }
+        let serving = if replicas.is_empty() { cluster.others(&[]) } else { replicas };
+        let mix = Mix::load(&cluster, &serving, plan.nodes, plan.scale, plan.prev_kv).await?;
+        let side = Self { name, cluster, mix, turns: Vec::new() };
+        println!("{name}: loaded with {:.1} s of CPU time", side.settled().await?.cpu_s);
+        Ok(side)
+    }
+
+    async fn turn(&mut self, length: Duration) -> Result<()> {
+        let leader = self.cluster.leader().await?;
+        let leader = pid(&self.cluster[leader])?;
+        let (before, threads_before) = (self.usage()?, thread_times(leader)?);
+        let seen = self.mix.turn(length).await?;
+        let turn = Turn { seen, before, after: self.settled().await? };
+        let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|share| turn.seen.percentile(share) / 1e3);
+        println!(
+            "{}: {:.0} writes a second; p50 {p50:.1} ms, p99 {p99:.1} ms, longest {longest:.0} ms; {:.0} µs of CPU time and \
+             {:.0} bytes written for each; {:.0} MiB",
+            self.name,
+            turn.seen.rate(),
+            turn.cpu_us(),
+            turn.disk_bytes(),
+            turn.rss_mib(),
+        );
+        let threads = thread_times(leader)?.into_iter().map(|(name, time)| {
+            let time = time.saturating_sub(threads_before.get(&name).copied().unwrap_or_default());
+            (name, time.as_micros() as u64 / turn.seen.requests.max(1))
+        });
+        println!(
+            "  the leader's threads, µs for a write: {:?}",
+            BTreeMap::from_iter(threads.filter(|(_, us)| *us > 0))
+        );
+        self.turns.push(turn);
+        Ok(())
+    }
+
+    fn usage(&self) -> Result<Usage> {
+        (0..self.cluster.len()).map(|at| usage(pid(&self.cluster[at])?)).sum()
+    }
+
+    /// The usage when the members have finished their background work.
+    async fn settled(&self) -> Result<Usage> {
+        let mut last = self.usage()?;
+        for _ in 0..SETTLING_MAX {
+            sleep(Duration::from_secs(1)).await;
+            let before = std::mem::replace(&mut last, self.usage()?);
+            if last.cpu_s - before.cpu_s < IDLE_CORES * self.cluster.len() as f64 {
+                break;
+            }
+        }
+        Ok(last)
+    }
+}
