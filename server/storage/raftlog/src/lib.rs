@@ -10,7 +10,7 @@
 //!   queue ─► log-flush thread: encodes all, one write, one fdatasync, callbacks in order
 //!                 │                           │ older entries: (file, offset)
 //!                 ▼                           │
-//!        wal/SEQ-FIRST.log ...  ◄─────────────┘    log-spare thread: zeroes the next file, recycles purged ones
+//!        wal/SEQ-FIRST.log ...  ◄─────────────┘    log-spare thread: allocates the next file, recycles purged ones
 //! ```
 //!
 //! Invariants

@@ -309,6 +309,7 @@ fn open_writer(
             file: last.file.clone(),
             len: last.len,
             written: last.end,
+            filled: last.end,
             synced: if options.fsync { last.end } else { 0 },
             crc,
         },
@@ -328,6 +329,7 @@ fn open_writer(
         current,
         summary,
         buffer: Vec::new(),
+        usual_write: 0,
         write_time: Duration::ZERO,
         changes: Vec::new(),
         failed: None,
@@ -339,17 +341,17 @@ fn open_writer(
     Ok(writer)
 }
 
-/// The first segment of a new log. It is small, so that zeroing it takes little time.
+/// The first segment of a new log.
 fn first_segment(disk: &Arc<dyn Disk>, options: &Options) -> Result<(Segment, Current), Error> {
     let seq = options.first_segment;
     let (name, len) = (segment::name(seq, 0), options.first_segment_bytes.max(4096));
     let path = disk.path(&name);
     let file: Arc<dyn File> = disk.create(&name).map_err(|error| Error::io("create", &path, error))?;
-    spare::zero(&*file, len, options.fsync).map_err(|error| Error::io("zero", &path, error))?;
+    spare::allocate(&*file, len, options.fsync).map_err(|error| Error::io("allocate", &path, error))?;
     if options.fsync {
         disk.sync_dir().map_err(|error| Error::io("sync the folder of", &path, error))?;
     }
     let segment =
         Segment { seq, name: name.clone(), file: file.clone(), len, first: 0, offsets: Vec::new(), end: 0 };
-    Ok((segment, Current { seq, name, file, len, written: 0, synced: 0, crc: 0 }))
+    Ok((segment, Current { seq, name, file, len, written: 0, synced: 0, filled: 0, crc: 0 }))
 }

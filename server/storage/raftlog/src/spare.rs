@@ -1,12 +1,10 @@
-//! Spare files: the next segment, zeroed before it is needed, and purged segments to use again.
-//!
-//! A write to a zeroed file allocates no blocks. So its sync does not have to wait for the file system's journal, which
-//! is most of the time of a small sync.
+//! Spare files: the next segment, allocated before it is needed, and purged segments to use again.
 //!
 //! Spare files that are not needed are removed one at a time. A file system with the option `discard` reports the blocks
 //! of a removed file to the disk, and the log's syncs wait for that.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -16,6 +14,7 @@ use parking_lot::Mutex;
 use crate::segment::Segment;
 use crate::{Disk, Error, File, Options};
 
+/// The name of a spare file until its space is reserved.
 const ZEROING: &str = "zeroing.tmp";
 const PREFIX: &str = "spare-";
 /// The number of spare files that are not removed.
@@ -25,13 +24,14 @@ const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Files are zeroed in writes of this size. Linux caches the bytes of one large write as one large folio, and then
 /// counts the whole folio as written for each small write to it.
 pub(crate) const PAGE: usize = 4096;
-const SYNC_EVERY: u64 = 1 << 20;
 
 /// A file of zeros or old records that is ready for use.
 pub(crate) struct Spare {
     pub name: String,
     pub file: Arc<dyn File>,
     pub len: u64,
+    /// True if its blocks are known to have been written.
+    pub is_recycled: bool,
 }
 
 pub(crate) struct Spares {
@@ -86,7 +86,7 @@ impl Spares {
             let file = disk.open(name).map_err(|error| Error::io("open", &disk.path(name), error))?;
             let len = file.len().map_err(|error| Error::io("open", &disk.path(name), error))?;
             ready.serial = ready.serial.max(serial + 1);
-            ready.spares.push(Spare { name: name.clone(), file, len });
+            ready.spares.push(Spare { name: name.clone(), file, len, is_recycled: false });
         }
         ready.spares.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Self {
@@ -168,17 +168,17 @@ impl Spares {
             self.remove(ZEROING)?;
         }
         let file = self.disk.create(ZEROING).map_err(io("create"))?;
-        if let Err(error) = zero(&*file, len, self.fsync) {
+        if let Err(error) = allocate(&*file, len, self.fsync) {
             // Frees the space, in case the disk is full.
             if let Err(error) = self.disk.remove(ZEROING) {
                 tracing::warn!(%error, path = %path.display(), "cannot remove a file");
             }
-            return Err(Error::io("zero", &path, error));
+            return Err(Error::io("allocate", &path, error));
         }
         let name = self.next_name();
         self.disk.rename(ZEROING, &name).map_err(io("rename"))?;
         self.disk.sync_dir().map_err(io("sync the folder of"))?;
-        self.ready.lock().spares.push(Spare { name, file, len });
+        self.ready.lock().spares.push(Spare { name, file, len, is_recycled: false });
         Ok(())
     }
 
@@ -201,7 +201,7 @@ impl Spares {
                 let name = self.next_name();
                 self.disk.rename(&segment.name, &name).map_err(|error| Error::io("rename", &path, error))?;
                 let (file, len) = (segment.file.clone(), segment.len);
-                self.ready.lock().spares.push(Spare { name, file, len });
+                self.ready.lock().spares.push(Spare { name, file, len, is_recycled: true });
             } else {
                 self.remove(&segment.name)?;
             }
@@ -225,19 +225,16 @@ fn warn_on_error(result: Result<(), Error>) {
     }
 }
 
-/// Fills the file with zeros and syncs after each part, so that the log's own syncs never wait for a large one.
-pub(crate) fn zero(file: &dyn File, len: u64, fsync: bool) -> std::io::Result<()> {
+/// Reserves the space of a new file. Its length must be durable before its records are.
+pub(crate) fn allocate(file: &dyn File, len: u64, fsync: bool) -> std::io::Result<()> {
     file.allocate(len)?;
-    let zeros = [0; PAGE];
-    for at in (0..len).step_by(PAGE) {
-        let count = (len - at).min(PAGE as u64);
-        file.write_at(&zeros[..count as usize], at)?;
-        let end = at + count;
-        if fsync && (end.is_multiple_of(SYNC_EVERY) || end == len) {
-            file.sync()?;
-        }
-    }
-    Ok(())
+    if fsync { file.sync() } else { Ok(()) }
+}
+
+/// Fills a part of a file with zeros.
+pub(crate) fn zero(file: &dyn File, part: Range<u64>) -> std::io::Result<()> {
+    let (zeros, end) = ([0; PAGE], part.end);
+    part.step_by(PAGE).try_for_each(|at| file.write_at(&zeros[..PAGE.min((end - at) as usize)], at))
 }
 
 #[cfg(test)]

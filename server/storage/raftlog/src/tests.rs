@@ -223,3 +223,23 @@ fn a_log_of_another_member_is_refused() {
     };
     assert!(error.to_string().contains("a log of etcd"), "{error}");
 }
+
+/// Zeros ahead of large entries doubled the bytes that a growing log wrote.
+#[test]
+fn only_small_writes_are_followed_by_zeros() {
+    const MARK: usize = 240 << 10;
+    for (len, expected) in [(100, 0), (100 << 10, 1)] {
+        let disk = crate::fake::FakeDisk::new(0);
+        let log = Log::open_manual(Arc::new(disk.clone()), Options::default(), Arc::new(NoObserver))
+            .expect("opens");
+        let (name, _) = disk.files().into_iter().find(|(name, _)| name.ends_with(".log")).expect("a segment");
+        // After the records, and after the zeros that follow the header.
+        disk.flip(&name, MARK, 1);
+        for index in 0..(MARK / (len + 100)) as u64 {
+            log.append(vec![Entry { payload: vec![7; len].into(), ..entry(1, index) }], Box::new(drop))
+                .expect("accepted");
+            log.run_pending();
+        }
+        assert_eq!(disk.content(&name)[MARK], expected, "entries of {len} bytes");
+    }
+}

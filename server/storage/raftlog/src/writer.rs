@@ -12,12 +12,17 @@ use crate::index::{Index, next_of};
 use crate::queue::Op;
 use crate::record::{self, Head, Kind};
 use crate::segment::{self, Header, Segment};
-use crate::spare::{PAGE, Spares, Task};
+use crate::spare::{self, PAGE, Spares, Task};
 use crate::types::{Callback, Observer, Options};
 use crate::{Disk, Error, File, LogId};
 
 /// The size of the write buffer in bytes. A larger group is written in several parts.
 const BUFFER_BYTES: usize = 4 << 20;
+/// A small write to new blocks is followed by this many zeros. So the next syncs need not wait for the file system's journal,
+/// which is most of the time of a small sync.
+const ZEROED_AHEAD: u64 = 128 << 10;
+/// After a write of this many bytes, the zeros would cost more than the journal.
+const LARGE_WRITE: u64 = 8 << 10;
 
 /// Runs tasks for the spare files: on their own thread, or directly in a log without threads.
 pub(crate) enum TaskRunner {
@@ -38,6 +43,8 @@ pub(crate) struct Writer {
     pub buffer: Vec<u8>,
     /// The time that the writes of the current group have taken.
     pub write_time: Duration,
+    /// A moving average of the bytes in a write.
+    pub usual_write: u64,
     pub changes: Vec<Change>,
     pub failed: Option<Error>,
 }
@@ -51,6 +58,8 @@ pub(crate) struct Current {
     /// The offset for the first byte of the buffer.
     pub written: u64,
     pub synced: u64,
+    /// The blocks before this offset have been written, with records or with zeros.
+    pub filled: u64,
     /// The checksum of the last record.
     pub crc: u32,
 }
@@ -197,6 +206,14 @@ impl Writer {
                 .file
                 .write_at(&self.buffer, current.written)
                 .map_err(|error| Error::io("write", &self.disk.path(&current.name), error))?;
+            self.usual_write = (7 * self.usual_write + end - current.written) / 8;
+            if page_end > current.filled {
+                let zeros =
+                    if self.usual_write < LARGE_WRITE && self.options.fsync { ZEROED_AHEAD } else { 0 };
+                current.filled = (page_end + zeros).min(current.len);
+                spare::zero(&*current.file, page_end..current.filled)
+                    .map_err(|error| Error::io("write", &self.disk.path(&current.name), error))?;
+            }
             self.write_time += begin.elapsed();
             current.written = end;
             self.buffer.clear();
@@ -246,15 +263,15 @@ impl Writer {
     fn start_segment(&mut self, seq: u64, crc: u32, len: u64, header: &[u8]) -> Result<(), Error> {
         let name = segment::name(seq, next_of(self.summary.last));
         let path = self.disk.path(&name);
-        let (file, len) = match self.spares.take(len) {
+        let (file, len, filled) = match self.spares.take(len) {
             Some(spare) => {
                 self.disk.rename(&spare.name, &name).map_err(|error| Error::io("create", &path, error))?;
-                (spare.file, spare.len)
+                (spare.file, spare.len, if spare.is_recycled { spare.len } else { 0 })
             }
             None => {
                 let file = self.disk.create(&name).map_err(|error| Error::io("create", &path, error))?;
                 file.allocate(len).map_err(|error| Error::io("allocate", &path, error))?;
-                (file, len)
+                (file, len, 0)
             }
         };
         if self.options.fsync {
@@ -271,7 +288,7 @@ impl Writer {
             offsets: Vec::new(),
             end: 0,
         }));
-        self.current = Current { seq, name, file, len, written: 0, synced: 0, crc };
+        self.current = Current { seq, name, file, len, written: 0, synced: 0, filled, crc };
         self.encode(Kind::Header, 0, LogId::default(), header);
         Ok(())
     }
