@@ -8,7 +8,7 @@
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use proto::etcdserverpb as pb;
-use state::mvcc::{Query, Rows};
+use state::mvcc::{Query, ReadAhead, Rows};
 use state::{Fault, KeyRange, Refusal};
 use tonic::Status;
 
@@ -47,6 +47,8 @@ pub async fn answer(request: pb::RangeRequest, checked: CheckedStream) -> Answer
         limit,
         size: FIRST_CHUNK.min(limit),
         sent: 0,
+        left: None,
+        read_ahead: ReadAhead::new(query.clone(), limit as usize).into(),
         query,
         _part: part,
     };
@@ -88,6 +90,9 @@ struct Chunks {
     /// The number of keys in the next chunk.
     size: i64,
     sent: i64,
+    /// The keys in the rest of the range. To count them again, each chunk would read all index pages that have changed.
+    left: Option<u64>,
+    read_ahead: Option<Box<ReadAhead>>,
     /// The rest of the range.
     query: Query,
     /// The span of the range. It ends with the last chunk.
@@ -133,10 +138,11 @@ impl Chunks {
         // Each chunk uses a new view. So a revision that has been compacted since is refused.
         let view = self.node.serializable_view();
         let mut rows = loop {
-            let rows = match view.range(&Query { limit: self.size, ..self.query.clone() })? {
-                Ok(rows) => rows,
-                Err(refusal) => return Ok(Err(refusal)),
-            };
+            let rows =
+                match view.counted_range(&Query { limit: self.size, ..self.query.clone() }, self.left)? {
+                    Ok(rows) => rows,
+                    Err(refusal) => return Ok(Err(refusal)),
+                };
             if rows.len() <= 1 || rows.encoded_len() / TARGETS_MAX <= self.target {
                 break rows;
             }
@@ -149,8 +155,10 @@ impl Chunks {
         self.sent += rows.len() as i64;
         let (count, more) = (before + rows.count, rows.more);
         rows = rows.part_of(count.min(self.limit));
+        rows.read_ahead = self.read_ahead.take();
         if more && self.sent < self.limit {
             let (message, last_key) = message(&Frame::none(), &mut rows)?;
+            (self.left, self.read_ahead) = (Some((count - self.sent) as u64), rows.read_ahead);
             let rest = after(&self.query.range, last_key);
             return Ok(Ok(Chunk::More(message, rest)));
         }

@@ -34,6 +34,7 @@ mod index;
 mod lookup;
 mod page;
 mod query;
+mod read_ahead;
 mod record;
 mod rows;
 mod state_row;
@@ -44,6 +45,7 @@ mod writer;
 
 pub(crate) use forecast::Forecast;
 pub use query::{Order, Query, Selection, Sort, Target};
+pub use read_ahead::ReadAhead;
 pub use record::Record;
 pub use rows::Rows;
 pub(crate) use state_row::{FIRST_REVISION, Progress, applied, persisted_applied};

@@ -15,6 +15,7 @@ struct Check {
 
 thread_local! {
     static CHECK: Cell<Option<Check>> = const { Cell::new(None) };
+    static UNCHECKED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// From now on, reads of many rows on this thread run `call` after each `interval`.
@@ -30,6 +31,12 @@ pub(crate) fn point() {
         call();
         check_every(interval, call);
     }
+}
+
+/// A preemption point for about each block of a scan. Reading the clock costs as much as passing a small row.
+pub(crate) fn after_row(bytes: usize) {
+    let unchecked = UNCHECKED_BYTES.take() + bytes.max(256);
+    if unchecked < 8 << 10 { UNCHECKED_BYTES.set(unchecked) } else { point() }
 }
 
 #[cfg(test)]

@@ -25,11 +25,13 @@ use crate::{Activity, Fault, Options, directories, preemption};
 
 /// Read-ahead in bytes, for scans over a whole column.
 const READ_AHEAD: usize = 2 << 20;
+/// The same for scans over a part of it.
+const SHORT_READ_AHEAD: usize = 64 << 10;
 /// The block size of indexes and filters, in bytes. Without this partitioning, the indexes and filters of large files
 /// would evict each other from the cache.
 const METADATA_BLOCK: usize = 4 << 10;
 /// The most memory that a batch reserves before its first row, in bytes.
-const BATCH_RESERVED_MAX: usize = 64 << 10;
+const BATCH_RESERVED_MAX: usize = 1 << 20;
 /// The write buffers may use this many bytes, even if there is little data.
 const WRITE_BUFFERS_MIN: usize = 8 << 20;
 /// How often the code checks whether a replaced database is still in use.
@@ -76,7 +78,7 @@ struct Inner {
     write_options: WriteOptions,
     /// `None`: the database is read-only.
     memory: Option<Memory>,
-    /// The size of the last batch in bytes, up to [`BATCH_RESERVED_MAX`]. The next one probably needs as much.
+    /// The size of the largest recent batch in bytes, up to [`BATCH_RESERVED_MAX`]. A batch that grows copies its rows.
     batch_len: AtomicUsize,
 }
 
@@ -236,7 +238,8 @@ impl Storage {
 
     /// Writes the whole batch or nothing. The changes survive a crash only after the next flush.
     pub(crate) fn write(&self, batch: Batch) -> Result<(), Fault> {
-        let len = batch.writes.size_in_bytes().min(BATCH_RESERVED_MAX);
+        let recent = self.inner.batch_len.load(Ordering::Relaxed) / 8 * 7;
+        let len = batch.writes.size_in_bytes().max(recent).min(BATCH_RESERVED_MAX);
         self.inner.batch_len.store(len, Ordering::Relaxed);
         self.db().write_opt(batch.writes, &self.inner.write_options).map_err(|e| self.fault(e))
     }
@@ -370,6 +373,7 @@ pub(crate) trait Read {
     fn cursor_once(&self, column: Column, from: &[u8], to: &[u8]) -> Cursor<'_> {
         let mut options = options_between(from, to);
         options.fill_cache(false);
+        options.set_readahead_size(SHORT_READ_AHEAD);
         self.cursor_with(column, options)
     }
 }
@@ -577,13 +581,15 @@ impl Cursor<'_> {
 
     /// The row after the last one that was found.
     pub(crate) fn next(&mut self) -> Result<Option<Row<'_>>, Fault> {
-        preemption::point();
         self.rows.next();
-        self.found()
+        self.found().inspect(|row| preemption::after_row(row.map_or(0, |(_, value)| value.len())))
     }
 
     fn found(&self) -> Result<Option<Row<'_>>, Fault> {
-        self.rows.status().map_err(|e| self.storage.fault(e))?;
-        Ok(self.rows.item())
+        match self.rows.item() {
+            // After an error, there is no row.
+            None => self.rows.status().map(|()| None).map_err(|e| self.storage.fault(e)),
+            row => Ok(row),
+        }
     }
 }

@@ -19,15 +19,19 @@ use crate::{Fault, KeyRange, Revision, preemption};
 
 /// A scan for the rows of a long list may pass this many other rows for each row of the list. Beyond that, single
 /// lookups are faster.
-const PASSED_MAX: usize = 4;
+const PASSED_MAX: usize = 16;
 /// The same limit for the bytes of the other rows. The scan copies them, and there may be large values between small
 /// ones.
 const PASSED_BYTES_MAX: usize = 8 << 10;
+/// The gaps vary. So a scan begins with the allowance for this many rows.
+const PASSED_CREDIT: usize = 8;
+/// A new scan begins after this many rows, because one part of the history may be dense and the next one sparse.
+const SCANNED_AT_ONCE: usize = 1024;
 /// The number of rows in one call of RocksDB. It divides longer lists into parts of this size anyway.
 const LOOKUPS_AT_ONCE: usize = 32;
 
 /// Gets the encoded rows of a read, each with its position in the request.
-type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
+pub(super) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
 
 /// Reads records, either as a view shows them or as the writer sees them between two commits.
 #[derive(Clone, Copy)]
@@ -234,8 +238,10 @@ impl Shared {
     /// Like [`Shared::fetch`], but does not add the rows to the caches.
     fn visit_once(&self, from: &impl Read, revisions: &[Revision], visit: Visit<'_>) -> Result<(), Fault> {
         let missing = self.visit_cached(revisions, |at, row| visit(at, &row));
-        let read = read_by_scan(from, &missing, visit)?;
-        read_by_lookups(from, &missing[read..], visit)
+        missing.chunks(SCANNED_AT_ONCE).try_for_each(|part| {
+            let read = read_by_scan(from, part, visit)?;
+            read_by_lookups(from, &part[read..], visit)
+        })
     }
 
     /// Visits the cached rows. Returns the revisions of the others in ascending order, with their positions.
@@ -246,6 +252,9 @@ impl Shared {
     ) -> Vec<(Revision, usize)> {
         let mut missing = Vec::new();
         for (at, revision) in revisions.iter().enumerate() {
+            if at % SCANNED_AT_ONCE == SCANNED_AT_ONCE - 1 {
+                preemption::point();
+            }
             match self.rows.get(*revision) {
                 Some(row) => visit(at, row),
                 None => missing.push((*revision, at)),
@@ -278,7 +287,8 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
             passed_bytes += row.len();
         }
         // A row that does not exist is not reported here: the lookups that follow do that.
-        let far = passed > PASSED_MAX * (read + 1) || passed_bytes > PASSED_BYTES_MAX * (read + 1);
+        let far = passed > PASSED_MAX * (read + PASSED_CREDIT)
+            || passed_bytes > PASSED_BYTES_MAX * (read + PASSED_CREDIT);
         if read == missing.len() || far {
             break;
         }

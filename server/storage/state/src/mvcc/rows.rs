@@ -16,12 +16,15 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use super::choice::choose;
 use super::entry::kv_len;
 use super::query::Query;
+use super::read_ahead::ReadAhead;
 use super::view::View;
 use crate::wanted::is_wanted;
 use crate::{Fault, Revision};
 
 /// A result with more records than this walks the index a second time.
 const REMEMBERED_MAX: usize = 4096;
+/// The rows of a result with more bytes would push too much out of the row cache.
+const CACHED_BYTES_MAX: usize = 4 << 20;
 /// How many rows are read from the database at once.
 const READ_AT_ONCE: usize = 1024;
 /// The field of a `RangeResponse` with the rows.
@@ -97,6 +100,8 @@ pub struct Rows {
     pub count: i64,
     /// Whether the limit removed rows.
     pub more: bool,
+    /// Set for a long list. A list in several parts passes its own from part to part.
+    pub read_ahead: Option<Box<ReadAhead>>,
     view: View,
     form: Form,
     len: usize,
@@ -195,7 +200,9 @@ impl Rows {
         };
         let (lookup, revisions) = (self.view.lookup(), revisions(&hits));
         if self.is_read_once() {
-            lookup.visit_once(&revisions, &mut put)?;
+            if !self.read_ahead.as_mut().map_or(Ok(false), |ahead| ahead.visit(lookup, &hits, &mut put))? {
+                lookup.visit_once(&revisions, &mut put)?;
+            }
         } else {
             lookup.fetch(&revisions)?.iter().enumerate().for_each(|(at, row)| put(at, row));
         }
@@ -214,7 +221,7 @@ impl Rows {
 
     /// Returns true for the rows of a long list. They are not added to the caches.
     fn is_read_once(&self) -> bool {
-        self.uncached || matches!(self.source, Source::Walk { .. })
+        self.uncached || self.encoded_len > CACHED_BYTES_MAX || matches!(self.source, Source::Walk { .. })
     }
 
     /// The next records: at least one, and more until their rows have `bytes_max` bytes or more. None after the last
@@ -274,13 +281,15 @@ fn put_field(output: &mut BytesMut, len: usize) -> Range<usize> {
     start..start + len
 }
 
-/// Selects the rows of a query at a revision that the view contains.
-pub(super) fn select(view: &View, query: &Query, revision: i64) -> Result<Rows, Fault> {
+/// Selects the rows of a query at a revision that the view contains. `counted`: the keys in its range, if known.
+pub(super) fn select(view: &View, query: &Query, revision: i64, counted: Option<u64>) -> Result<Rows, Fault> {
     let form = Form::of(query);
     let rows = |count: u64, more, len, encoded_len, source| {
         Ok(Rows {
             count: count as i64,
             more,
+            read_ahead: (len > REMEMBERED_MAX)
+                .then(|| ReadAhead::new(Query { revision, ..query.clone() }, len)),
             view: view.clone(),
             form,
             len,
@@ -326,7 +335,8 @@ pub(super) fn select(view: &View, query: &Query, revision: i64) -> Result<Rows, 
         }
         Ok(true)
     })?;
-    let count = if more { view.lookup().count(&query.range, revision)? } else { visited };
+    let count =
+        if more { counted.map_or_else(|| view.lookup().count(&query.range, revision), Ok)? } else { visited };
     let source = match len > REMEMBERED_MAX {
         true => Source::Walk { query: query.clone(), revision, left: len },
         false => Source::Hits(hits),

@@ -14,6 +14,7 @@ use super::epoch::Epoch;
 use super::index::Index;
 use super::lookup::Lookup;
 use super::query::Query;
+use super::read_ahead::Room;
 use super::rows::{self, Rows};
 use super::table::Table;
 use crate::revision::KEY_LEN;
@@ -26,6 +27,7 @@ pub(super) struct Shared {
     pub storage: Storage,
     pub index: Index,
     pub rows: RowCache,
+    pub room: Arc<Room>,
     pub current: ArcSwap<Snapshot>,
     /// Locked by each change of the index: by a group of commands until its commit, or by a step of the compaction.
     pub core: Arc<Mutex<Core>>,
@@ -118,11 +120,19 @@ impl View {
     /// # Errors
     /// If RocksDB cannot read. The inner `Result` is an error if the revision is compacted or in the future.
     pub fn range(&self, query: &Query) -> Result<Result<Rows, Refusal>, Fault> {
+        self.counted_range(query, None)
+    }
+
+    /// Like [`View::range`], for a caller that may know the number of keys in the range.
+    ///
+    /// # Errors
+    /// Those of [`View::range`].
+    pub fn counted_range(&self, query: &Query, count: Option<u64>) -> Result<Result<Rows, Refusal>, Fault> {
         let revision = match check_revision(query.revision, self.revision(), self.compacted()) {
             Ok(revision) => revision,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        rows::select(self, query, revision).map(Ok)
+        rows::select(self, query, revision, count).map(Ok)
     }
 
     /// The record written at a revision, as an encoded `mvccpb.KeyValue`. `None` if it is a delete or was compacted.

@@ -23,6 +23,7 @@ use super::entry::Entry;
 use super::epoch::Epoch;
 use super::index::{Change, Index};
 use super::query::{Query, Selection};
+use super::read_ahead::Room;
 use super::record::Record;
 use super::rows::Hit;
 use super::state_row::{StateRow, finished};
@@ -71,6 +72,7 @@ impl Mvcc {
             storage: storage.clone(),
             index,
             rows: RowCache::new(options.memory_budget / 4),
+            room: Room::new(options.memory_budget / 8),
             current: ArcSwap::from_pointee(Snapshot {
                 table,
                 revision,

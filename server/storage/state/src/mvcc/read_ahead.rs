@@ -1,0 +1,188 @@
+//! Reads the rows of a long list ahead, many megabytes at a time.
+//!
+//! Rows lie in the order of their revisions, and a list wants them in the order of their keys. Piece by piece, it would read
+//! and decompress a block for each row. The rows of a large window share their blocks.
+//!
+//! One list at a time has a window. The others read piece by piece, so none waits.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+
+use super::lookup::{Lookup, Visit};
+use super::query::Query;
+use super::rows::Hit;
+use crate::wanted::is_wanted;
+use crate::{Fault, Revision};
+
+/// The memory for a row of the window beside its bytes, while the window is filled.
+const ROW_OVERHEAD: usize = 104;
+/// Small rows whose revisions are at most this far apart may share a block.
+const NEAR: u64 = 32;
+/// Larger rows rarely share one.
+const SMALL_ROW: usize = 3 << 10;
+
+/// The memory for the one window of a state.
+pub(super) struct Room {
+    bytes: usize,
+    is_taken: AtomicBool,
+}
+
+/// Reads ahead for one list, which may consist of several ranges at the same revision.
+pub struct ReadAhead {
+    /// The list, after the rows that were taken.
+    query: Query,
+    /// The number of its rows that may still be read ahead.
+    left: usize,
+    window: Option<Window>,
+}
+
+struct Window {
+    room: Arc<Room>,
+    /// The rows that are not taken yet, in the order of their keys.
+    rows: VecDeque<(Revision, Bytes)>,
+}
+
+impl Room {
+    pub(super) fn new(bytes: usize) -> Arc<Self> {
+        Arc::new(Self { bytes, is_taken: AtomicBool::new(false) })
+    }
+}
+
+impl ReadAhead {
+    /// For the first `len` rows of a query that names its revision.
+    pub fn new(query: Query, len: usize) -> Box<Self> {
+        Box::new(Self { left: if query.is_sorted() { 0 } else { len }, query, window: None })
+    }
+
+    /// Visits the next rows of the list. False: the caller must read them itself.
+    pub(super) fn visit(
+        &mut self,
+        lookup: Lookup<'_>,
+        hits: &[Hit],
+        visit: Visit<'_>,
+    ) -> Result<bool, Fault> {
+        let has_hits = |window: &Window| {
+            window
+                .rows
+                .iter()
+                .take(hits.len())
+                .map(|(revision, _)| revision)
+                .eq(hits.iter().map(|hit| &hit.revision))
+        };
+        if !self.window.as_ref().is_some_and(has_hits) {
+            self.fill(lookup, hits)?;
+            self.window.take_if(|window| !has_hits(window));
+        }
+        self.left = self.left.saturating_sub(hits.len());
+        if let Some(last) = hits.last() {
+            self.query.range.begin_after(&last.key);
+        }
+        let Some(window) = &mut self.window else { return Ok(false) };
+        for (at, (_, row)) in window.rows.drain(..hits.len()).enumerate() {
+            visit(at, &row);
+        }
+        Ok(true)
+    }
+
+    /// Reads a window that begins with these rows, if that saves work.
+    fn fill(&mut self, lookup: Lookup<'_>, hits: &[Hit]) -> Result<(), Fault> {
+        let are_small = hits.iter().map(Hit::row_len).sum::<usize>() <= SMALL_ROW * hits.len();
+        if self.left <= hits.len()
+            || !are_small
+            || are_near(&Vec::from_iter(hits.iter().map(|hit| hit.revision.main)))
+        {
+            return Ok(());
+        }
+        let Some(mut window) = self.window.take().or_else(|| Window::new(&lookup.shared.room)) else {
+            return Ok(());
+        };
+        window.rows = VecDeque::new();
+        let (mut revisions, mut bytes) = (Vec::new(), 0);
+        lookup.walk(&self.query.range, self.query.revision, &mut |hit| {
+            if self.query.matches(&hit) {
+                revisions.push(hit.revision);
+                bytes += hit.row_len() + ROW_OVERHEAD;
+            }
+            Ok(bytes < window.room.bytes && revisions.len() < self.left && is_wanted())
+        })?;
+        let mut mains = Vec::from_iter(revisions.iter().map(|revision| revision.main));
+        mains.sort_unstable();
+        if revisions.len() > hits.len() && are_near(&mains) && is_wanted() {
+            let rows = lookup.fetch_once(&revisions)?;
+            window.rows = revisions.into_iter().zip(rows).collect();
+            self.window = Some(window);
+        } else {
+            self.left = 0;
+        }
+        Ok(())
+    }
+}
+
+impl Window {
+    fn new(room: &Arc<Room>) -> Option<Self> {
+        let is_free = !room.is_taken.swap(true, Ordering::Relaxed);
+        is_free.then(|| Self { room: Arc::clone(room), rows: VecDeque::new() })
+    }
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        self.room.is_taken.store(false, Ordering::Relaxed);
+    }
+}
+
+/// True if at least half of these revisions are near the one before.
+fn are_near(mains: &[i64]) -> bool {
+    2 * mains.windows(2).filter(|pair| pair[0].abs_diff(pair[1]) <= NEAR).count() + 1 >= mains.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use prost::Message;
+    use proto::etcdserverpb::RangeResponse;
+
+    use super::*;
+    use crate::mvcc::Mvcc;
+    use crate::storage::{Memory, Storage};
+    use crate::{KeyRange, Options};
+
+    #[test]
+    fn a_list_has_the_same_rows_with_and_without_a_window() {
+        const KEYS: i64 = 9_000;
+        let dir = tempfile::tempdir().expect("a folder");
+        // A list needs several windows.
+        let options = Options { memory_budget: 2 << 20, ..Options::new(dir.path().join("db")) };
+        let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
+        let (mut mvcc, views) = Mvcc::open(&storage, &options).expect("open");
+        for at in 0..KEYS + 2_000 {
+            mvcc.put(format!("{:05}", at * 7_919 % KEYS).into(), (at + 2).to_string().into(), 0)
+                .expect("put");
+            mvcc.end_command();
+        }
+        mvcc.commit(Default::default(), Default::default()).expect("written");
+        let (view, all) = (views.view(), Query::all(KeyRange::From("0".into())));
+        for query in [
+            Query { revision: KEYS, ..all.clone() },
+            Query { min_mod: 4_000, limit: 5_000, ..all.clone() },
+            all,
+        ] {
+            let mut lists = [(); 2].map(|()| (view.range(&query).unwrap().unwrap(), BytesMut::new()));
+            // The first list keeps the window.
+            for (at, (rows, bytes)) in lists.iter_mut().enumerate() {
+                rows.put_chunk(bytes, 5_000).expect("read");
+                assert_eq!(rows.read_ahead.as_ref().expect("a long list").window.is_some(), at == 0);
+            }
+            for (rows, bytes) in lists.iter_mut().rev() {
+                while rows.put_chunk(bytes, 5_000).expect("read").is_some() {}
+                let kvs = RangeResponse::decode(&bytes[..]).expect("a response").kvs;
+                assert_eq!(kvs.len(), rows.len());
+                assert!(kvs.iter().all(|kv| kv.value == kv.mod_revision.to_string()));
+            }
+            assert_eq!(lists[0].1, lists[1].1);
+        }
+    }
+}
