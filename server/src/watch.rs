@@ -18,6 +18,7 @@ mod direct;
 mod dispatch;
 mod index;
 mod lane;
+mod listeners;
 mod matcher;
 mod queue;
 mod request;
@@ -49,8 +50,10 @@ use crate::observe::metrics::METRICS;
 pub use batch::Batch;
 use catch_up::CatchUp;
 use dispatch::{Dispatcher, Inbox};
+pub use listeners::Listeners;
 pub use queue::Item;
 use queue::Total;
+use request::Request;
 use store::Store;
 pub use stream::Stream;
 pub use table::Counts;
@@ -137,8 +140,18 @@ impl Hub {
 
     /// Opens a stream. Call this on the runtime that reads the stream: streams of the same runtime are woken together.
     pub fn open(&self) -> Stream {
+        self.open_among(Arc::default())
+    }
+
+    /// Like [`Hub::open`], for a connection that also reads.
+    pub fn open_among(&self, listeners: Arc<Listeners>) -> Stream {
         self.shared.inbox.open();
-        Stream::new(self.shared.clone())
+        Stream::new(self.shared.clone(), listeners)
+    }
+
+    /// A connection has read a key at this revision. Its listeners of that key report their progress.
+    pub fn prompt(&self, listeners: &Listeners, key: &[u8], revision: i64) {
+        self.shared.prompt(listeners, key, revision);
     }
 
     /// Ends the threads. Streams end after they have sent the queued responses.
@@ -179,6 +192,15 @@ impl Shared {
             fatal(&fault);
         }
         self.inbox.put(blocks, self.options.inbox_bytes_max);
+    }
+
+    fn prompt(&self, listeners: &Listeners, key: &[u8], revision: i64) {
+        for (watcher, origin) in listeners.of(key) {
+            if origin.queue.accepts_requests() {
+                Request::Prompt(watcher, revision).send(&origin, self);
+                queue::wake(&mut vec![Arc::clone(&origin.queue)]);
+            }
+        }
     }
 
     fn replaced(&self) {

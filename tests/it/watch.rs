@@ -207,3 +207,40 @@ async fn a_half_closed_stream_still_gets_events() -> Result<()> {
     assert_eq!(stream.next().await?.events.len(), 1);
     Ok(())
 }
+
+/// kube-apiserver waited for its next progress request, up to 100 ms, in each consistent read of a quiet resource.
+#[tokio::test]
+async fn a_read_makes_the_watches_of_its_connection_report_their_progress() -> Result<()> {
+    let member = Member::start(tests::Program::ours()).await?;
+    let (client, other) = (member.connect().await?, member.connect().await?);
+    let pods = |progress_notify| WatchCreateRequest {
+        range_end: "/pods0".into(),
+        progress_notify,
+        ..watch("/pods/")
+    };
+    let mut streams = Vec::new();
+    for (client, progress_notify) in [(&client, true), (&client, false), (&other, true)] {
+        let mut stream = Stream::open(client, pods(progress_notify)).await?;
+        ensure!(stream.next().await?.created);
+        streams.push(stream);
+    }
+    for key in ["/pods", "/pods/a"] {
+        let revision = other.put("busy", "").await?.revision;
+        client.get(key).await?;
+        let progress = streams[0].next().await?;
+        assert_eq!(
+            (progress.watch_id, progress.events.len(), progress.header.unwrap().revision),
+            (0, 0, revision)
+        );
+    }
+    // None of these reads gets a report, so the event comes next.
+    client.get("/pods").await?;
+    other.put("busy", "").await?;
+    client.get("/nodes").await?;
+    client.get_serializable("/pods").await?;
+    other.put("/pods/a", "").await?;
+    for stream in &mut streams {
+        assert_eq!(stream.next().await?.events.len(), 1);
+    }
+    Ok(())
+}

@@ -26,6 +26,7 @@ use super::{Invalid, Node, long_read};
 use crate::node::auth::Passwords;
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
+use crate::watch::Listeners;
 
 /// A message up to this length is short, in bytes. It counts as a part of its stream.
 pub const SHORT_BYTES: usize = 16 << 10;
@@ -112,6 +113,8 @@ pub struct Connection {
     id: u64,
     /// The client's address, for the log.
     pub address: OnceLock<SocketAddr>,
+    /// Its watches that report their progress after its reads.
+    pub listeners: Arc<Listeners>,
     pools: Arc<Pools>,
     /// The memory of its streams.
     streams: Mutex<Permit>,
@@ -151,6 +154,7 @@ impl Connection {
         Arc::new(Self {
             id,
             address: OnceLock::new(),
+            listeners: Arc::default(),
             pools,
             streams,
             received: AtomicUsize::new(0),
@@ -182,13 +186,13 @@ impl Connection {
         self.pools.of(Class::Read).book(self.id, bytes)
     }
 
-    /// Takes the memory for a watch whose keys have this length in bytes, without waiting.
+    /// Takes the memory for a watch and for further bytes, such as its keys, without waiting.
     ///
     /// # Errors
     /// [`Invalid::NoMemory`]
-    pub fn take_for_watch(&self, key_bytes: usize) -> Result<Permit, Invalid> {
+    pub fn take_for_watch(&self, further_bytes: usize) -> Result<Permit, Invalid> {
         let pool = self.pools.of(Class::Watch);
-        let permit = pool.book(self.id, WATCH_BYTES + key_bytes);
+        let permit = pool.book(self.id, WATCH_BYTES + further_bytes);
         if is_within(pool.usage(self.id), MODEST_LASTING_BYTES, LASTING_PER_FREE) {
             return Ok(permit);
         }

@@ -7,6 +7,7 @@
 use std::sync::{Arc, OnceLock};
 
 use super::Shared;
+use super::listeners::Listeners;
 use super::queue::{Item, Queue};
 use super::slab::Key;
 use super::table::Table;
@@ -18,6 +19,8 @@ const CLOSES_PER_STEP: usize = if cfg!(test) { 4 } else { 1024 };
 /// The stream that makes a request.
 pub(super) struct Origin {
     pub(super) queue: Arc<Queue>,
+    /// The listeners of the stream's connection.
+    pub(super) listeners: Arc<Listeners>,
     /// Set when the first request is served.
     key: OnceLock<Key>,
 }
@@ -34,6 +37,8 @@ pub(super) enum Request {
     Cancel(i64),
     Progress,
     Tick,
+    /// The client has read a key of this watcher at this revision.
+    Prompt(Key, i64),
     /// The queue has space again.
     Resume,
     /// The client has taken the batch of this watcher.
@@ -50,8 +55,8 @@ pub(super) struct Deferred {
 }
 
 impl Origin {
-    pub(super) fn new(queue: Queue) -> Arc<Self> {
-        Arc::new(Self { queue: Arc::new(queue), key: OnceLock::new() })
+    pub(super) fn new(queue: Queue, listeners: Arc<Listeners>) -> Arc<Self> {
+        Arc::new(Self { queue: Arc::new(queue), listeners, key: OnceLock::new() })
     }
 }
 
@@ -75,11 +80,12 @@ impl Request {
             // `Shared::end` closes only the queues that the table has.
             Self::Open if shared.ended() => origin.queue.close(),
             Self::Open => {}
-            Self::Create { create, asked_at } => behind = table.create(stream, create, asked_at),
+            Self::Create { create, asked_at } => behind = table.create(stream, origin, create, asked_at),
             Self::Refuse(reason) => origin.queue.push(Item::Refused { revision: now(), reason }),
             Self::Cancel(id) => table.cancel(stream, id, now()),
             Self::Progress => table.ask_progress(stream, now()),
             Self::Tick => table.tick(stream),
+            Self::Prompt(watcher, revision) => table.prompt(watcher, revision),
             Self::Resume => behind = table.resume(stream),
             Self::Sent(watcher) => behind = table.wait_for_sweep(watcher),
             Self::Compacted(watcher) => table.compacted(watcher),

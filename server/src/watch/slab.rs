@@ -1,7 +1,7 @@
 //! A slab: stores values under small keys. The key of a removed value never finds a later value.
 
 /// A key into a [`Slab`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Key {
     at: u32,
     generation: u32,

@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 
 use super::Shared;
 use super::batch::Batch;
+use super::listeners::Listeners;
 use super::queue::{Item, Popped, Queue};
 use super::request::{Origin, Request};
 use super::store::Store;
@@ -17,8 +18,9 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        let origin = Origin::new(Queue::new(shared.options.queue_bytes_max, shared.queued.clone()));
+    pub(super) fn new(shared: Arc<Shared>, listeners: Arc<Listeners>) -> Self {
+        let origin =
+            Origin::new(Queue::new(shared.options.queue_bytes_max, shared.queued.clone()), listeners);
         let stream = Self { shared, origin };
         stream.send(Request::Open);
         stream

@@ -24,9 +24,10 @@
 //!    events before the progress that covers them.
 
 mod offer;
+mod progress;
 mod sweeps;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mutants::Mutant;
@@ -37,8 +38,10 @@ use tokio::time::Instant;
 use crate::observe::metrics::METRICS;
 
 use super::batch::UnfinishedBatches;
+use super::listeners::Listening;
 use super::matcher::{Form, Matcher, Seat};
 use super::queue::{Item, Queue};
+use super::request::Origin;
 use super::slab::{Key, Slab};
 use super::slice::Slice;
 use super::store::View;
@@ -62,6 +65,8 @@ pub(super) struct Table {
     dispatched: i64,
     /// Streams whose progress requests wait for the dispatcher, by the revision that they need.
     progress_requests: BTreeMap<i64, Vec<Key>>,
+    /// Likewise, watchers that report their progress after a read.
+    prompts: BTreeSet<(i64, Key)>,
     /// Streams whose readers must be woken, because their queues have new responses.
     to_wake: Vec<Key>,
     slow: usize,
@@ -93,6 +98,7 @@ impl Table {
             unfinished: UnfinishedBatches::default(),
             dispatched,
             progress_requests: BTreeMap::new(),
+            prompts: BTreeSet::new(),
             to_wake: Vec::new(),
             slow: 0,
             reported: Counts::default(),
@@ -154,7 +160,13 @@ impl Table {
     /// Creates a watch or refuses it. True if the watch has to catch up.
     ///
     /// The watch begins at the store's revision `asked_at`, unless later changes are dispatched already.
-    pub(super) fn create(&mut self, stream: Key, create: Create, asked_at: i64) -> bool {
+    pub(super) fn create(
+        &mut self,
+        stream: Key,
+        origin: &Arc<Origin>,
+        create: Create,
+        asked_at: i64,
+    ) -> bool {
         let now = asked_at.max(self.dispatched);
         let Some(open) = self.streams.get_mut(stream) else { return false };
         let empty = match &create.range {
@@ -188,6 +200,7 @@ impl Table {
             form: Form { no_put: create.no_put, no_delete: create.no_delete, prev_kv: create.prev_kv },
             fragment: create.fragment,
             quiet: true,
+            listening: None,
             next: if start == 0 { now + 1 } else { start },
             floor: start.max(now),
             counted: false,
@@ -201,6 +214,8 @@ impl Table {
         self.slow += 1;
         if create.progress_notify {
             open.notified.push(key);
+            let watcher = self.watchers.get_mut(key).expect("inserted above");
+            watcher.listening = Some(Listening::new(origin, key, &watcher.range, next - 1));
         }
         if synced {
             self.sync(key, next, floor);
@@ -219,37 +234,6 @@ impl Table {
             open.queue.push(Item::Canceled { id, revision: now });
         }
         self.update_metrics();
-    }
-
-    /// Reports the progress of all watches of a stream together. There is no response unless all of them are synced and
-    /// started.
-    pub(super) fn ask_progress(&mut self, stream: Key, now: i64) {
-        let Some(open) = self.streams.get_mut(stream) else { return };
-        let started = open.floors.last_key_value().is_none_or(|(floor, _)| *floor <= now);
-        if open.ids.is_empty() || open.unsynced > 0 || !started {
-            return;
-        }
-        if open.progress_requests.is_none() {
-            self.progress_requests.entry(now).or_default().push(stream);
-        }
-        let times = open.progress_requests.map_or(0, |(times, _)| times) + 1;
-        open.progress_requests = Some((times, now));
-        self.answer_progress();
-    }
-
-    /// Reports the progress of each watch with `progress_notify` that had no events since the last tick.
-    pub(super) fn tick(&mut self, stream: Key) {
-        let Self { watchers, streams, dispatched, .. } = self;
-        let Some(open) = streams.get_mut(stream) else { return };
-        open.notified.retain(|key| {
-            let Some(watcher) = watchers.get_mut(*key) else { return false };
-            let synced = matches!(watcher.state, State::Synced(_));
-            if watcher.quiet && synced && watcher.floor <= *dispatched && open.queue.has_space() {
-                open.queue.push(Item::Progress { id: watcher.id, revision: *dispatched });
-            }
-            watcher.quiet = true;
-            true
-        });
     }
 
     fn remove(&mut self, stream: Key, id: i64) -> bool {
@@ -401,40 +385,6 @@ impl Table {
         {
             open.to_be_woken = true;
             self.to_wake.push(stream);
-        }
-    }
-
-    /// Answers the progress requests whose revisions are dispatched now.
-    fn answer_progress(&mut self) {
-        while let Some(first) = self.progress_requests.first_entry()
-            && *first.key() <= self.dispatched
-        {
-            let streams = first.remove();
-            self.answer_progress_of(streams);
-        }
-    }
-
-    fn answer_progress_of(&mut self, streams: Vec<Key>) {
-        for stream in streams {
-            let Some(open) = self.streams.get_mut(stream) else { continue };
-            let Some((times, revision)) = open.progress_requests else { continue };
-            if revision > self.dispatched {
-                // The stream has asked again.
-                self.progress_requests.entry(revision).or_default().push(stream);
-                continue;
-            }
-            open.progress_requests = None;
-            while let Some(floor) = open.floors.first_entry().filter(|floor| *floor.key() <= self.dispatched)
-            {
-                floor.remove();
-            }
-            if open.ids.is_empty() || open.unsynced > 0 || !open.floors.is_empty() {
-                continue;
-            }
-            for _ in 0..times {
-                open.queue.push(Item::Progress { id: NO_WATCH, revision: self.dispatched });
-            }
-            self.wake_later(stream);
         }
     }
 }

@@ -2,6 +2,7 @@
 //! history.
 
 mod cost;
+mod prompts;
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -31,6 +32,7 @@ struct Watched {
 /// A client of one stream.
 struct Client {
     stream: Stream,
+    listeners: Arc<Listeners>,
     /// Create requests without a response.
     creates: VecDeque<Create>,
     watches: HashMap<i64, Watched>,
@@ -42,11 +44,19 @@ struct Client {
 impl Client {
     fn new(hub: &Arc<Shared>) -> Self {
         hub.inbox.open();
-        Self::from_stream(Stream::new(hub.clone()))
+        let listeners = Arc::<Listeners>::default();
+        Self { listeners: listeners.clone(), ..Self::from_stream(Stream::new(hub.clone(), listeners)) }
     }
 
     fn from_stream(stream: Stream) -> Self {
-        Self { stream, creates: Default::default(), watches: HashMap::new(), ended: Vec::new(), progress: 0 }
+        Self {
+            stream,
+            listeners: Arc::default(),
+            creates: Default::default(),
+            watches: HashMap::new(),
+            ended: Vec::new(),
+            progress: 0,
+        }
     }
 
     fn create(&mut self, create: Create) {
@@ -286,6 +296,7 @@ fn random_history(seed: u64, steps: usize) {
             75..77 if !clients.is_empty() => clients[one].stream.cancel(rng.random_range(-1..8)),
             77..80 if !clients.is_empty() => clients[one].stream.ask_progress(),
             80..82 if !clients.is_empty() => clients[one].stream.tick(),
+            83..87 if !clients.is_empty() => shared.prompt(&clients[one].listeners, &key(&mut rng), now),
             82 if rng.random_bool(0.5) => {
                 // The store is replaced by a newer one with the same history. The hub learns of it a little later.
                 for _ in 0..rng.random_range(0..40) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use state::KeyRange;
 
+use super::listeners::Listening;
 use super::matcher::{Form, Seat};
 use super::queue::Queue;
 use super::slab::Key;
@@ -40,6 +41,8 @@ pub(super) struct Watcher {
     pub(super) fragment: bool,
     /// No events were queued since the last tick.
     pub(super) quiet: bool,
+    /// Set if the watch has `progress_notify`.
+    pub(super) listening: Option<Box<Listening>>,
     /// All changes below this revision were queued. If the watcher is synced, also all changes up to
     /// `Table::dispatched`.
     pub(super) next: i64,
@@ -48,6 +51,15 @@ pub(super) struct Watcher {
     /// `Stream::floors` contains the floor of this watcher.
     pub(super) counted: bool,
     pub(super) state: State,
+}
+
+impl Watcher {
+    /// Records that an event or a progress response with this revision is queued.
+    pub(super) fn mark_told(&mut self, revision: i64) {
+        if let Some(listening) = &mut self.listening {
+            listening.told = revision;
+        }
+    }
 }
 
 /// Which part of the program moves a watcher's position.

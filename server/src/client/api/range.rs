@@ -48,6 +48,9 @@ pub async fn view_for(node: &Node, query: &Query, serializable: bool) -> Result<
 /// Reads a range, and returns the response.
 pub async fn answer(node: &Node, mut query: Query, serializable: bool) -> Answer {
     let view = view_for(node, &query, serializable).await?;
+    if !serializable && query.revision <= 0 {
+        node.hub().prompt(&node.connection().listeners, query.range.start(), view.revision());
+    }
     let header = node.header(mutate(&mut query, serializable, view.revision()));
     let short = is_short(&view, &query)?;
     let estimate = if short {

@@ -90,7 +90,7 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             requests: Some(Box::pin(requests)),
-            stream: hub.open(),
+            stream: hub.open_among(Arc::clone(&connection.listeners)),
             unsent: connection.book_response(0),
             connection,
             memory: Memory::default(),

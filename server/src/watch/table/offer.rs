@@ -249,6 +249,7 @@ impl Table {
             }
             watcher.quiet = false;
             watcher.next = last + 1;
+            watcher.mark_told(last);
             offer.events += u64::from(count);
             if !more {
                 break true;

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use crate::client::api::interceptor::failed_to_receive;
 use crate::client::api::{Draft, Messages, Method, decode};
 use crate::node::{Failure, Invalid, Node, Permit};
-use crate::watch::{Create, Item};
+use crate::watch::{Create, Item, Listeners};
 
 /// A request after its checks.
 #[derive(Default)]
@@ -104,7 +104,8 @@ async fn authorize_and_book(node: &Node, create: &pb::WatchCreateRequest) -> Res
     if node.auth_enabled() {
         node.check_read(&range(create)).await?;
     }
-    Ok(node.connection().take_for_watch(create.key.len() + create.range_end.len())?)
+    let listener = if create.progress_notify { Listeners::ENTRY_BYTES } else { 0 };
+    Ok(node.connection().take_for_watch(create.key.len() + create.range_end.len() + listener)?)
 }
 
 /// Converts a create request. Keys are copied, because they live longer than the buffer with the request.

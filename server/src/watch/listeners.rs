@@ -1,0 +1,75 @@
+//! The watches with `progress_notify` of one connection. A read on that connection makes them report their progress.
+//!
+//! For a consistent read, kube-apiserver reads the revision, and waits until its watch has reached it. By itself, it asks the
+//! watch only every 100 ms.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use state::KeyRange;
+
+use super::index::{Index, Slot};
+use super::request::Origin;
+use super::slab::Key;
+
+/// A read concerns at most this many watches, so that it stays cheap. The others report when they are asked.
+const PROMPTED_MAX: usize = 16;
+
+/// These watches by their ranges, each with its stream.
+pub struct Listeners(Mutex<Index<BTreeMap<Key, Arc<Origin>>>>);
+
+/// Keeps a watcher among the [`Listeners`].
+pub(super) struct Listening {
+    listeners: Arc<Listeners>,
+    slot: Slot,
+    watcher: Key,
+    /// The client knows that it has all events up to this revision.
+    pub(super) told: i64,
+    /// The latest revision that a read waits for.
+    pub(super) awaited: Option<i64>,
+}
+
+impl Default for Listeners {
+    fn default() -> Self {
+        Self(Mutex::new(Index::new()))
+    }
+}
+
+impl Listeners {
+    /// The memory for one watch.
+    pub const ENTRY_BYTES: usize = 384;
+
+    /// The watches of a key, and those of the folder with its name: kube-apiserver reads `/registry/pods` and watches
+    /// `/registry/pods/`.
+    pub(super) fn of(&self, key: &[u8]) -> Vec<(Key, Arc<Origin>)> {
+        let (index, mut slots) = (self.0.lock(), Vec::new());
+        if index.any().is_some() {
+            index.find_containing(key, PROMPTED_MAX, &mut slots);
+            index.find_containing(&[key, b"/"].concat(), PROMPTED_MAX, &mut slots);
+            slots.sort_unstable();
+            slots.dedup();
+        }
+        let watchers = slots.into_iter().flat_map(|slot| index.get(slot)).take(PROMPTED_MAX);
+        watchers.map(|(watcher, origin)| (*watcher, Arc::clone(origin))).collect()
+    }
+}
+
+impl Listening {
+    pub(super) fn new(origin: &Arc<Origin>, watcher: Key, range: &KeyRange, told: i64) -> Box<Self> {
+        let mut index = origin.listeners.0.lock();
+        let slot = index.entry(range);
+        index.get_mut(slot).insert(watcher, Arc::clone(origin));
+        Box::new(Self { listeners: Arc::clone(&origin.listeners), slot, watcher, told, awaited: None })
+    }
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        let mut index = self.listeners.0.lock();
+        index.get_mut(self.slot).remove(&self.watcher);
+        if index.get(self.slot).is_empty() {
+            index.remove(self.slot);
+        }
+    }
+}
