@@ -4,14 +4,16 @@ use std::future::Future;
 use std::pin::Pin;
 
 use datadir::{Founding, Identity, Member as PeerMember};
+use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use proto::etcdserverpb as pb;
+use proto::peer::Method;
 use snapshot::directory::Position;
 use tonic::body::Body;
 
 use crate::net::http::plain_error;
-use crate::node::{Node, calls};
+use crate::node::{Credentials, Needs, Node, calls};
 use crate::raft::etcd::Etcd;
 use crate::raft::peer::http::{Cluster, EtcdRoutes};
 
@@ -45,7 +47,17 @@ impl EtcdRoutes for PeerView {
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
         match self.node.raft().etcd().cloned() {
             Some(etcd) => {
-                Box::pin(etcd.answer(request, |method, body| calls::answer(&self.node, method, body)))
+                let token = request.headers().get(AUTHORIZATION).cloned();
+                Box::pin(etcd.answer(request, move |method, body| async move {
+                    // As in etcd, the leader checks the client's token again.
+                    if method == Method::MemberPromote {
+                        self.node
+                            .for_client(Credentials { token, ..Credentials::default() })
+                            .check(Needs::Root)
+                            .await?;
+                    }
+                    calls::answer(&self.node, method, body).await
+                }))
             }
             None => Box::pin(async {
                 plain_error(StatusCode::NOT_FOUND, "the adoption is finished").map(Body::new)

@@ -256,3 +256,27 @@ async fn members_with_different_election_timeouts_raise_no_alarm() -> Result<()>
     ensure!(ctl(&cluster[leader], "alarm list")?.is_empty());
     cluster.finish().await
 }
+
+/// Our leader promoted a learner for any caller on the peer port. etcd wants the token of root there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_on_the_peer_port_needs_root() -> Result<()> {
+    let Some(shape) = etcds(2) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape.arg("--bcrypt-cost=4")).await?;
+    swap(&mut cluster[0]).await?;
+    move_leader(&mut cluster, 0).await?;
+    ctl(&cluster[0], "user add root:secret")?;
+    ctl(&cluster[0], "auth enable")?;
+    let (status, _, body) = http(cluster[0].peer_port(), "POST", "/members/promote/7")?;
+    ensure!(status == 500 && body.contains("user name is empty"), "{status}: {body}");
+    for via in 0..2 {
+        let root = cluster.client(via).log_in("root", "secret").await?;
+        let promoted = cluster
+            .client(via)
+            .cluster
+            .member_promote(root.request(pb::MemberPromoteRequest { id: 7 }))
+            .await;
+        assert_eq!(promoted.unwrap_err().message(), "etcdserver: member not found");
+    }
+    cluster.hide_logs();
+    Ok(())
+}
