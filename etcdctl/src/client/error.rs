@@ -80,6 +80,9 @@ pub fn advice(refusal: &str) -> &'static str {
         "etcdserver: rpc not supported for learner" => {
             "this member is a learner: use the endpoint of a voting member; there, `etcdctl doctor` says whether to promote the learner; a learner of Quorate serves all calls with --serve-as-learner"
         }
+        "etcdserver: too many learner members in cluster" => {
+            "promote or remove a learner, or restart the voters with a higher --max-learners"
+        }
         _ => "",
     }
 }

@@ -62,8 +62,14 @@ impl Node {
             requests_waiting: waiting as u64,
             longest_wait_nanos: nanos(longest_wait),
             peer_port: peer_port.into(),
+            serves_as_learner: self.settings().serves_as_learner,
             following: self.raft().etcd().map(|etcd| insight::Following {
                 release: etcd.release().map(|release| release.to_string()).unwrap_or_default(),
+                outdated: etcd
+                    .release()
+                    .and_then(|release| release.check_voting(self.auth_enabled()).err())
+                    .map(|error| error.to_string())
+                    .unwrap_or_default(),
                 is_sealed: etcd.is_sealed(),
                 ..INSIGHT.following.lock().clone()
             }),

@@ -265,10 +265,10 @@ async fn find_compaction(contacts: &mut [Contact], until: Instant) {
     }
 }
 
-/// Adds the hashes of all voters up to the same revision. Returns the reason if they cannot be compared.
+/// Adds the hashes of all voters and replicas up to the same revision. Returns the reason if they cannot be compared.
 async fn hash(contacts: &mut [Contact], until: Instant) -> Option<String> {
-    let voters = || contacts.iter().filter(|contact| !contact.member.is_learner);
-    let statuses: Vec<_> = voters().filter_map(|contact| contact.member.status.as_ref().ok()).collect();
+    let asked = || contacts.iter().filter(|contact| contact.member.gives_hashes());
+    let statuses: Vec<_> = asked().filter_map(|contact| contact.member.status.as_ref().ok()).collect();
     let revision = statuses.iter().filter_map(|status| status.header).map(|header| header.revision).min()?;
     if statuses.len() < 2 {
         return None;
@@ -283,7 +283,7 @@ async fn hash(contacts: &mut [Contact], until: Instant) -> Option<String> {
     }
     let hash = |member: &Member, client: Client| {
         let request = pb::HashKvRequest { revision };
-        (!member.is_learner).then_some(async move { client.hash_kv_once(Some(until), request).await })
+        member.gives_hashes().then_some(async move { client.hash_kv_once(Some(until), request).await })
     };
     for (index, hash) in call_all(contacts, hash).await {
         let contact = &mut contacts[index];

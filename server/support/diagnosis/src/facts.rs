@@ -93,6 +93,8 @@ pub struct Member {
     pub waiting_requests: Option<(u64, f64)>,
     /// Whether clients can bypass the authentication through its peer port.
     pub peer_port: insight::PeerPort,
+    /// True if it has `--serve-as-learner`.
+    pub serves_as_learner: bool,
     /// Its report, if it runs Quorate as a learner of an etcd cluster.
     pub following: Option<insight::Following>,
 }
@@ -179,6 +181,11 @@ pub struct Hash {
 }
 
 impl Member {
+    /// True for voters and replicas. Other learners refuse the call, or compare their data with etcd's by themselves.
+    pub fn gives_hashes(&self) -> bool {
+        !self.is_learner || self.serves_as_learner && self.following.is_none()
+    }
+
     /// A member with its entry in the list of members and its status. All other facts are unknown.
     pub fn new(member: &pb::Member, status: Result<pb::StatusResponse, String>) -> Self {
         Self {
@@ -186,6 +193,7 @@ impl Member {
             name: member.name.clone(),
             endpoint: member.client_ur_ls.first().cloned().unwrap_or_default(),
             peer_urls: member.peer_ur_ls.clone(),
+            serves_as_learner: false,
             is_listed: true,
             is_learner: member.is_learner,
             status,
@@ -276,6 +284,7 @@ impl Member {
         let flags =
             Flags { heartbeat_ms: health.heartbeat_interval_ms, election_ms: health.election_timeout_ms };
         self.flags = (counts && flags.election_ms > 0).then_some(flags);
+        self.serves_as_learner = health.serves_as_learner;
         self.certificates = health.certificates.iter().map(Certificate::from).collect();
         let since_snapshot = now - health.snapshot_unix_seconds as f64;
         self.seconds_without_snapshot = Some(since_snapshot.clamp(0.0, running));

@@ -48,7 +48,8 @@ fn stage(cluster: &Cluster) -> Option<Finding> {
             Finding::note("adoption", fact, back)
         }
         None => {
-            Finding::note("adoption", fact, &format!("{back} The last step closes this way.")).run([FINISH])
+            Finding::note("adoption", fact, &format!("{back} Or finish the move, which closes this way."))
+                .run([FINISH])
         }
         Some(_) if others.iter().any(|member| member.status.is_err()) => {
             Finding::note("adoption", fact, "Replace no further member until all answer.")
@@ -72,6 +73,10 @@ fn describe(member: &Member, following: &Following, now: i64) -> Finding {
         let advice = "Replace no further member. Compare the hashes, remove the members in the minority, and add new ones.";
         return Finding::fault("following", format!("{label} reports: {difference}"), advice)
             .run(["etcdctl endpoint hashkv --cluster"]);
+    }
+    if !member.is_learner && !following.outdated.is_empty() {
+        let advice = "The members can come to differ. Upgrade etcd, or remove this member.";
+        return Finding::fault("following", format!("{label} votes, but {}", following.outdated), advice);
     }
     let (data, when) = match same_revision {
         0 => (

@@ -36,6 +36,10 @@ fn without_vote(member: &Member) -> Option<Finding> {
         lag => format!(", and still lacks {}", count(lag, "log entry", "log entries")),
     };
     if member.is_learner || status.is_learner {
+        if member.serves_as_learner {
+            let advice = "It serves clients, and does not count for the majority.";
+            return Some(Finding::note("vote", format!("{label} is a replica{missing}"), advice).of(member));
+        }
         let fact = format!("{label} has no vote, because it was added as a learner{missing}");
         return Some(match member.lag > LAG_MIN {
             true => {
@@ -43,7 +47,7 @@ fn without_vote(member: &Member) -> Option<Finding> {
             }
             false => {
                 let promote = format!("etcdctl member promote {:x}", member.id);
-                let advice = "It is up to date. Give it a vote, unless you want to keep it as a learner.";
+                let advice = "It is up to date. Give it a vote, unless you want to keep it as a learner. With --serve-as-learner, it becomes a replica.";
                 Finding::warning("vote", fact, advice).of(member).run([&promote]).see(NEW_MEMBER)
             }
         });
@@ -54,7 +58,9 @@ fn without_vote(member: &Member) -> Option<Finding> {
 }
 
 fn lag(member: &Member) -> Option<Finding> {
-    let learner = member.following.is_none() && (member.is_learner || member.has_vote == Some(false));
+    let learner = member.following.is_none()
+        && !member.serves_as_learner
+        && (member.is_learner || member.has_vote == Some(false));
     let fact = format!(
         "{} lags behind: it has not applied {} that others had a second ago",
         member.label(),

@@ -151,6 +151,16 @@ fn each_trouble_has_its_finding() {
         ),
         (
             |c| {
+                let learner = Member { is_learner: true, id: 4, name: "n4".into(), ..c.members[2].clone() };
+                c.members.push(Member { serves_as_learner: true, ..learner });
+            },
+            Note,
+            "vote",
+            "n4",
+            "n4 is a replica",
+        ),
+        (
+            |c| {
                 c.members[2].has_vote = Some(false);
                 c.members[2].lag = 1;
             },
@@ -430,4 +440,19 @@ fn quantiles_are_interpolated() {
     assert_eq!(quantile(&[2, 0, 0, 0], 0.5), Some(0.5));
     assert_eq!(quantile(&[1, 0, 1, 0], 0.99), Some(2.0 + 2.0 * 0.98));
     assert_eq!(quantile(&[0, 0, 0, 5], 0.5), Some(4.0));
+}
+
+/// Only `--adopt` checked the release. A promotion, or users that came later, went unnoticed.
+#[test]
+fn a_vote_beside_an_outdated_etcd_is_a_fault() {
+    let mut cluster = healthy();
+    let outdated = "etcd 3.6.9 skips some rights in transactions".to_owned();
+    cluster.members[0].following = Some(proto::insight::Following { outdated, ..Default::default() });
+    for is_learner in [false, true] {
+        cluster.members[0].is_learner = is_learner;
+        assert_eq!(
+            format!("{:?}", crate::following::check(&cluster)).contains("n1 votes, but etcd 3.6.9"),
+            !is_learner
+        );
+    }
 }
