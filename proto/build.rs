@@ -31,7 +31,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, folders)?;
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("schema.rs"), schema(&pool)?)?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .codec_path("crate::codec::Reserving")
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

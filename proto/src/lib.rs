@@ -7,6 +7,7 @@
 #![allow(missing_docs, reason = "generated from the schema, which describes each message")]
 #![allow(clippy::all, reason = "generated")]
 
+pub mod codec;
 pub mod schema;
 
 /// Records and events of the revisioned key space.

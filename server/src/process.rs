@@ -90,6 +90,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         name = %config.flags.name,
         data_dir = %config.data_dir.display(),
         snapshot_catchup_entries = config.flags.snapshot_catchup_entries,
+        leadership = %config.flags.leadership,
         v2_deprecation = "write-only",
         "starting an etcd server"
     );

@@ -42,6 +42,7 @@ mod membership;
 mod network;
 pub mod peer;
 mod peers;
+mod preference;
 mod probes;
 mod pulses;
 mod reads;
@@ -67,6 +68,7 @@ use std::future::Future;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,6 +92,7 @@ use status::Shared;
 
 pub use divergence::Divergence;
 pub use peers::{CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
+pub use preference::Preference;
 pub use pulses::pulses;
 pub use status::Status;
 pub use timeouts::Timeouts;
@@ -118,6 +121,8 @@ pub struct RaftConfig {
     pub pre_vote: bool,
     /// Whether a member may start its first election before a whole election timeout has passed.
     pub advance_first_election: bool,
+    /// The value of `--leadership`.
+    pub preference: Preference,
     /// Opens the connections to peers.
     pub dialer: Dialer,
     /// For a member without a log that joins a running cluster: the ids and peer URLs of the cluster's members.
@@ -195,6 +200,9 @@ pub struct Raft {
 /// The parts that the tasks of consensus share.
 #[derive(Clone)]
 struct Context {
+    configured_preference: Preference,
+    /// True if this member has begun a transfer, and has not been elected since.
+    has_given_way: Arc<AtomicBool>,
     core: Core,
     log: raftlog::Log,
     peers: Peers,

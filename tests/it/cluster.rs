@@ -14,6 +14,8 @@ mod membership;
 mod metrics;
 mod partition;
 mod peers;
+mod preference;
+mod replicas;
 mod rolling;
 mod slow_links;
 mod watcher;

@@ -3,6 +3,7 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use server::config::value::Leadership;
 
 use crate::host::Slowness;
 use crate::mutant::Mutant;
@@ -59,6 +60,8 @@ pub struct Plan {
     pub lease_checkpoint: bool,
     /// Whether members ask for votes with a pre-vote first.
     pub pre_vote: bool,
+    /// The values of `--leadership`. The members take them in turn.
+    pub leadership: [Leadership; 3],
 }
 
 /// A kind of fault.
@@ -194,6 +197,12 @@ impl Plan {
             snapshot_count: random.random_range(10..200),
             lease_checkpoint: random.random_bool(0.3),
             pre_vote: random.random_bool(0.8),
+            leadership: match random.random_bool(0.2) {
+                true => [(); 3].map(|()| {
+                    [Leadership::Preferred, Leadership::Normal, Leadership::Never][random.random_range(0..3)]
+                }),
+                false => [Leadership::Normal; 3],
+            },
         }
     }
 

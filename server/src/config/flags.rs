@@ -178,6 +178,9 @@ flags! {
         auto_membership: bool = "false",
         /// Serves all calls of clients also while this member is a learner.
         serve_as_learner: bool = "false",
+        /// preferred, normal or never. A preferred member takes over from a leader that is not preferred. With never, a
+        /// member leads only while no other one can.
+        leadership: super::value::Leadership = "normal",
         /// Token that distinguishes clusters with the same URLs.
         initial_cluster_token: String = "etcd-cluster",
         /// Client URLs at which clients reach this member.

@@ -4,7 +4,7 @@ use super::flags::{ALIASES, Alias, FLAGS, Flag, IGNORED, find};
 use super::gates::Gate;
 
 /// The flags that etcd lacks. An integration test compares their section of the page with etcd's help.
-const OWN: [&str; 18] = [
+const OWN: [&str; 19] = [
     "adopt",
     "adopt-reversibly",
     "archive",
@@ -18,6 +18,7 @@ const OWN: [&str; 18] = [
     "data-check-rate",
     "db-marker",
     "enable-ui",
+    "leadership",
     "long-write-rate",
     "memory-budget",
     "prefix-quotas",

@@ -340,6 +340,18 @@ choice! {
 }
 
 choice! {
+    /// A member's part in the choice of the leader.
+    Leadership, invalid_value, {
+        /// It takes over from a leader that is not preferred.
+        Preferred = "preferred",
+        /// It leads when it is elected.
+        Normal = "normal",
+        /// It leads only until another member can.
+        Never = "never",
+    }
+}
+
+choice! {
     /// The action when discovery fails.
     DiscoveryFallback, invalid_value, {
         /// End the process.

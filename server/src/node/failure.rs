@@ -135,6 +135,9 @@ pub enum Reconfiguration {
     /// The member cannot lead: it does not exist, or is a learner.
     #[error("bad leader transferee")]
     BadTransferee,
+    /// The member has `--leadership=never`.
+    #[error("the transferee never leads")]
+    NeverLeads,
     /// It is not known yet whether the other member leads.
     #[error("request timed out, leader transfer took too long")]
     TransferTimedOut,

@@ -74,6 +74,7 @@ impl TestMember {
             force_new_cluster: false,
             pre_vote: true,
             advance_first_election: true,
+            preference: Default::default(),
             dialer: crate::raft::peer::dial::Dialer::default(),
             known_peers: Vec::new(),
             receive_dir: dir.path().join("receive"),

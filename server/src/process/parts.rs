@@ -95,6 +95,7 @@ pub(super) fn start_node(
             cluster_id: founding.identity.cluster_id,
             force_new_cluster: flags.force_new_cluster,
             pre_vote: flags.pre_vote,
+            preference: flags.leadership.into(),
             advance_first_election: flags.initial_election_tick_advance,
             dialer: dialer.clone(),
             known_peers: founding.peers.iter().map(|peer| (peer.id, peer.peer_urls.clone())).collect(),

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use openraft::EntryPayload;
 use prost::Message;
 use raftformat::{BLANK, COMMAND, FORWARDED, MEMBERSHIP, MembershipRecord, ORIGIN_LEN, VoteRecord};
 
-use super::types::{Command, Membership, OpenraftEntry, OpenraftNode, Origin, Vote, new_log_id};
+use super::types::{Command, Membership, OpenraftEntry, OpenraftNode, Vote, new_log_id};
 
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     let leader = vote.leader_id();
@@ -45,13 +45,8 @@ pub(crate) fn encode_entry(entry: OpenraftEntry) -> raftlog::Entry {
     let log_id = raftlog::LogId { term: entry.log_id.leader_id.term, index: entry.log_id.index };
     let (tag, payload) = match entry.payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
-        EntryPayload::Normal(Command { origin: None, bytes }) => (COMMAND, bytes),
-        EntryPayload::Normal(Command { origin: Some(origin), bytes }) => {
-            let mut payload = BytesMut::with_capacity(ORIGIN_LEN + bytes.len());
-            payload.put_u64(origin.member_id);
-            payload.put_u64(origin.number);
-            payload.put_slice(&bytes);
-            (FORWARDED, payload.freeze())
+        EntryPayload::Normal(Command { is_forwarded, payload }) => {
+            (if is_forwarded { FORWARDED } else { COMMAND }, payload)
         }
         EntryPayload::Membership(membership) => (MEMBERSHIP, encode_membership(&membership)),
     };
@@ -61,11 +56,9 @@ pub(crate) fn encode_entry(entry: OpenraftEntry) -> raftlog::Entry {
 pub(crate) fn decode_entry(entry: raftlog::Entry) -> io::Result<OpenraftEntry> {
     let payload = match entry.tag {
         BLANK => EntryPayload::Blank,
-        COMMAND => EntryPayload::Normal(Command { origin: None, bytes: entry.payload }),
+        COMMAND => EntryPayload::Normal(Command::new(None, entry.payload)),
         FORWARDED if entry.payload.len() >= ORIGIN_LEN => {
-            let mut bytes = entry.payload;
-            let origin = Origin { member_id: bytes.get_u64(), number: bytes.get_u64() };
-            EntryPayload::Normal(Command { origin: Some(origin), bytes })
+            EntryPayload::Normal(Command { is_forwarded: true, payload: entry.payload })
         }
         MEMBERSHIP => EntryPayload::Membership(decode_membership(&entry.payload)?),
         tag => return Err(invalid("entry", &format!("unknown kind {tag}, written by a newer version"))),
@@ -78,7 +71,7 @@ pub(crate) fn state_entry(entry: OpenraftEntry) -> state::Entry {
     let log_id = super::types::state_log_id(&entry.log_id);
     let body = match entry.payload {
         EntryPayload::Blank => state::EntryBody::Blank,
-        EntryPayload::Normal(command) => state::EntryBody::Command(command.bytes),
+        EntryPayload::Normal(command) => state::EntryBody::Command(command.into_bytes()),
         EntryPayload::Membership(membership) => {
             state::EntryBody::Membership { opaque: encode_membership(&membership), nodes: nodes(&membership) }
         }
@@ -105,6 +98,7 @@ fn invalid(what: &str, detail: &dyn std::fmt::Display) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::types::Origin;
 
     #[test]
     fn votes_and_memberships_read_back() {
@@ -127,7 +121,9 @@ mod tests {
     #[test]
     fn commands_keep_their_origin() {
         for origin in [None, Some(Origin { member_id: u64::MAX, number: 1 })] {
-            let payload = EntryPayload::Normal(Command { origin, bytes: Bytes::from_static(b"put") });
+            let command = Command::new(origin, "put".into());
+            assert_eq!((command.origin(), command.clone().into_bytes()), (origin, "put".into()));
+            let payload = EntryPayload::Normal(command);
             let entry = OpenraftEntry { log_id: new_log_id(3, 4), payload };
             assert_eq!(decode_entry(encode_entry(entry.clone())).expect("an entry"), entry);
         }

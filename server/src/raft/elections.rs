@@ -5,6 +5,8 @@
 //!
 //! The voters take turns, a measured time apart. So the first one usually wins, and the votes are rarely split.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use super::log_store::last_log_id;
 use super::start::Member;
 use super::timeouts::Timeouts;
 use super::types::Vote;
-use super::{Context, Inner};
+use super::{Context, Preference};
 
 /// No member has this id.
 pub(super) const NOBODY: u64 = 0;
@@ -57,12 +59,20 @@ impl Member {
         let (mut vote, mut heard) = (self.status.vote(), self.status.last_contact());
         let (mut silence, mut failures, mut chance) = (Duration::ZERO, 0, random());
         loop {
-            let turn =
-                || Turn { rank: self.rank(raft, &vote), failures, voting: context.voting_time(), chance };
+            let turn = || Turn {
+                rank: rank(self.config.member_id, raft.voter_ids().collect(), &context.preferences(), &vote),
+                failures,
+                voting: context.voting_time(),
+                chance,
+            };
             let impatient = mutants::simulated(Simulated::ImpatientCandidate) && !vote.is_committed();
             let patience = match silence < timeouts.election {
                 _ if impatient => timeouts.election.mul_f64(0.4 + chance / 10.0),
                 true => timeouts.election,
+                // The others get a second attempt.
+                false if context.preference() == Preference::NEVER => {
+                    turn().patience(timeouts) + timeouts.silence()
+                }
                 false => turn().patience(timeouts),
             };
             if silence >= patience {
@@ -125,17 +135,18 @@ impl Member {
             tracing::debug!("consensus has ended before an election");
         }
     }
+}
 
-    /// The number of voters whose turn comes before this member's. A lost leader comes last. Without a leader, the order
-    /// changes with each term.
-    fn rank(&self, raft: &Inner, vote: &Vote) -> u32 {
-        let voters: Vec<u64> = raft.voter_ids().collect();
-        let below = |id: u64| voters.iter().filter(|voter| **voter < id).count() as u64;
-        let count = voters.len().max(1) as u64;
-        let leader = vote.leader_id();
-        let first = if vote.is_committed() { below(leader.voted_for.saturating_add(1)) } else { leader.term };
-        ((below(self.config.member_id) + count - first % count) % count) as u32
-    }
+/// The number of voters whose turn comes before that of `me`. A higher preference comes first, and a lost leader last. Without
+/// a leader, the order of equals changes with each term.
+fn rank(me: u64, mut voters: Vec<u64>, preferences: &BTreeMap<u64, Preference>, vote: &Vote) -> u32 {
+    let (leader, count) = (vote.leader_id(), voters.len().max(1) as u64);
+    let lost = vote.is_committed().then_some(leader.voted_for);
+    voters.sort_unstable();
+    let first = lost.map_or(leader.term, |lost| voters.partition_point(|id| *id <= lost) as u64);
+    voters.rotate_left((first % count) as usize);
+    voters.sort_by_key(|id| (Some(*id) == lost, Reverse(preferences.get(id).copied().unwrap_or_default())));
+    voters.iter().take_while(|id| **id != me).count() as u32
 }
 
 impl Context {
@@ -180,6 +191,18 @@ mod tests {
                 assert!(gap > voting * 3 / 4, "{voting:?}, {failures} failures: {gap:?}");
             }
         }
+    }
+
+    #[test]
+    fn voters_take_turns_by_their_preferences() {
+        let ranks = |vote: Vote, preferences: [i32; 3]| {
+            let preferences = (1..).zip(preferences.map(Preference)).collect();
+            [1, 2, 3].map(|me| rank(me, vec![1, 2, 3], &preferences, &vote))
+        };
+        assert_eq!(ranks(Vote::new_committed(7, 2), [0, 0, 0]), [1, 2, 0]);
+        assert_eq!(ranks(Vote::new_committed(7, 2), [0, 1, -1]), [0, 2, 1]);
+        assert_eq!(ranks(Vote::new(7, 2), [0, 0, 0]), [2, 0, 1]);
+        assert_eq!(ranks(Vote::new(7, 2), [1, -1, 0]), [0, 2, 1]);
     }
 
     #[test]

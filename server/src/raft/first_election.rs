@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::Context;
 use super::peers::Peers;
 use super::start::Member;
 use super::timeouts::Timeouts;
+use super::{Context, Preference};
 
 /// With this many active peers, the member would hear from an existing leader.
 const PEERS_ENOUGH: usize = 2;
@@ -25,7 +25,7 @@ impl Member {
         let election_timeout_ms = election.as_millis() as u64;
         if self.is_alone(&context.core()).await {
             self.elect_when_due(context).await
-        } else if self.config.advance_first_election {
+        } else if self.config.advance_first_election && context.preference() != Preference::NEVER {
             tracing::info!(election_timeout_ms, "starting initial election tick advance");
             tokio::join!(self.elect_early(context), self.elect_when_due(context)).1
         } else {

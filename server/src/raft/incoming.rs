@@ -131,9 +131,15 @@ impl Raft {
 
     /// Another member checks whether this one runs.
     pub fn on_probe(&self) -> pb::ProbeResponse {
-        let log_write_micros =
-            u32::try_from(self.shared.context.status.log_write_time().as_micros()).unwrap_or(u32::MAX);
-        pb::ProbeResponse { log_version: state::LOG_VERSION, log_write_micros }
+        let context = &self.shared.context;
+        let log_write_micros = u32::try_from(context.status.log_write_time().as_micros()).unwrap_or(u32::MAX);
+        pb::ProbeResponse {
+            log_version: state::LOG_VERSION,
+            log_write_micros,
+            preference: context.preference().0,
+            is_unfit: context.is_unfit(),
+            peers_reached: context.peers.answers().len() as u32,
+        }
     }
 
     /// The leader hands over to this member or another one.

@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use mutants::Simulated;
 use openraft::async_runtime::WatchReceiver;
 use tokio::task::JoinHandle;
 
-use super::Context;
 use super::fitness::{Condition, Verdict, verdict};
 use super::probes::Probed;
 use super::types::{Membership, is_quorum};
+use super::{Context, Preference};
 
 /// The state of these decisions between two checks.
 #[derive(Default)]
@@ -22,6 +23,16 @@ pub(super) struct Leading {
     since: Option<(u64, Instant)>,
     /// The last transfer that these checks began.
     handing_over: Option<JoinHandle<()>>,
+    /// The last transfer for `--leadership`, until its heir leads.
+    attempt: Option<Attempt>,
+}
+
+#[derive(Clone, Copy)]
+struct Attempt {
+    heir: u64,
+    began: Instant,
+    /// The time until the next one.
+    pause: Duration,
 }
 
 impl Leading {
@@ -37,6 +48,7 @@ impl Leading {
             return leader.filter(|_| self.leads(context, term, membership));
         }
         self.since = None;
+        self.attempt.take_if(|attempt| leader == Some(attempt.heir));
         context.heartbeats.retain(|_| false);
         context.heartbeats.set_quiet(false);
         let hears = context.status.heard_from_leader_within(context.peers.timeouts().silence());
@@ -53,7 +65,10 @@ impl Leading {
         let Context { peers, heartbeats, .. } = context;
         let (me, silence) = (peers.member_id(), peers.timeouts().silence());
         self.since.take_if(|(led_in, _)| *led_in != term);
-        let (_, since) = *self.since.get_or_insert_with(|| (term, Instant::now()));
+        let (_, since) = *self.since.get_or_insert_with(|| {
+            context.has_given_way.store(false, Ordering::Relaxed);
+            (term, Instant::now())
+        });
         heartbeats.retain(|id| membership.get_node(&id).is_some());
         let accepted = heartbeats.accepted(term);
         let accepts = |id| id == me || accepted.get(&id).is_some_and(|sent| sent.elapsed() < silence);
@@ -78,12 +93,29 @@ impl Leading {
             Verdict::HandOver => Some("the disk of the raft log hangs, and those of a quorum work"),
             _ => imports.then_some("this member still imports etcd's database"),
         };
-        if let Some(reason) = reason
-            && self.handing_over.as_ref().is_none_or(JoinHandle::is_finished)
-        {
-            self.handing_over = Some(tokio::spawn(hand_over(context.clone(), reason)));
+        if self.handing_over.as_ref().is_none_or(JoinHandle::is_finished) {
+            let heir = match reason {
+                Some(_) => context.successor(),
+                None if has_quorum && !quiet => self.preferred_heir(context, since),
+                None => None,
+            };
+            let reason = reason.unwrap_or("--leadership prefers another member");
+            self.handing_over = heir.map(|heir| tokio::spawn(hand_over(context.clone(), heir, reason)));
         }
         has_quorum && !quiet
+    }
+
+    /// The member that should take over now from this one, which has led since that time. A transfer stops the writes until
+    /// it ends or fails, so the pause grows with each failure.
+    fn preferred_heir(&mut self, context: &Context, since: Instant) -> Option<u64> {
+        let steady = context.peers.timeouts().steady();
+        let wait = if context.preference() == Preference::NEVER { Duration::ZERO } else { steady };
+        let is_due =
+            since.elapsed() >= wait && self.attempt.is_none_or(|last| last.began.elapsed() >= last.pause);
+        let heir = is_due.then(|| context.preferred_heir(wait))??;
+        let pause = self.attempt.map_or(steady, |last| last.pause * 4).min(steady * 64);
+        self.attempt = Some(Attempt { heir, began: Instant::now(), pause });
+        Some(heir)
     }
 }
 
@@ -117,8 +149,7 @@ fn conditions(context: &Context, mut asked: BTreeMap<u64, Instant>) -> BTreeMap<
     answering.map(|(id, _)| (id, of_peer(id))).chain([(context.peers.member_id(), own)]).collect()
 }
 
-async fn hand_over(context: Context, reason: &str) {
-    let Some(heir) = context.successor() else { return };
+async fn hand_over(context: Context, heir: u64, reason: &str) {
     let transferee = format!("{heir:x}");
     tracing::warn!(transferee, "{reason}: handing over the leadership");
     if let Err(error) = context.hand_over(heir).await {

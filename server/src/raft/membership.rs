@@ -19,7 +19,7 @@ use super::{Change, Contact, Context, Inner, Raft};
 use crate::base::error::Unavailable;
 
 /// A member has caught up when it lacks no more entries than this.
-const LAG_MAX: u64 = 1_000;
+pub(super) const LAG_MAX: u64 = 1_000;
 
 type Changes = ChangeMembers<u64, OpenraftNode>;
 

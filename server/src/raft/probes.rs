@@ -11,6 +11,7 @@ use proto::peer as pb;
 use tokio::task::JoinSet;
 use tonic::Status;
 
+use super::Preference;
 use super::peer::connection_errors::OTHER_CLUSTER;
 use super::peers::{ConnectionKind, Link, Peers};
 use crate::observe::metrics::METRICS;
@@ -61,6 +62,12 @@ pub(crate) struct Answer {
     pub log_write: Duration,
     /// The newest version of the log that the peer knows.
     pub log_version: u32,
+    /// The peer's `--leadership`.
+    pub preference: Preference,
+    /// True if the peer would be a bad leader now.
+    pub is_unfit: bool,
+    /// The number of other members that answer the peer.
+    pub peers_reached: u32,
 }
 
 impl Peers {
@@ -72,9 +79,18 @@ impl Peers {
         let (asked, limit) = (Instant::now(), self.timeouts().probe());
         let probe = self
             .control(to, limit, pb::ProbeRequest {}, |mut client, r| async move { client.probe(r).await });
-        let pb::ProbeResponse { log_version, log_write_micros } = probe.await?;
+        let pb::ProbeResponse { log_version, log_write_micros, preference, is_unfit, peers_reached } =
+            probe.await?;
         let log_write = Duration::from_micros(log_write_micros.into());
-        let answer = Answer { asked, round_trip: asked.elapsed(), log_write, log_version };
+        let answer = Answer {
+            asked,
+            round_trip: asked.elapsed(),
+            log_write,
+            log_version,
+            preference: Preference(preference),
+            is_unfit,
+            peers_reached,
+        };
         self.link(to)?.probed.lock().record(answer);
         Ok(answer)
     }

@@ -291,14 +291,14 @@ pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
                     continue;
                 }
                 Proposer::Client(answer) => {
-                    let command = Command { origin: None, bytes };
+                    let command = Command::new(None, bytes);
                     context
                         .core()
                         .client_write_ff(command, Some(ResultSender::ProposalChannel(answer, permit)))
                         .await
                 }
                 Proposer::Leader { term, answer } => {
-                    let command = Command { origin: None, bytes };
+                    let command = Command::new(None, bytes);
                     context
                         .core()
                         .write(command)
@@ -307,7 +307,7 @@ pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
                         .await
                 }
                 Proposer::Member { origin, term, refused } => {
-                    let command = Command { origin: Some(origin), bytes };
+                    let command = Command::new(Some(origin), bytes);
                     let answer = ResultSender::Callback(Box::new(|written: Written| {
                         drop(permit);
                         if let Err(error) = written {

@@ -325,7 +325,19 @@ impl Member {
                 (Arc::new(ArcSwap::from_pointee(core)), heartbeats)
             }
         };
-        Ok((Context { core, log: self.log.clone(), peers, status, heartbeats, adapter }, machine))
+        Ok((
+            Context {
+                configured_preference: config.preference,
+                has_given_way: Arc::default(),
+                core,
+                log: self.log.clone(),
+                peers,
+                status,
+                heartbeats,
+                adapter,
+            },
+            machine,
+        ))
     }
 
     /// Starts openraft on the log. `resumes`: the last one in this process was the leader, and this one goes on.

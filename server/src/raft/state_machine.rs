@@ -21,7 +21,7 @@ use super::codec;
 use super::etcd::Etcd;
 use super::retention::Retention;
 use super::types::{
-    Command, OpenraftLogId, OpenraftNode, SnapshotMeta, StoredMembership, Term, TypeConfig, openraft_log_id,
+    OpenraftLogId, OpenraftNode, SnapshotMeta, StoredMembership, Term, TypeConfig, openraft_log_id,
     state_index,
 };
 
@@ -93,14 +93,11 @@ pub(crate) async fn queue(
 ) -> io::Result<()> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while let Some((entry, responder)) = entries.try_next().await? {
-        let waiter = match &entry.payload {
-            EntryPayload::Normal(Command { origin: Some(origin), .. }) if origin.member_id == member_id => {
-                Some(Waiter::Forwarded(origin.number))
-            }
-            _ => responder.map(Waiter::Local),
-        };
+        let mut waiter = responder.map(Waiter::Local);
         if let EntryPayload::Normal(command) = &entry.payload {
-            bytes += command.bytes.len();
+            bytes += command.payload.len();
+            let own = command.origin().filter(|origin| origin.member_id == member_id);
+            waiter = own.map(|origin| Waiter::Forwarded(origin.number)).or(waiter);
         }
         batch.push((codec::state_entry(entry), waiter));
         if bytes >= BATCH_BYTES {

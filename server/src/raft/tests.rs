@@ -274,6 +274,7 @@ fn config(dir: &Path) -> RaftConfig {
         force_new_cluster: false,
         pre_vote: true,
         advance_first_election: true,
+        preference: Default::default(),
         dialer: Dialer::default(),
         known_peers: Vec::new(),
         receive_dir: dir.join("receive"),
@@ -584,7 +585,7 @@ fn a_start_replays_only_committed_entries() {
     let disk = Arc::new(RealDisk::open(dir.path()).expect("a folder"));
     let log = Log::open(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
     let entries = numbers(0..10).into_iter().zip(0..).map(|(bytes, index)| {
-        let payload = openraft::EntryPayload::Normal(types::Command { origin: None, bytes });
+        let payload = openraft::EntryPayload::Normal(types::Command::new(None, bytes));
         codec::encode_entry(types::OpenraftEntry { log_id: types::new_log_id(1, index), payload })
     });
     let (sender, written) = std::sync::mpsc::channel();

@@ -61,6 +61,12 @@ impl Timeouts {
         self.silence().max(Duration::from_secs(2))
     }
 
+    /// A leader hands over to a preferred member only when both have been in their roles for this time. So a member that
+    /// restarts again and again does not lead.
+    pub(super) fn steady(self) -> Duration {
+        10 * self.election
+    }
+
     /// The timeout of a probe. It covers a new connection with TLS, which takes three round trips. A short election
     /// timeout does not lower it: a busy host can delay a process for most of a second.
     pub(super) fn probe(self) -> Duration {

@@ -3,6 +3,7 @@
 //! Once openraft begins a transfer, the leader writes nothing until there is an election. So the transfer begins only
 //! when the heir has answered a new probe, and has caught up.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -39,13 +40,19 @@ impl Raft {
 }
 
 impl Context {
-    /// On the leader: of the other voters that answer, the one with the most log entries. A slow disk comes last.
+    /// On the leader: of the other voters that answer, the one with the highest preference, and then with the most log
+    /// entries. A slow disk or a long lag comes last.
     pub(super) fn successor(&self) -> Option<u64> {
         let matched = self.core().metrics().borrow_watched().replication.clone().unwrap_or_default();
         let (answers, slow) = (self.peers.answers(), self.peers.timeouts().election);
         let core = self.core();
         let able = core.voter_ids().filter_map(|id| Some((id, answers.get(&id)?)));
-        able.max_by_key(|(id, answer)| (answer.log_write < slow, matched.get(id).copied())).map(|(id, _)| id)
+        let is_ready =
+            |id, answer: &Answer| !answer.is_unfit && has_caught_up(&core.metrics().borrow_watched(), id);
+        able.max_by_key(|(id, answer)| {
+            (answer.log_write < slow, is_ready(*id, answer), answer.preference, matched.get(id).copied())
+        })
+        .map(|(id, _)| id)
     }
 
     /// Returns when this member has heard from `to` as the leader.
@@ -59,6 +66,7 @@ impl Context {
             return Ok(());
         }
         timeout(self.transfer_time(), self.until_ready(to)).await.map_err(|_| Unavailable::TimedOut)?;
+        self.has_given_way.store(true, Ordering::Relaxed);
         let until = Instant::now() + self.transfer_time();
         self.status.set_transfer(vote.leader_id.term, until.into_std());
         let new_leader = changes.wait_for(|status| status.leader != me && status.leader != 0);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
@@ -48,8 +48,32 @@ pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<Term, u64, Openra
 /// An encoded command. It has an origin if another member than the leader waits for the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Command {
-    pub origin: Option<Origin>,
-    pub bytes: Bytes,
+    pub is_forwarded: bool,
+    /// As in the log: the origin, if there is one, and the command. So the log and the followers need no copies.
+    pub payload: Bytes,
+}
+
+impl Command {
+    pub fn new(origin: Option<Origin>, bytes: Bytes) -> Self {
+        let payload = match origin {
+            None => bytes,
+            Some(Origin { member_id, number }) => {
+                [&member_id.to_be_bytes(), &number.to_be_bytes(), &bytes[..]].concat().into()
+            }
+        };
+        Self { is_forwarded: origin.is_some(), payload }
+    }
+
+    pub fn origin(&self) -> Option<Origin> {
+        let mut head = &self.payload[..];
+        self.is_forwarded.then(|| Origin { member_id: head.get_u64(), number: head.get_u64() })
+    }
+
+    /// The command without its origin.
+    pub fn into_bytes(mut self) -> Bytes {
+        self.payload.advance(if self.is_forwarded { raftformat::ORIGIN_LEN } else { 0 });
+        self.payload
+    }
 }
 
 /// The member that waits for the result of a command, and its own number for the command.
@@ -61,7 +85,7 @@ pub(crate) struct Origin {
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "command of {} bytes", self.bytes.len())
+        write!(f, "command of {} bytes", self.payload.len())
     }
 }
 

@@ -75,6 +75,9 @@ pub async fn move_leader(
         return Err(Reconfiguration::BadTransferee.into());
     }
     if request.target_id != leader {
+        if node.raft().never_leads(request.target_id) {
+            return Err(Reconfiguration::NeverLeads.into());
+        }
         info!(
             "current-leader-member-id" = format!("{leader:x}"),
             "transferee-member-id" = format!("{:x}", request.target_id),

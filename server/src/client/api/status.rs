@@ -161,6 +161,10 @@ fn of_reconfiguration(why: Reconfiguration) -> (Code, &'static str) {
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member which is in sync with leader",
         ),
+        Reconfiguration::NeverLeads => (
+            Code::FailedPrecondition,
+            "etcdserver: bad leader transferee: it runs with --leadership=never; choose another member",
+        ),
         Reconfiguration::BadTransferee => (Code::FailedPrecondition, "etcdserver: bad leader transferee"),
         Reconfiguration::TransferTimedOut => {
             (Code::Unknown, "etcdserver: request timed out, leader transfer took too long")

@@ -24,7 +24,7 @@ use super::{Etcd, Release, stop};
 use crate::raft::state_machine::StateFiles;
 use crate::raft::status::{FOUNDING_TERM, consensus_term};
 use crate::raft::types::{
-    OpenraftEntry, OpenraftLogId, TypeConfig, Vote, log_index, openraft_log_id, state_index,
+    Command, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, log_index, openraft_log_id, state_index,
 };
 use crate::raft::{Context, codec};
 
@@ -214,7 +214,7 @@ impl Follower {
         let (rules, origin) = self.etcd.label(&entry, release, self.etcd.peers.member_id());
         let mut entry = codec::decode_entry(entries::to_log(entry, &rules))?;
         if let EntryPayload::Normal(command) = &mut entry.payload {
-            command.origin = origin;
+            *command = Command::new(origin, command.clone().into_bytes());
         }
         Ok(entry)
     }

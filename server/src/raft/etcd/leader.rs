@@ -9,7 +9,6 @@ use std::sync::Arc;
 use adoption::entries::to_etcd;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
-use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest};
 use proto::raftpb::{Kind, Message};
 use state::LogId;
@@ -252,11 +251,7 @@ impl Flight {
         let acknowledged = self.replica.acknowledged();
         let known = entries.partition_point(|entry| entry.log_id.index < acknowledged);
         prev_log_id = entries.drain(..known).next_back().map(|entry| entry.log_id).or(prev_log_id);
-        let convert = |mut entry: OpenraftEntry| {
-            // An origin would cost a copy.
-            if let EntryPayload::Normal(command) = &mut entry.payload {
-                command.origin = None;
-            }
+        let convert = |entry: OpenraftEntry| {
             to_etcd(&codec::encode_entry(entry))
                 .ok_or_else(|| Status::internal("etcd lacks a command in the log"))
         };

@@ -105,7 +105,7 @@ impl Etcd {
         // In Quorate's protocol, which may begin at any time now, followers store the leader's form of the entry.
         let (rules, origin) = self.label(&entry, release, if self.is_sealed() { from } else { me });
         let (is_change, term) = (entry.kind() == EntryKind::MemberChange, only_in.unwrap_or(term));
-        let command = Command { origin, bytes: entries::command(entry, &rules) };
+        let command = Command::new(origin, entries::command(entry, &rules));
         if is_change {
             // A task of its own holds the turn even if the client leaves.
             return self
