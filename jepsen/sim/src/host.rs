@@ -245,7 +245,7 @@ impl Host {
             timeouts,
             wal_dir: dir.join("wal"),
             fsync: true,
-            preference: common.plan.leadership[self.id as usize % 3].into(),
+            preference: common.plan.preference(self.id),
             advance_first_election: true,
             slow_apply: Duration::ZERO,
             snapshot_count: common.plan.snapshot_count,

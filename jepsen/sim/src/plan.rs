@@ -4,10 +4,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use server::config::value::Leadership;
+use server::raft::Preference;
 
 use crate::host::Slowness;
 use crate::mutant::Mutant;
-use crate::net::Link;
+use crate::net::{Id, Link};
 use crate::time::{MS, Nanos, SECOND};
 
 /// The settings from the command line.
@@ -146,6 +147,16 @@ const SLOW: [Fault; 7] = [
 ];
 
 impl Plan {
+    /// The preference of a member.
+    pub fn preference(&self, id: Id) -> Preference {
+        self.leadership[id as usize % self.leadership.len()].into()
+    }
+
+    /// True if `--leadership` may make this member hand over to one of the others.
+    pub fn defers(&self, id: Id, members: &[Id]) -> bool {
+        members.iter().any(|other| self.preference(*other) > self.preference(id))
+    }
+
     /// The settings for a seed.
     pub fn new(wanted: Wanted) -> Self {
         let mut random = StdRng::seed_from_u64(wanted.seed);

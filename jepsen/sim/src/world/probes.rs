@@ -29,7 +29,8 @@ impl World<'_> {
         }
     }
 
-    /// Records a successful call. A transfer or a change of the membership must succeed in a cluster without faults.
+    /// Records a successful call. A transfer or a change of the membership must succeed in a cluster without faults,
+    /// unless a transfer for `--leadership` may cross it.
     pub(super) fn check_served(
         &mut self,
         asked: &Asked,
@@ -41,6 +42,7 @@ impl World<'_> {
                 self.progress.served(asked.host, call, self.now);
             }
         } else if matches!(asked.ask, Ask::Transfer { .. } | Ask::Change(_))
+            && !members.iter().any(|member| self.plan.defers(*member, members))
             && self.schedule.must_succeed == Some(asked.at)
             && self.progress.sound_since(members).is_some_and(|since| since <= asked.at)
         {
@@ -74,6 +76,7 @@ impl World<'_> {
         }
         let before = std::mem::replace(&mut self.last_leader, leader);
         if let Some((term, old)) = before.filter(|_| before != leader)
+            && !self.plan.defers(old, &members)
             && self.progress.must_stay(old, &members, self.plan.pre_vote, now)
         {
             bail!(
