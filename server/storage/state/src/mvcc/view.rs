@@ -126,7 +126,7 @@ impl View {
     /// Like [`View::range`], for a caller that may know the number of keys in the range.
     ///
     /// # Errors
-    /// Those of [`View::range`].
+    /// The errors of [`View::range`].
     pub fn counted_range(&self, query: &Query, count: Option<u64>) -> Result<Result<Rows, Refusal>, Fault> {
         let revision = match check_revision(query.revision, self.revision(), self.compacted()) {
             Ok(revision) => revision,
