@@ -93,6 +93,9 @@ struct Args {
     /// Instead of the cases: a learner joins three members of etcd that take 2,000 puts in a second.
     #[arg(long)]
     learner: bool,
+    /// Instead of the cases: restarts three members of etcd one at a time, replaces them by ours, and goes back.
+    #[arg(long)]
+    replace: bool,
     /// Instead of the cases: this many logins begin in each second while 10 clients put.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     logins: Option<u32>,
@@ -472,7 +475,10 @@ async fn main() -> Result<()> {
         return Ok(());
     }
     if args.learner {
-        return benches::learner::run(etcd, args.keys, args.value, args.pairs).await;
+        return benches::beside_etcd::learner::run(etcd, args.keys, args.value, args.pairs).await;
+    }
+    if args.replace {
+        return benches::beside_etcd::replace::run(etcd, args.keys, args.value, args.pairs).await;
     }
     if let Some(per_second) = args.logins {
         let storm = Storm { per_second, cost: args.bcrypt_cost, clients: 10 };

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use rand::RngExt;
-use tests::{Client, Cluster, Program, Shape};
+use tests::{Client, Member, Program};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
-use crate::load::{Seen, closed_loop};
+use super::{loaded, random_bytes, until};
+use crate::load::Seen;
 use crate::process::{pid, usage};
 
 /// The time between two puts: 2,000 in a second.
@@ -22,28 +22,15 @@ const STEADY: Duration = Duration::from_secs(20);
 /// # Errors
 /// When a member does not start, or the keys cannot be loaded.
 pub async fn run(etcd: Program, keys: u64, value_bytes: usize, pairs: usize) -> Result<()> {
-    let shape = Shape { heartbeat_ms: 100, election_ms: 1000, ..Shape::new(etcd.clone(), 3) };
-    let mut cluster = Cluster::start(shape.arg("--quota-backend-bytes=8589934592")).await?;
+    let mut cluster = loaded(etcd.clone(), keys, value_bytes).await?;
     let leader = cluster.leader().await?;
-    let (client, loader) = (cluster.client(leader), cluster.client(leader));
-    let load = move |_, number| {
-        let (client, value) = (loader.clone(), random_bytes(value_bytes));
-        async move { Ok(client.put(format!("data/{number:09}"), value).await.map(drop)?) }
-    };
-    closed_loop(64, keys, load).await?;
-    println!("etcd's database has {} MB", client.status().await?.db_size / 1_000_000);
+    let client = cluster.client(leader);
     println!("no learner: {}", puts_during(&client, pause()).await?);
     for (name, program) in [("ours", Program::ours()), ("etcd", etcd)].iter().cycle().take(2 * pairs) {
         let learner = cluster.add_learner(program.clone(), &[]).await?;
         // A member is ready when it has applied an entry of its own.
         cluster[learner].spawn()?;
-        let joining = async {
-            while !cluster[learner].is_ready() {
-                anyhow::ensure!(cluster[learner].runs(), "{}", cluster[learner].log_tail());
-                sleep(Duration::from_millis(100)).await;
-            }
-            Ok(())
-        };
+        let joining = until(&mut cluster[learner], Member::is_ready);
         println!("{name} joins: {}", puts_during(&client, joining).await?);
         // Both servers still work on their files, and ours compares its first hash.
         println!("{name} settles: {}", puts_during(&client, pause()).await?);
@@ -72,12 +59,6 @@ pub async fn run(etcd: Program, keys: u64, value_bytes: usize, pairs: usize) -> 
 async fn pause() -> Result<()> {
     sleep(STEADY).await;
     Ok(())
-}
-
-fn random_bytes(len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    rand::rng().fill(&mut bytes[..]);
-    bytes
 }
 
 /// Puts at a fixed rate until the phase ends, and describes the latencies.
