@@ -242,8 +242,7 @@ impl Raft {
         reader: state::Reader,
         sink: impl ApplySink,
     ) -> anyhow::Result<Self> {
-        let mut machine = Persistent::new(state, reader);
-        machine.awaits_import = config.etcd.as_ref().is_some_and(|etcd| etcd.waiting.is_some());
+        let machine = Persistent::new(state, reader, &config);
         Self::start_machine(config, machine, sink)
     }
 

@@ -20,7 +20,7 @@ use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 use server::base::error::Unavailable;
-use server::node::{Applied, Encoded, Failure, Node, calls};
+use server::node::{Applied, Encoded, Failure, Node, adoption, calls, cluster};
 use server::raft::Change;
 use state::{KeyRange, Query, Response, mvcc::View};
 
@@ -53,6 +53,8 @@ pub enum Ask {
     Transfer { term: u64, to: Id },
     /// A change of the membership.
     Change(Change),
+    /// The last step of a move from etcd.
+    FinishAdoption,
 }
 
 impl Ask {
@@ -63,7 +65,7 @@ impl Ask {
             Self::Read => Some(Call::Read),
             Self::KeepAlive(_) => Some(Call::KeepAlive),
             Self::TimeToLive(_) => Some(Call::TimeToLive),
-            Self::ReadSerializable | Self::Transfer { .. } | Self::Change(_) => None,
+            Self::ReadSerializable | Self::Transfer { .. } | Self::Change(_) | Self::FinishAdoption => None,
         }
     }
 }
@@ -246,7 +248,8 @@ pub async fn ask(node: Node, asked: Asked, answers: Answers, mutant: Option<Muta
             done(calls::lease_time_to_live(&node, &pb::LeaseTimeToLiveRequest { id: *id, keys: false }).await)
         }
         Ask::Transfer { to, .. } => done(node.raft().transfer_leader(*to).await),
-        Ask::Change(change) => done(node.raft().change(change.clone()).await),
+        Ask::Change(change) => done(cluster::commit(&node, change.clone()).await),
+        Ask::FinishAdoption => done(adoption::finish(node, Default::default()).await),
     };
     answers.lock().push((asked, answer));
 }

@@ -19,12 +19,13 @@ use server::base::simulation::{self, Work};
 use server::node::{Prefixes, Settings};
 use server::process::simulated::{self, ApplyObserver, Member, Parts};
 use server::raft::peer::dial::Dialer;
-use server::raft::{RaftConfig, Timeouts};
+use server::raft::{RaftConfig, Timeouts, etcd};
 use server::watch;
 use state::{Block, Entry, EntryBody, Fingerprint, LogId, Reply};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
+use crate::beside_etcd;
 use crate::disk::Unsynced;
 use crate::interpose;
 use crate::mutant::Mutant;
@@ -108,6 +109,8 @@ pub struct Host {
     pub boots_at: Option<Nanos>,
     /// Whether the disk of the log is set to fail during one of its next operations, or has failed.
     pub armed: bool,
+    /// True: the member begins with etcd's protocol.
+    pub beside_etcd: bool,
     dir: PathBuf,
     run: u32,
     disk: FakeDisk,
@@ -139,6 +142,7 @@ impl Host {
             paused_until: 0,
             boots_at: Some(now),
             armed: false,
+            beside_etcd: false,
             dir,
             run: 0,
             disk: FakeDisk::new(seed),
@@ -189,7 +193,15 @@ impl Host {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         let origin = runtime.block_on(async { tokio::time::Instant::now() });
-        let parts = self.parts(common, founders, others);
+        let mut parts = self.parts(common, founders, others);
+        if let Some((dir, rules)) = &parts.beside_etcd {
+            let founders = std::mem::take(&mut parts.raft.initial_members);
+            if self.run == 0 && !founders.is_empty() {
+                let (disk, observer) = (Arc::new(self.disk.clone()), Arc::new(raftlog::NoObserver));
+                let log = raftlog::Log::open_manual(disk, parts.log.clone(), observer)?;
+                etcd::simulated::found(&log, dir, &founders, rules)?;
+            }
+        }
         let member = Arc::new(Mutex::new(None));
         let failed = Arc::new(Mutex::new(None));
         let (id, net, slot, fault) = (self.id, common.net.clone(), member.clone(), failed.clone());
@@ -290,7 +302,8 @@ impl Host {
         };
         let watches =
             watch::Options { queue_bytes_max: 4 << 10, inbox_bytes_max: 8 << 10, ..Default::default() };
-        Parts { raft, settings, state, disk, log, watches, observer }
+        let beside_etcd = self.beside_etcd.then(|| (dir.join("etcd"), beside_etcd::rules(timeouts)));
+        Parts { raft, beside_etcd, settings, state, disk, log, watches, observer }
     }
 
     /// Runs the process until the simulated time `now`. If the process has ended, gives the reason.

@@ -27,6 +27,8 @@ pub enum Mutant {
     UncommittedReadIndex,
     /// A leader without a quorum goes on sending heartbeats.
     LeadsWithoutQuorum,
+    /// Beside etcd, a leader appends a change of the members before the last one is in effect.
+    TwoChanges,
 }
 
 impl Mutant {
@@ -39,6 +41,7 @@ impl Mutant {
             Self::ImpatientCandidate => Some(Simulated::ImpatientCandidate),
             Self::UncommittedReadIndex => Some(Simulated::UncommittedReadIndex),
             Self::LeadsWithoutQuorum => Some(Simulated::LeadsWithoutQuorum),
+            Self::TwoChanges => Some(Simulated::TwoChanges),
             _ => None,
         }
     }

@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use adoption::entries::{is_change, to_etcd};
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::{self as pb, request_op::Request};
 use state::{Entry, EntryBody, Fingerprint, KeyRange, LogId, Reply, Response};
 
+use crate::beside_etcd;
 use crate::model::{Model, Outcome};
 use crate::net::Id;
 use crate::time::{Nanos, SECOND, seconds};
@@ -56,6 +58,8 @@ pub struct Oracle {
     highest_seen: i64,
     /// The current members, by the last committed membership.
     pub membership: Vec<Id>,
+    /// True once a membership in Quorate's own form is applied.
+    pub is_native: bool,
     /// The simulated time.
     pub now: Nanos,
     /// Leases that clients keep alive: when the last successful keep-alive was sent, and the granted time.
@@ -140,7 +144,7 @@ impl Oracle {
                 self.violated(format!("m{id} applies entry {} after entry {before}", at.index));
             }
             self.members.entry(id).or_default().applied = at.index;
-            self.decide(id, entry, reply);
+            self.decide(id, &Entry { log_id: at, body: beside_etcd::unwrapped(&entry.body) }, reply);
         }
         for (index, print) in prints {
             let known = *self.fingerprints.entry(*index).or_insert(*print);
@@ -160,8 +164,10 @@ impl Oracle {
             self.note_revoke(&entry.body);
             if let EntryBody::Membership { nodes, .. } = &entry.body {
                 self.membership = nodes.iter().map(|node| node.id).collect();
+                self.is_native = true;
             }
-            let expected = self.model.apply(index, &entry.body);
+            let mut expected = self.model.apply(index, &entry.body);
+            expected.refused |= beside_etcd::change_members(&entry.body, &mut self.membership) == Some(false);
             if got != expected {
                 self.violated(format!(
                     "m{id}: entry {index} has the result {got:?}, but the model expects {expected:?}"
@@ -323,11 +329,19 @@ impl Oracle {
         let begin = seen.compared.min(last).saturating_sub(8).max(first);
         seen.compared = last;
         let Ok(entries) = log.read(begin..last + 1, usize::MAX) else { return };
+        let is_open = |entry: &&raftlog::Entry| entry.log_id.index >= self.decided() && is_change(entry);
+        if !self.is_native && entries.iter().filter(is_open).count() > 1 {
+            self.violated(format!("the log of m{id} has two changes of the members that nobody has applied"));
+        }
         let mut before = None;
         for entry in entries {
             let raftlog::LogId { term, index } = entry.log_id;
             let mut hasher = DefaultHasher::new();
-            (entry.tag, &entry.payload[..]).hash(&mut hasher);
+            // Each member adds its own notes to an entry of etcd.
+            match to_etcd(&entry) {
+                Some(entry) => (entry.kind, entry.data).hash(&mut hasher),
+                None => (entry.tag, &entry.payload[..]).hash(&mut hasher),
+            }
             let content = hasher.finish();
             if let Some(before) = before {
                 let known = *self.logs.entry((term, index)).or_insert((content, before));

@@ -24,6 +24,8 @@ pub struct Wanted {
     pub fault: Option<Fault>,
     /// The deliberate bug of the members, if any.
     pub mutant: Option<Mutant>,
+    /// True: the members begin with etcd's peer protocol.
+    pub beside_etcd: bool,
 }
 
 /// The settings of a run.
@@ -114,6 +116,10 @@ pub enum Fault {
     KillLeader,
     /// Clients write rarely, or not at all.
     Idle,
+    /// In etcd's protocol: single messages are lost, late or repeated.
+    Messages,
+    /// In etcd's protocol: a client asks for the last step of the move.
+    FinishAdoption,
 }
 
 const SUDDEN: [Fault; 16] = [
@@ -177,6 +183,14 @@ impl Plan {
         if random.random_bool(0.35) {
             let kinds = random.random_range(1..=2);
             faults = SLOW.sample(&mut random, kinds).map(|fault| (*fault, 1)).collect();
+        }
+        if wanted.beside_etcd {
+            let others: u32 = faults.iter().map(|(_, weight)| weight).sum();
+            for (fault, chance, part) in
+                [(Fault::Messages, 0.8, 3), (Fault::Membership, 0.4, 3), (Fault::FinishAdoption, 0.3, 6)]
+            {
+                faults.extend(random.random_bool(chance).then_some((fault, 1 + others / part)));
+            }
         }
         if let Some(fault) = wanted.fault {
             faults = vec![(fault, 1)];

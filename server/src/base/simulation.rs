@@ -18,7 +18,11 @@ pub enum Work {
 /// Returns how long a piece of work waits.
 pub type Delays = Box<dyn FnMut(Work) -> Duration>;
 
+/// Returns the delay of each copy of a message in etcd's protocol. Without a copy it is lost. `None`: it arrives as usual.
+pub type LateCopies = Box<dyn FnMut() -> Option<Vec<Duration>>>;
+
 thread_local! {
+    static LATE_COPIES: RefCell<Option<LateCopies>> = const { RefCell::new(None) };
     static DELAYS: RefCell<Option<Delays>> = const { RefCell::new(None) };
     static ENDED: RefCell<Option<String>> = const { RefCell::new(None) };
 }
@@ -26,6 +30,16 @@ thread_local! {
 /// Sets how long members on this thread wait before each piece of work.
 pub fn set_delays(delays: Delays) {
     DELAYS.set(Some(delays));
+}
+
+/// Sets the faults of the messages that members on this thread receive. `None` ends them.
+pub fn set_late_copies(faults: Option<LateCopies>) {
+    LATE_COPIES.set(faults);
+}
+
+/// The result of [`LateCopies`] for the next message.
+pub fn late_copies() -> Option<Vec<Duration>> {
+    LATE_COPIES.with_borrow_mut(|faults| faults.as_mut()?())
 }
 
 /// Waits before a piece of work, as the simulation decides.

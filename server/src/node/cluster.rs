@@ -117,7 +117,11 @@ async fn decide<A: Message + Default, F: Future<Output = Result<A, Failure>>>(
     here().await
 }
 
-async fn commit(node: &Node, change: Change) -> Result<(), Failure> {
+/// Commits a change without etcd's checks.
+///
+/// # Errors
+/// When consensus refuses it, or does not answer.
+pub async fn commit(node: &Node, change: Change) -> Result<(), Failure> {
     match node.raft().etcd() {
         Some(etcd) => {
             node.propose_to_etcd(etcd, Proposal::of_change(change, &node.reader().members())?).await.map(drop)

@@ -32,7 +32,12 @@ pub(super) struct PeerView {
 impl PeerView {
     pub(super) fn new(node: &Node, founding: Founding) -> Self {
         let initial_members = if founding.founders.is_empty() { founding.peers } else { founding.founders };
-        Self { node: node.for_thread(), initial_members, adopted: founding.adopted }
+        Self { initial_members, adopted: founding.adopted, ..Self::of(&node.for_thread()) }
+    }
+
+    /// A view with only the facts in the member's state.
+    pub(super) fn of(node: &Node) -> Self {
+        Self { node: node.clone(), initial_members: Vec::new(), adopted: None }
     }
 }
 

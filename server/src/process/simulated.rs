@@ -5,21 +5,24 @@
 //! log, the network and the clock are simulated. All work is done by tasks of the
 //! current runtime, so that dropping that runtime is a crash.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::command::EtcdEntry;
 use state::auth::TokenChange;
 use state::{Applied, Block, Fault, LeaseChange, LogId, Reader, Reply, State};
 
+use super::peer_view::PeerView;
 use crate::base::simulation::end_member;
 use crate::node::auth::Auth;
 use crate::node::lessor::Lessor;
 use crate::node::peer_service::PeerService;
 use crate::node::{Node, Settings, Sink};
 use crate::raft::peer::dial::Wire;
-use crate::raft::{ApplySink, Checkpointer, Machine, Persistent, Raft, RaftConfig};
+use crate::raft::peer::http::PeerHttp;
+use crate::raft::{ApplySink, Checkpointer, Machine, Persistent, Raft, RaftConfig, etcd};
 use crate::watch::{self, Hub};
 
 /// The longest real time that a compaction may take.
@@ -48,6 +51,8 @@ pub trait ApplyObserver: Send + 'static {
 pub struct Parts<W> {
     /// The settings of its consensus.
     pub raft: RaftConfig,
+    /// If it begins with etcd's protocol: the adapter's directory, and the rules for etcd's entries.
+    pub beside_etcd: Option<(PathBuf, EtcdEntry)>,
     /// The settings of its services.
     pub settings: Settings,
     /// The settings of its state, with the directory.
@@ -75,8 +80,12 @@ pub struct Member {
 ///
 /// # Errors
 /// When the data on its disks does not fit together.
-pub async fn start<W: ApplyObserver>(parts: Parts<W>) -> anyhow::Result<Member> {
+pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Member> {
     let (state, reader) = State::open(parts.state)?;
+    if let Some((dir, rules)) = parts.beside_etcd {
+        let settings = etcd::Settings { dir, reader: reader.clone(), rules, serves: true, waiting: None };
+        parts.raft.etcd = settings.prepare(false)?;
+    }
     let lessor = Lessor::new(reader.leases());
     let auth = Auth::new("simple", Duration::from_mins(5), 4, None).map_err(anyhow::Error::msg)?;
     let views = reader.clone();
@@ -93,8 +102,11 @@ pub async fn start<W: ApplyObserver>(parts: Parts<W>) -> anyhow::Result<Member> 
         ),
         observer: observer.clone(),
     };
-    let machine =
-        ObservedMachine { machine: Persistent::new(state, reader.clone()), reader: reader.clone(), observer };
+    let machine = ObservedMachine {
+        machine: Persistent::new(state, reader.clone(), &parts.raft),
+        reader: reader.clone(),
+        observer,
+    };
     machine.await_compaction();
     let started = Raft::start_simulated(parts.raft, (parts.disk, parts.log), machine, sink).await?;
     let (raft, log) = started;
@@ -103,7 +115,9 @@ pub async fn start<W: ApplyObserver>(parts: Parts<W>) -> anyhow::Result<Member> 
 
 /// Answers the calls of a peer on one connection.
 pub async fn serve(node: &Node, stream: Box<dyn Wire>) {
-    crate::raft::peer::listen::serve_connection(stream, PeerService::new(node.clone())).await;
+    let http = PeerHttp::default();
+    http.set(PeerView::of(node));
+    crate::raft::peer::listen::serve_connection(stream, PeerService::new(node.clone()), http).await;
 }
 
 type Shared<W> = Arc<parking_lot::Mutex<W>>;
@@ -142,6 +156,14 @@ impl<W: ApplyObserver> Machine for ObservedMachine<W> {
 
     fn membership(&self) -> Option<(LogId, Bytes)> {
         self.machine.membership()
+    }
+
+    fn is_native(&self) -> bool {
+        self.machine.is_native()
+    }
+
+    fn awaits_import(&self) -> bool {
+        self.machine.awaits_import()
     }
 
     fn persisted(&self) -> Result<LogId, Fault> {

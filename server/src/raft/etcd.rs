@@ -36,6 +36,8 @@ mod release;
 mod restarts;
 mod send_snapshot;
 mod services;
+#[cfg(feature = "simulation")]
+pub mod simulated;
 mod snapshot;
 mod writes;
 
@@ -231,6 +233,9 @@ fn next_step() -> String {
 /// Ends the process. All acknowledged entries are on disk.
 pub(super) fn stop(reason: &dyn Display) -> ! {
     tracing::error!(error = format!("{reason:#}"), "this member stops following etcd; {}", next_step());
+    #[cfg(feature = "simulation")]
+    crate::base::simulation::end_member(&format!("{reason:#}"));
     // `exit` would destroy RocksDB's static objects while its threads run.
+    #[cfg(not(feature = "simulation"))]
     signal_hook::low_level::exit(1)
 }

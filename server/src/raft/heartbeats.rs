@@ -181,7 +181,11 @@ impl Heartbeats {
         let at = self.epoch + Duration::from_nanos(u64::from_be_bytes(*nanos));
         if let Some(follower) = self.followers.lock().get_mut(&from) {
             follower.awaited.take_if(|awaited| awaited.at <= at);
-            follower.record(Sent { term, round: u64::from_be_bytes(*round), at }, Ok(None));
+            let round = match mutants::simulated(Simulated::LateAnswerConfirms) {
+                true => self.round.load(Ordering::Relaxed),
+                false => u64::from_be_bytes(*round),
+            };
+            follower.record(Sent { term, round, at }, Ok(None));
         }
         self.answered.notify_waiters();
         self.status.check_again_without_leader();

@@ -6,6 +6,8 @@ use std::vec;
 use bytes::Bytes;
 use state::{Applied, Checkpoint, Fault, LogId};
 
+use super::RaftConfig;
+
 /// Creates a checkpoint: collects the files of the state in a new directory, and describes them.
 pub(crate) type Checkpointer = Box<dyn Fn(&Path) -> Result<Checkpoint, Fault> + Send + Sync>;
 
@@ -53,12 +55,13 @@ pub(crate) trait Machine: Send + 'static {
 pub(crate) struct Persistent {
     state: state::State,
     reader: state::Reader,
-    pub awaits_import: bool,
+    awaits_import: bool,
 }
 
 impl Persistent {
-    pub fn new(state: state::State, reader: state::Reader) -> Self {
-        Self { state, reader, awaits_import: false }
+    pub fn new(state: state::State, reader: state::Reader, config: &RaftConfig) -> Self {
+        let awaits_import = config.etcd.as_ref().is_some_and(|etcd| etcd.waiting.is_some());
+        Self { state, reader, awaits_import }
     }
 }
 
@@ -76,13 +79,7 @@ impl Machine for Persistent {
         if !opaque.is_empty() {
             return Some((at, opaque));
         }
-        let nodes = self.reader.members().into_iter();
-        let nodes = nodes.map(|one| state::Node {
-            id: one.id,
-            name: one.name,
-            peer_urls: one.peer_ur_ls,
-            learner: one.is_learner,
-        });
+        let nodes = self.reader.members().into_iter().map(Into::into);
         Some((at, raftformat::encode_roles(nodes.collect())))
     }
 

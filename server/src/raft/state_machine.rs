@@ -208,6 +208,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // A state that was installed meanwhile is newer. Its snapshot stays.
         if current.as_ref().is_none_or(|known| known.last_log_id < meta.last_log_id) {
             *current = Some(meta.clone());
+            let index = meta.last_log_id.map_or(0, |last| state_index(last.index));
+            tracing::info!(snapshot_index = index, "saved snapshot to disk");
         }
         Ok(Snapshot { meta, snapshot: StateFiles::Own })
     }

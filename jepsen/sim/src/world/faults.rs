@@ -4,9 +4,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use server::base::simulation;
 use server::raft::Change;
 
 use super::World;
+use crate::beside_etcd;
 use crate::client::Ask;
 use crate::host::{self, Death, Host};
 use crate::net::Id;
@@ -18,6 +20,8 @@ use crate::time::{MS, Nanos, SECOND, seconds};
 const FIRST_FAULT: Nanos = 2 * SECOND;
 /// The most faults in quick succession, in a run with lasting faults.
 const BURST_MAX: u32 = 6;
+/// A single message is late by at most this many election timeouts.
+const LATE_ELECTIONS: u64 = 4;
 
 /// The next faults, and the ends of the current ones.
 #[derive(Default)]
@@ -29,6 +33,8 @@ pub(super) struct Schedule {
     burst_ends: Nanos,
     /// The end of the network's faults. 0: it has none.
     heal_at: Nanos,
+    /// Until this time, single messages may be lost, late or repeated.
+    pub messages_fail_until: Nanos,
     events: Vec<(Nanos, Id, Event)>,
     /// Until this time, clients send only this share of their writes.
     idle: (Nanos, f64),
@@ -122,7 +128,7 @@ impl World<'_> {
         }
         self.schedule.recent.push_back(fault);
         self.schedule.must_succeed = is_settled.then_some(self.now);
-        if matches!(fault, Fault::Reset | Fault::Transfer | Fault::Membership) {
+        if matches!(fault, Fault::Reset | Fault::Transfer | Fault::Membership | Fault::FinishAdoption) {
             self.progress.disturb(self.now);
         }
         tracing::info!(?fault, "m{id} or all, until {} s", seconds(until));
@@ -138,6 +144,10 @@ impl World<'_> {
             Fault::Kill | Fault::PowerCut | Fault::Stop | Fault::Pause | Fault::SlowDisk if !is_up => {
                 return Ok(false);
             }
+            Fault::Messages | Fault::FinishAdoption if self.common.oracle.lock().is_native => {
+                return Ok(false);
+            }
+            Fault::FinishAdoption => return Ok(self.send_own(id, Ask::FinishAdoption)),
             Fault::Kill => self.kill(id, until)?,
             Fault::KillLeader => {
                 let Some((_, leader)) = self.last_leader else { return Ok(false) };
@@ -205,6 +215,7 @@ impl World<'_> {
             | Fault::FallBehind
             | Fault::SlowLinks
             | Fault::Distance
+            | Fault::Messages
             | Fault::Lag => self.inject_into_links(fault, ids, id, until),
         }
         Ok(true)
@@ -270,6 +281,12 @@ impl World<'_> {
                     let round_trip = if alike { common } else { self.random_delay() };
                     net.change(a, b, |route| route.delay = (round_trip / 2).saturating_sub(usual));
                 }
+            }
+            Fault::Messages => {
+                let faults =
+                    beside_etcd::late_copies(self.random.random(), LATE_ELECTIONS * self.plan.election);
+                simulation::set_late_copies(Some(faults));
+                self.schedule.messages_fail_until = Nanos::MAX;
             }
             Fault::Lag => {
                 let mut at = self.now;
@@ -360,6 +377,9 @@ impl World<'_> {
     fn heal_network(&mut self) {
         self.schedule.heal_at = 0;
         self.schedule.events.retain(|(_, _, event)| !matches!(event, Event::Lags { .. }));
+        simulation::set_late_copies(None);
+        let last_copy = self.now + LATE_ELECTIONS * self.plan.election;
+        self.schedule.messages_fail_until = self.schedule.messages_fail_until.min(last_copy);
         self.common.net.heal();
         self.common.net.set_link(self.plan.link);
     }

@@ -54,6 +54,7 @@ impl World<'_> {
             if self.known.insert(*id) {
                 let mut host = Host::new(*id, self.dir, self.plan.wanted.seed ^ (id << 32), self.now)?;
                 host.slowness = self.plan.slowness;
+                host.beside_etcd = !self.common.oracle.lock().is_native;
                 self.hosts.insert(*id, host);
             }
         }

@@ -41,7 +41,7 @@ impl World<'_> {
             if let Some(call) = asked.ask.call() {
                 self.progress.served(asked.host, call, self.now);
             }
-        } else if matches!(asked.ask, Ask::Transfer { .. } | Ask::Change(_))
+        } else if matches!(asked.ask, Ask::Transfer { .. } | Ask::Change(_) | Ask::FinishAdoption)
             && !members.iter().any(|member| self.plan.defers(*member, members))
             && self.schedule.must_succeed == Some(asked.at)
             && self.progress.sound_since(members).is_some_and(|since| since <= asked.at)
@@ -61,7 +61,7 @@ impl World<'_> {
             self.progress.set_sound(*a, *a, host.is_sound(now, delay_max), now);
             for b in self.hosts.keys().filter(|b| *b > a) {
                 let sound = self.common.net.round_trip_max(*a, *b).is_some_and(|time| time <= delay_max);
-                self.progress.set_sound(*a, *b, sound, now);
+                self.progress.set_sound(*a, *b, sound && now >= self.schedule.messages_fail_until, now);
             }
         }
         if !self.is_time_for(COMPARE_EVERY) {

@@ -11,6 +11,14 @@ use crate::raft::status::consensus_term;
 impl Etcd {
     /// Takes a message. `release` is the sender's, if it runs etcd. Waits while too many entries are not on disk.
     pub(super) async fn receive(self: &Arc<Self>, message: Message, release: Option<Release>) {
+        #[cfg(feature = "simulation")]
+        if !self.arrives_now(&message, release) {
+            return;
+        }
+        self.dispatch(message, release).await;
+    }
+
+    pub(super) async fn dispatch(self: &Arc<Self>, message: Message, release: Option<Release>) {
         // The heartbeat of an idle stream has no receiver.
         if message.to != self.peers.member_id() || self.settings.reader.removed(message.from) {
             return;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use adoption::beside::FINISHED;
 use arc_swap::ArcSwap;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::follower::Follower;
@@ -60,7 +61,9 @@ impl Member {
         }
         let connections = tokio::spawn(Arc::clone(etcd).connect());
         let feeding = Arc::clone(etcd).feed(machine.applier().clone());
-        let feed = tokio::spawn(async { feeding.await.unwrap_or_else(|error| fatal(&error)) });
+        // The feed ends with this call, because it keeps the apply thread alive.
+        let mut feed = JoinSet::new();
+        feed.spawn(async { feeding.await.unwrap_or_else(|error| fatal(&error)) });
         let mut follower = Follower::new(Arc::clone(etcd), context.clone());
         while *etcd.stage.borrow() < Stage::Finishing {
             tokio::select! {
@@ -76,7 +79,7 @@ impl Member {
         }
         drop(follower);
         etcd.advance(Stage::Switching);
-        feed.await?;
+        feed.join_next().await.transpose()?;
         etcd.record(FINISHED, String::new()).await?;
         let _turn = etcd.turn.write().await;
         let has_led = etcd.stop_core().await?;

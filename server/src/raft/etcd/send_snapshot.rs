@@ -15,6 +15,7 @@ use snapshot::bbolt::Plan;
 use snapshot::directory::Position;
 use state::LogId;
 use state::snapshot::{ExportError, Image};
+use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
@@ -29,7 +30,7 @@ use crate::raft::types::Vote;
 /// Bytes in one piece of the body.
 const PIECE_BYTES: usize = 256 << 10;
 /// Pieces that may wait for the connection. Then the export waits too.
-const PIECES_MAX: usize = 8;
+const PIECES_MAX: usize = if cfg!(feature = "simulation") { 4096 } else { 8 };
 
 type Pieces = mpsc::Sender<io::Result<Bytes>>;
 
@@ -52,7 +53,7 @@ impl Etcd {
         };
         let ((planned, plan), (pieces, body)) = (oneshot::channel(), mpsc::channel(PIECES_MAX));
         let (reader, has_read) = (self.settings.reader.clone(), progressed.clone());
-        std::thread::Builder::new().name("snapshot".into()).spawn(move || {
+        threads::start("snapshot", async move {
             threads::shorten_time_slices();
             let wanted = || {
                 has_read();
@@ -61,7 +62,7 @@ impl Etcd {
             let exported = reader.image_for_etcd(&wanted, |image| export(image, message, planned, &pieces));
             if let Err(error) = exported.map_err(ExportError::from).flatten() {
                 // This breaks the request. etcd would take its regular end for the end of the file.
-                pieces.blocking_send(Err(io::Error::other(error))).ok();
+                send(&pieces, Err(io::Error::other(error))).ok();
             }
         })?;
         // etcd closes a connection that is silent during the first pass.
@@ -94,10 +95,18 @@ fn export(
     let snapshot = image.roster().raft_snapshot(Position { term: last.term, index: last.index });
     let snapshot = Some(Snapshot::decode(&snapshot[..]).expect("it was just encoded"));
     let mut piece = BytesMut::from(frame(&Message { snapshot, ..message }));
-    let send = |piece: BytesMut| pieces.blocking_send(Ok(piece.freeze())).map_err(|_| ExportError::Unwanted);
     plan.write(image, &mut |bytes| {
         piece.extend_from_slice(bytes);
-        if piece.len() < PIECE_BYTES { Ok(()) } else { send(piece.split()) }
+        if piece.len() < PIECE_BYTES { Ok(()) } else { send(pieces, Ok(piece.split().freeze())) }
     })?;
-    send(piece)
+    send(pieces, Ok(piece.freeze()))
+}
+
+/// Blocks only at a full queue. A simulation has no other thread, and its queue is never full.
+fn send(pieces: &Pieces, piece: io::Result<Bytes>) -> Result<(), ExportError> {
+    let sent = pieces.try_send(piece).or_else(|error| match error {
+        TrySendError::Full(piece) => pieces.blocking_send(piece),
+        TrySendError::Closed(piece) => Err(SendError(piece)),
+    });
+    sent.map_err(|_| ExportError::Unwanted)
 }

@@ -160,13 +160,7 @@ impl Drop for Received {
 
 /// The position and the members of a database, for openraft.
 pub(super) fn meta(database: &Waiting) -> io::Result<SnapshotMeta> {
-    let nodes = database.roster.members.iter().cloned();
-    let nodes = nodes.map(|one| state::Node {
-        id: one.id,
-        name: one.name,
-        peer_urls: one.peer_urls,
-        learner: one.is_learner,
-    });
+    let nodes = database.roster.members.iter().cloned().map(Into::into);
     let members = (in_state(last_of(database)), raftformat::encode_roles(nodes.collect()));
     Ok(SnapshotMeta { last_log_id: in_openraft(last_of(database)), last_membership: stored(Some(members))? })
 }

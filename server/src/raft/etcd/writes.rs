@@ -125,6 +125,7 @@ impl Etcd {
         let turn = self.turn.write().await;
         let committed = self.core().metrics().borrow_watched().local_committed;
         match (committed.filter(|committed| committed.leader_id.term == term), self.changes.first()) {
+            (Some(_), _) if mutants::simulated(mutants::Simulated::TwoChanges) => {}
             // etcd drops it too: the proposer has checked it against members that no longer count.
             (Some(committed), Some(earlier)) if earlier.index > committed.index => return Attempt::Final,
             (Some(_), None) if !self.is_finished() => {}

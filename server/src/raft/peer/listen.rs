@@ -322,10 +322,10 @@ impl<G: Grpc> Port<G> {
 pub async fn serve_connection<G: Grpc>(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     grpc: G,
+    http: PeerHttp,
 ) {
     let (_stops, stop) = watch::channel(false);
     let raft_runtime = watch::Sender::new(None).subscribe();
-    let http = PeerHttp::default();
     let port = Port { tls: None, grpc, http, raft_runtime, stop, limits: Limits::defaults() };
     port.serve_stream(stream, FirstRequest::default(), None).await;
 }

@@ -49,6 +49,18 @@ pub struct Node {
     pub learner: bool,
 }
 
+impl From<proto::etcdserverpb::Member> for Node {
+    fn from(member: proto::etcdserverpb::Member) -> Self {
+        Self { id: member.id, name: member.name, peer_urls: member.peer_ur_ls, learner: member.is_learner }
+    }
+}
+
+impl From<snapshot::schema::Member> for Node {
+    fn from(member: snapshot::schema::Member) -> Self {
+        Self { id: member.id, name: member.name, peer_urls: member.peer_urls, learner: member.is_learner }
+    }
+}
+
 /// A [`Node`] as the Raft log and the archive store it. No field number may ever get another meaning.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct NodeRecord {

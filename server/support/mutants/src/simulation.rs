@@ -15,6 +15,8 @@ pub enum Simulated {
     UncommittedReadIndex,
     /// A leader without a quorum goes on sending heartbeats.
     LeadsWithoutQuorum,
+    /// Beside etcd, a leader appends a change of the members before the last one is in effect.
+    TwoChanges,
 }
 
 #[cfg(feature = "simulation")]

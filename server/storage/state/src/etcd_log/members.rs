@@ -14,9 +14,7 @@ pub(crate) fn after(entry: &EtcdEntry, cluster: &Cluster) -> Result<Option<Vec<N
     let change = MemberChange::decode(entry.data.clone()).map_err(|_| Uncertain::Unknown)?;
     let action = Action::try_from(change.action).map_err(|_| Uncertain::Unknown)?;
     let id = change.member_id;
-    let mut nodes: Vec<Node> = (cluster.members.values().cloned())
-        .map(|one| Node { id: one.id, name: one.name, peer_urls: one.peer_ur_ls, learner: one.is_learner })
-        .collect();
+    let mut nodes: Vec<Node> = cluster.members.values().cloned().map(Into::into).collect();
     let known = nodes.extract_if(.., |node| node.id == id).next();
     if action == Action::Remove {
         return Ok(known.map(|_| nodes));

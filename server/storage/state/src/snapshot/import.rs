@@ -348,15 +348,9 @@ impl Import<'_> {
         let (members, removed) =
             sent.map_or((members, removed), |sent| (sent.roster.members, sent.roster.removed_ids));
         let mut table = members::Table::load(self.storage)?;
-        let node = |member: &schema::Member| Node {
-            id: member.id,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-            learner: member.is_learner,
-        };
-        let removed = removed.into_iter().map(|id| node(&schema::Member { id, ..Default::default() }));
+        let removed = removed.into_iter().map(|id| schema::Member { id, ..Default::default() }.into());
         // A member counts as removed once a later membership lacks it.
-        for nodes in [removed.collect(), Vec::new(), members.iter().map(node).collect()] {
+        for nodes in [removed.collect(), Vec::new(), members.iter().cloned().map(Into::into).collect()] {
             table.set(self.mvcc.batch(), applied, Bytes::new(), nodes);
         }
         for schema::Member { id: member_id, name, client_urls, .. } in members {

@@ -1,0 +1,60 @@
+//! Runs in etcd's peer protocol: the faults of single messages, and etcd's entries in the terms of the oracle.
+
+use std::time::Duration;
+
+use prost::Message;
+use proto::command::{Command, EtcdEntry, command::Op};
+use proto::raftpb::{EntryKind, MemberChange, member_change::Action};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use server::base::simulation::LateCopies;
+use server::raft::Timeouts;
+use state::{EntryBody, etcd_log};
+
+use crate::net::Id;
+use crate::time::Nanos;
+
+/// The release and the settings of the etcd that has founded the cluster.
+pub fn rules(timeouts: Timeouts) -> EtcdEntry {
+    let lease_ttl_min = timeouts.lease_ttl_min();
+    EtcdEntry { minor: 7, patch: 3, lease_ttl_min, learners_max: 1, ..EtcdEntry::default() }
+}
+
+/// Replaces a share of the messages by up to three copies, each at most `delay_max` late.
+pub fn late_copies(seed: u64, delay_max: Nanos) -> LateCopies {
+    let mut random = StdRng::seed_from_u64(seed);
+    let share = random.random_range(0.02..0.5);
+    Box::new(move || {
+        let copies = random.random_bool(share).then(|| random.random_range(0..=3))?;
+        // Short delays are the most frequent ones.
+        let delay = |_| Duration::from_nanos(random.random_range(0..=delay_max) >> random.random_range(0..8));
+        Some((0..copies).map(delay).collect())
+    })
+}
+
+/// An entry in a form that is the same on all members. A request of etcd becomes Quorate's command.
+pub fn unwrapped(body: &EntryBody) -> EntryBody {
+    let Some(EtcdEntry { kind, data, .. }) = of_etcd(body) else { return body.clone() };
+    let request = etcd_log::decode(data.clone()).ok().flatten().filter(|_| kind == EntryKind::Normal as i32);
+    let op = request.and_then(|(_, request)| etcd_log::op(request));
+    let op = op.unwrap_or(Op::EtcdEntry(EtcdEntry { kind, data, ..EtcdEntry::default() }));
+    EntryBody::Command(Command::from(op).encode_to_vec().into())
+}
+
+/// Applies etcd's change of the members, and returns false if it must be refused. `None`: this is another entry.
+pub fn change_members(body: &EntryBody, members: &mut Vec<Id>) -> Option<bool> {
+    let entry = of_etcd(body).filter(|entry| entry.kind == EntryKind::MemberChange as i32)?;
+    let change = MemberChange::decode(entry.data).ok()?;
+    let (adds, was_member) = (change.action() == Action::Add, members.contains(&change.member_id));
+    members.retain(|id| *id != change.member_id);
+    members.extend(adds.then_some(change.member_id));
+    Some(adds != was_member)
+}
+
+fn of_etcd(body: &EntryBody) -> Option<EtcdEntry> {
+    let EntryBody::Command(bytes) = body else { return None };
+    match Command::decode(bytes.clone()).ok()?.op? {
+        Op::EtcdEntry(entry) => Some(entry),
+        _ => None,
+    }
+}
