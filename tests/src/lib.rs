@@ -37,7 +37,7 @@ pub use http::{http, http_with};
 pub use member::{Member, Options};
 pub use network::{LinkFaults, Network};
 pub use ports::free_port;
-pub use program::Program;
+pub use program::{Program, as_our_release};
 pub use s3::S3;
 pub use seaweed::Seaweed;
 pub use tls::{Authority, KeyPair};

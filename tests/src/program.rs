@@ -77,3 +77,8 @@ fn build(package: &str, binary: &str) -> PathBuf {
     assert!(status.success(), "cargo could not build {binary}");
     profile.join(binary)
 }
+
+/// Replaces the number of each later patch of etcd 3.7 by the release that our programs name.
+pub fn as_our_release(text: &str) -> String {
+    (4..=9).fold(text.to_owned(), |text, patch| text.replace(&format!("3.7.{patch}"), "3.7.3"))
+}

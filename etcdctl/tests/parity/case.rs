@@ -276,7 +276,7 @@ impl Runner<'_> {
     }
 
     fn stable(&self, text: &str, case: &Case) -> String {
-        let mut text = text.to_owned();
+        let mut text = tests::as_our_release(text);
         if let Ok(id) = i64::from_str_radix(&self.lease, 16) {
             for form in [self.lease.clone(), id.to_string(), format!("{id:x}")] {
                 text = text.replace(&form, "LEASE");

@@ -113,7 +113,7 @@ impl Answer {
 
     /// The status, the body and unusual headers, in a form that does not depend on the server.
     pub fn lines(&self) -> Vec<String> {
-        let text = String::from_utf8_lossy(&self.body);
+        let text = tests::as_our_release(&String::from_utf8_lossy(&self.body));
         let mut bodies = text.lines().map(|line| without_variable_values(self.status, line));
         let mut lines = vec![format!("{} {}", self.status.as_u16(), bodies.next().unwrap_or_default())];
         lines.extend(bodies);

@@ -45,7 +45,7 @@ fn run(program: &Path, files: &Files, case: &Case) -> Outcome {
     let output = command.output().expect("the tool can be started");
     let stderr = String::from_utf8_lossy(&output.stderr);
     let said = |text: &str| if text.is_empty() { "nothing" } else { "something" }.to_owned();
-    let mut stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let mut stdout = tests::as_our_release(&String::from_utf8_lossy(&output.stdout));
     if case.own_words {
         stdout = said(&stdout);
     }
