@@ -23,3 +23,20 @@ jobs:
         env:
           CARGO_INCREMENTAL: 0
           FAULT_PARTS: 4
+  fresh-machine:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        image: ["debian:12", "ubuntu:24.04", "fedora:latest"]
+    container: ${{ matrix.image }}
+    steps:
+      - run: dnf install -y git || { apt-get update && apt-get install -y git; }
+      - uses: actions/checkout@v4
+      - name: Run the first command of the README
+        run: |
+          git config --global --add safe.directory "$PWD"
+          server/run &
+          until curl --silent --fail http://localhost:2379/health; do kill -0 $! && sleep 10 || exit 1; done
+          kill $!
