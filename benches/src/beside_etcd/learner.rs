@@ -1,4 +1,4 @@
-//! A learner joins three busy members of etcd: first ours, then etcd's own, in the same cluster.
+//! A learner joins three busy members of etcd: ours, etcd's own, and ours with little memory, in the same cluster.
 
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,13 @@ pub async fn run(etcd: Program, keys: u64, value_bytes: usize, pairs: usize) -> 
     let leader = cluster.leader().await?;
     let client = cluster.client(leader);
     println!("no learner: {}", puts_during(&client, pause()).await?);
-    for (name, program) in [("ours", Program::ours()), ("etcd", etcd)].iter().cycle().take(2 * pairs) {
-        let learner = cluster.add_learner(program.clone(), &[]).await?;
+    let learners: [(_, _, &[&str]); 3] = [
+        ("ours", Program::ours(), &[]),
+        ("etcd", etcd, &[]),
+        ("ours with 64 MiB", Program::ours(), &["--memory-budget=64MiB"]),
+    ];
+    for (name, program, flags) in learners.iter().cycle().take(learners.len() * pairs) {
+        let learner = cluster.add_learner(program.clone(), flags).await?;
         // A member is ready when it has applied an entry of its own.
         cluster[learner].spawn()?;
         let joining = until(&mut cluster[learner], Member::is_ready);
