@@ -43,6 +43,12 @@ pub fn validate(given: Given, default_host: impl FnOnce() -> Option<String>) -> 
             "--advertise-client-urls is required when --listen-client-urls is set explicitly".to_owned(),
         ));
     }
+    if flags.auto_membership && derives_cluster {
+        return Err(Stop::Refused(
+            "--auto-membership needs --initial-cluster: without it, this member would found a cluster of its own"
+                .to_owned(),
+        ));
+    }
     let auto_compaction = auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)
         .map_err(Stop::at_start)?;
     let (tls_min, tls_max) = tls::versions(&flags).map_err(Stop::Refused)?;

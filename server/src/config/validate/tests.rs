@@ -61,6 +61,15 @@ fn flags_of_distributions_are_accepted() {
     }
 }
 
+/// A mistyped `ETCD_INITIAL_CLUSTER` must not found a second cluster.
+#[test]
+fn auto_membership_needs_the_members() {
+    let refusal = load("--auto-membership").unwrap_err();
+    assert!(matches!(refusal, Stop::Refused(text) if text.contains("needs --initial-cluster")));
+    load("--auto-membership --initial-cluster=default=http://localhost:2380").unwrap();
+    load("--auto-membership --discovery-srv=example.com").unwrap();
+}
+
 /// All flags in kubeadm's static pod are accepted.
 #[test]
 fn accepts_kubeadms_flags() {
