@@ -70,6 +70,26 @@ async fn finds_nothing_in_a_healthy_cluster_and_then_the_stopped_member() -> Res
     cluster.finish().await
 }
 
+/// Such a member has its former ID and other data, so it looked corrupt.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finds_a_member_that_has_founded_its_own_cluster() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(program(), 3)).await?;
+    cluster[2].terminate().await?;
+    cluster[2].wipe()?;
+    cluster[2].options_mut().initial_cluster = None;
+    cluster[2].start_again().await?;
+    eventually("a finding about the other cluster", || async {
+        let examination = examine(&cluster.endpoints()[0], &[])?;
+        let report = format!("{:#}", examination.report);
+        ensure!(examination.troubles()? == ["fault settings m2"], "{report}");
+        ensure!(report.contains("check its --initial-cluster"), "{report}");
+        Ok(())
+    })
+    .await?;
+    cluster[2].kill().await?;
+    cluster.finish().await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finds_a_full_quota() -> Result<()> {
     let member = Member::start_with(Options::new(program()).arg("--quota-backend-bytes=1048576")).await?;

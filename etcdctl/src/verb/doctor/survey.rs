@@ -131,7 +131,7 @@ where
 }
 
 /// The members of the cluster, as the contact with the newest state knows them. Needs no leader.
-async fn list(contacts: &mut [Contact], until: Instant) -> Option<Vec<pb::Member>> {
+async fn list(contacts: &mut [Contact], until: Instant) -> Option<pb::MemberListResponse> {
     let applied =
         |contact: &Contact| contact.member.status.as_ref().map_or(0, |status| status.raft_applied_index);
     let mut newest_first: Vec<&mut Contact> = contacts.iter_mut().collect();
@@ -140,7 +140,7 @@ async fn list(contacts: &mut [Contact], until: Instant) -> Option<Vec<pb::Member
     for contact in newest_first {
         let Some(client) = &contact.client else { continue };
         match client.member_list(Some(until), pb::MemberListRequest { linearizable: false }).await {
-            Ok(reply) => return Some(reply.members).filter(|members| !members.is_empty()),
+            Ok(reply) => return Some(reply).filter(|reply| !reply.members.is_empty()),
             Err(error) => failed.push((contact, error)),
         }
     }
@@ -157,7 +157,7 @@ async fn list(contacts: &mut [Contact], until: Instant) -> Option<Vec<pb::Member
 async fn ask_others(
     settings: &Settings,
     mut contacts: Vec<Contact>,
-    listed: &[pb::Member],
+    pb::MemberListResponse { header, members: listed }: &pb::MemberListResponse,
     until: Instant,
     not_checked: &mut Vec<String>,
 ) -> Vec<Contact> {
@@ -182,8 +182,7 @@ async fn ask_others(
     });
     for (member, contact) in listed.iter().zip(&mut known) {
         let contact = contact.get_or_insert_with(|| others.next().expect("one for each missing member"));
-        if contact.client.is_some() && contact.member.id != member.id {
-            let reason = "another member answers there: check --advertise-client-urls".to_owned();
+        if let Some(reason) = mismatch(&contact.member, header.unwrap_or_default().cluster_id, member.id) {
             *contact = Contact::without_status(contact.member.endpoint.clone(), State::NotReachable, reason);
         }
         (contact.member.id, contact.member.is_listed) = (member.id, true);
@@ -202,6 +201,19 @@ async fn ask_others(
         }
     }
     known.into_iter().flatten().collect()
+}
+
+/// The reason why the process that has answered is not the listed member.
+fn mismatch(answered: &Member, cluster_id: u64, member_id: u64) -> Option<String> {
+    let its_cluster = answered.status.as_ref().ok()?.header?.cluster_id;
+    if its_cluster != cluster_id {
+        return Some(format!(
+            "a member of the cluster {its_cluster:x} answers there, not of {cluster_id:x}: check its --initial-cluster and \
+             --data-dir, and keep clients away from it"
+        ));
+    }
+    (answered.id != member_id)
+        .then(|| "another member answers there: check --advertise-client-urls".to_owned())
 }
 
 fn without_scheme(url: &str) -> &str {

@@ -88,5 +88,9 @@ fn describe(member: &Member, following: &Following, now: i64) -> Finding {
             (format!("same data at revision {revision}"), format!("It compared the hashes {age} ago."))
         }
     };
-    Finding::note("following", format!("{label} follows etcd {release}; {data}"), &when)
+    let advice = match following.outdated.as_str() {
+        "" => when,
+        outdated => format!("{when} Do not promote it, because {outdated}."),
+    };
+    Finding::note("following", format!("{label} follows etcd {release}; {data}"), &advice)
 }

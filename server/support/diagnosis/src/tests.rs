@@ -450,9 +450,8 @@ fn a_vote_beside_an_outdated_etcd_is_a_fault() {
     cluster.members[0].following = Some(proto::insight::Following { outdated, ..Default::default() });
     for is_learner in [false, true] {
         cluster.members[0].is_learner = is_learner;
-        assert_eq!(
-            format!("{:?}", crate::following::check(&cluster)).contains("n1 votes, but etcd 3.6.9"),
-            !is_learner
-        );
+        let findings = format!("{:?}", crate::following::check(&cluster));
+        assert_eq!(findings.contains("n1 votes, but etcd 3.6.9"), !is_learner);
+        assert_eq!(findings.contains("Do not promote it"), is_learner);
     }
 }
