@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 use crate::config::Config;
 use crate::config::value::ClusterState;
 use crate::config::version::Version;
+use crate::observe::repeats::Repeats;
 use crate::raft::etcd;
 use crate::raft::peer::dial::Dialer;
 use crate::raft::peer::http::{CLUSTER_ID, DOWNGRADE, MEMBERS, PROGRAM};
@@ -302,11 +303,16 @@ pub(super) async fn compatible(peers: &[Member], dialer: &Dialer, time_limit: Du
 
 /// Whether a downgrade of the cluster is enabled. The first peer that answers decides; without an answer it is not.
 async fn downgrade_enabled(peers: &[Member], dialer: &Dialer, time_limit: Duration) -> bool {
+    // The answer needs a leader, and `--auto-membership` asks until there is one.
+    static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
     for url in peers.iter().flat_map(|peer| &peer.peer_urls) {
         match timeout(time_limit, dialer.get(url, DOWNGRADE)).await {
             Ok(Ok(got)) if got.status.is_success() && got.body == "true" => return true,
             Ok(Ok(got)) if got.status.is_success() && got.body == "false" => return false,
-            _ => warn!(address = %format!("{url}{DOWNGRADE}"), "failed to get downgrade enabled status"),
+            _ if LOGGED.allow(url) => {
+                warn!(address = %format!("{url}{DOWNGRADE}"), "failed to get downgrade enabled status")
+            }
+            _ => {}
         }
     }
     false

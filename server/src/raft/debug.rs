@@ -5,12 +5,14 @@ use openraft::async_runtime::WatchReceiver;
 use serde_json::{Map, Value, json};
 
 use super::Raft;
+use super::status::FOUNDING_TERM;
 use super::types::state_index;
 
 impl Raft {
     /// The term and the index of the last entry in the log, committed or not.
     pub fn log_end(&self) -> (u64, u64) {
-        self.shared.context.log.state().last.map_or((0, 0), |last| (last.term, state_index(last.index)))
+        let last = self.shared.context.log.state().last;
+        last.map_or((0, 0), |last| (FOUNDING_TERM + last.term, state_index(last.index)))
     }
 
     /// The status in the form of etcd's variable `raft.status`. Ids are hexadecimal. Only the leader knows the progress

@@ -55,6 +55,7 @@ async fn votes_and_uncommitted_entries_survive_both_ways() -> Result<()> {
         ensure!(!votes(&mut puppets, 2, term + 1).await?, "it votes twice in a term");
         ensure!(votes(&mut puppets, 1, term + 1).await?, "it has forgotten its vote");
     }
+    puppets.cluster[0].logs(&format!("its log ends in term {log_term} at entry {index}")).await?;
     // A later leader replaces the entries. Its commit index must not commit them.
     let (term, commit, (log_term, index)) = (log_term + 2, index, first);
     for entries in [Vec::new(), vec![Entry { term, index: index + 1, ..Entry::default() }]] {
