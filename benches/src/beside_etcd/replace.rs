@@ -39,7 +39,8 @@ pub async fn run(etcd: Program, keys: u64, value_bytes: usize, pairs: usize) -> 
             println!("{name}, {role}: {times}; {}", puts.await??);
         }
     }
-    let clients: Vec<Client> = (0..cluster.len()).map(|at| cluster.client(at)).collect();
+    // These clients have no time limit, which a hash of gigabytes would exceed.
+    let clients = try_join_all((0..cluster.len()).map(|at| cluster[at].connect())).await?;
     let revision = clients[0].put("last", "").await?.revision;
     try_join_all(clients.iter().map(|client| client.get("last"))).await?;
     let hashes = try_join_all(clients.iter().map(|client| client.hash_kv(revision))).await?;
