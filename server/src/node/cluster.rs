@@ -132,6 +132,10 @@ pub async fn commit(node: &Node, change: Change) -> Result<(), Failure> {
 
 /// The members, read when this member has applied the change. If that takes too long, the leader's list.
 async fn members_now(node: &Node, named: Vec<pb::Member>) -> Vec<pb::Member> {
+    // Beside etcd, the list is this member's own. A new voter counts at once there, so a read may lack its quorum.
+    if node.raft().etcd().is_some() {
+        return named;
+    }
     match node.linearizable_view().await {
         Ok(_) => node.reader().members(),
         Err(failure) => {
@@ -242,7 +246,10 @@ pub(super) async fn promote_here(
 
 async fn promoted(node: &Node, id: u64) -> Result<(), Failure> {
     if let Some(etcd) = node.raft().etcd().filter(|_| !node.is_leader()) {
-        return node.promote_in_etcd(etcd, id).await;
+        node.promote_in_etcd(etcd, id).await?;
+        // The response should list the new voter, but the promotion holds in any case.
+        node.linearizable_view().await.ok();
+        return Ok(());
     }
     let members = node.reader().members();
     let view = ClusterView::of(node, &members);

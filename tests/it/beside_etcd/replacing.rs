@@ -224,6 +224,32 @@ async fn a_single_member_goes_back_with_its_last_write() -> Result<()> {
     ctl(member, "quota set 1GB").map(drop)
 }
 
+/// Regression test: the response to `member add` waited for a quorum, which needs the new member.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_gets_a_second_voter() -> Result<()> {
+    let grow = async |is_ours| {
+        let Some(shape) = etcds(1) else { return Ok(()) };
+        let mut cluster = Cluster::start(shape).await?;
+        cluster[0].options_mut().env.push(("ETCD_ADOPT_REVERSIBLY".into(), "true".into()));
+        cluster[0].logs("cluster version").await?;
+        cluster.client(0).put("k", "v").await?;
+        swap(&mut cluster[0]).await?;
+        let new = cluster.create_member().await?;
+        if is_ours {
+            cluster[new].options_mut().program = Program::ours();
+        }
+        cluster.add(new, false, 0).await?;
+        cluster[new].spawn()?;
+        // After a snapshot, etcd proposes nothing until it has applied another entry.
+        agrees(&cluster, 0).await?;
+        ensure!(!cluster[0].log().contains("does not see it yet"), "the response waited for a quorum");
+        cluster[new].ready().await?;
+        agrees(&cluster, new).await?;
+        cluster.finish().await
+    };
+    futures::future::try_join_all([false, true].map(grow)).await.map(drop)
+}
+
 /// Regression test: etcd noticed the end of an old stream after the replacement, and then refused new members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_counts_a_replaced_member_as_connected() -> Result<()> {
