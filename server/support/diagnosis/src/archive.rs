@@ -104,7 +104,8 @@ fn behind(with: &[Reported<'_>]) -> Option<Finding> {
         _ => Finding::fault(
             "archive",
             format!("the archive is behind: its newest restorable second is {lag} old"),
-            "Later writes have no backup. The leader's log names the cause, unless the store is only slow.",
+            "Later writes have no backup. The leader's log names the cause, unless the store is only slow. Beside \
+             etcd, read the log of the member with --archive.",
         ),
     };
     Some(finding.see(PROGRESS))

@@ -51,8 +51,8 @@ fn stage(cluster: &Cluster) -> Option<Finding> {
             Finding::note("adoption", fact, &format!("{back} Or finish the move, which closes this way."))
                 .run([FINISH])
         }
-        Some(_) if others.iter().any(|member| member.status.is_err()) => {
-            Finding::note("adoption", fact, "Replace no further member until all answer.")
+        Some(_) if others.iter().any(|member| member.status.is_err() || member.unchecked.is_some()) => {
+            Finding::note("adoption", fact, "Replace no further member until all answer, and are checked.")
                 .run(["etcdctl endpoint health --cluster"])
         }
         Some(next) => Finding::note(

@@ -114,7 +114,9 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
 
 fn versions(cluster: &Cluster) -> Option<Finding> {
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for member in cluster.members.iter().filter(|member| member.following.is_none()) {
+    let is_mixed = cluster.members.iter().any(|member| member.following.is_some());
+    let may_follow = |member: &Member| member.following.is_some() || (is_mixed && member.unchecked.is_some());
+    for member in cluster.members.iter().filter(|member| !may_follow(member)) {
         let Ok(status) = &member.status else { continue };
         let version = match member.build.as_str() {
             "" => status.version.clone(),

@@ -455,3 +455,15 @@ fn a_vote_beside_an_outdated_etcd_is_a_fault() {
         assert_eq!(findings.contains("Do not promote it"), is_learner);
     }
 }
+
+/// After a slow login, a replaced member counted as an etcd of another release.
+#[test]
+fn an_unchecked_member_is_not_taken_for_etcd() {
+    let mut cluster = healthy();
+    cluster.members[0].unchecked = Some(Unchecked::Rights);
+    status(&mut cluster, 1).version = "3.7.5".into();
+    cluster.members[2].following = Some(Default::default());
+    let findings = format!("{:?}", diagnose(&cluster));
+    assert!(findings.contains("Replace no further member"), "{findings}");
+    assert!(!findings.contains("different versions"), "{findings}");
+}
