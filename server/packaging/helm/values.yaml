@@ -46,7 +46,7 @@ monitoring:
   # The labels by which Prometheus selects both.
   labels: {}
 
-# Further settings of the members, such as ETCD_QUOTA_BACKEND_BYTES: "8589934592".
+# Further settings of the members, such as ETCD_QUOTA_BACKEND_BYTES: "8589934592". Quote numbers, or use --set-string.
 env: {}
 # Further volumes of all pods.
 volumes: []
