@@ -29,7 +29,7 @@ pub struct PastState {
     branch: Option<String>,
 }
 
-/// A state of an archive as a snapshot file in a temporary directory.
+/// A state of an archive as a snapshot file without a digest, in a temporary directory.
 #[derive(Debug)]
 pub struct PastSnapshot {
     file: PathBuf,
@@ -287,7 +287,9 @@ earlier revisions. The first argument is the URL of \"etcd --archive\".";
             let parent =
                 to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             let past = self.past.fetch(file::path(archive), parent, self.keys.read()?)?;
-            fs::rename(past.path(), to).map_err(Failure::general)
+            snapshot::file::append_digest(past.path())
+                .and_then(|()| fs::rename(past.path(), to))
+                .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))
         }
     }
 }

@@ -110,6 +110,7 @@ impl Restore {
             let beside = existing_parent(&request.data_dir);
             if self.past.is_given() {
                 request.snapshot = past.insert(self.past.fetch(path, beside, keys)?).path().to_owned();
+                request.skip_hash_check = true;
             } else if let Some(url) = source {
                 request.snapshot = copy.insert(Arc::new(LocalCopy::new(&url, beside, keys)?)).path();
             }

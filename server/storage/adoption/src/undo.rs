@@ -2,9 +2,8 @@
 //!
 //! etcd itself applies the entries that the state lacks. So this also works after an entry at which the member stops.
 
-use std::fs::{self, File};
-use std::io::{BufWriter, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
@@ -12,10 +11,8 @@ use datadir::{DataDir, Identity, NewDirs};
 use prost::Message;
 use raftformat::{BLANK, FORWARDED, ORIGIN_LEN, VoteRecord, state_index};
 use raftlog::Log;
-use snapshot::bbolt::Plan;
-use snapshot::directory::{Position, Seat, is_database};
+use snapshot::directory::{Position, Seat, Syncing, is_database, write_database};
 use state::etcd_log::FOUNDING_TERM;
-use state::snapshot::{ExportError, Image};
 use state::{EntryBody, LogId, State};
 
 use crate::beside::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
@@ -79,23 +76,11 @@ fn database(dir: &DataDir, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
     }
     ensure!(state.applied().index > 0, "the member has no data yet: start it, and stop it when it is ready");
     reader.image_for_etcd(&|| true, |image| {
-        export(image, path).with_context(|| format!("write {}", path.display()))?;
+        write_database(image, path, Syncing::InSteps, &mut |_| {})
+            .with_context(|| format!("write {}", path.display()))??;
         let LogId { term, index } = image.applied();
         Ok(Waiting { applied: Position { term, index }, roster: image.roster() })
     })?
-}
-
-fn export(image: &Image<'_>, path: &Path) -> anyhow::Result<()> {
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let (mut file, mut end, mut written) = (BufWriter::with_capacity(1 << 20, file), 0, Ok(()));
-    let exported = Plan::write_at_once(image, &mut |at, piece| {
-        let placed = if at == end { Ok(at) } else { file.seek(SeekFrom::Start(at)) };
-        (written, end) = (placed.and_then(|_| file.write_all(piece)), at + piece.len() as u64);
-        if written.is_ok() { Ok(()) } else { Err(ExportError::Unwanted) }
-    });
-    written?;
-    exported?;
-    Ok(file.into_inner()?.sync_all()?)
 }
 
 fn seat(log: &Log, Waiting { applied, roster }: Waiting) -> anyhow::Result<Seat> {

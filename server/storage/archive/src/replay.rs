@@ -49,13 +49,7 @@ impl Replay {
         }
         download(store, &name, &file, progress).await?;
         let failed = |error| Error::Base { url: store.url_of(&name), error };
-        snapshot::file::verify(&file, &mut |_, _| {}).map_err(|error| failed(error.into()))?;
-        let image = Database::open(&file).map_err(|error| failed(error.into()))?;
-        let mut options = Options::new(&dir);
-        options.compaction_sleep = Duration::ZERO;
-        let opened = state::snapshot::continue_from(options, &image);
-        let (state, reader) = opened.map_err(|error| failed(BaseError::Import(error)))?;
-        drop(image);
+        let (state, reader) = import(&file, &dir).map_err(failed)?;
         remove(fs::remove_file(&file), &file)?;
         Ok(Self { state, reader, dir, revision, time: base.at.time })
     }
@@ -117,6 +111,17 @@ impl Replay {
         remove(fs::remove_dir_all(&dir), &dir)?;
         Ok(at)
     }
+}
+
+/// Builds the state in `dir`, and checks the file's digest meanwhile.
+fn import(file: &Path, dir: &Path) -> Result<(State, Reader), BaseError> {
+    let options = Options { compaction_sleep: Duration::ZERO, ..Options::new(dir) };
+    std::thread::scope(|threads| {
+        let digest = threads.spawn(|| snapshot::file::verify(file, &mut |_, _| {}));
+        let imported = Database::open(file).map(|image| state::snapshot::continue_from(options, &image));
+        digest.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        imported?.map_err(BaseError::Import)
+    })
 }
 
 async fn download(store: &Store, name: &str, path: &Path, progress: Progress<'_>) -> Result<(), Error> {

@@ -44,7 +44,7 @@ pub enum Target {
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// The snapshot file.
+    /// The snapshot file, without a digest: see [`snapshot::file::append_digest`].
     pub file: PathBuf,
     /// The branch.
     pub branch: Branch,

@@ -1,12 +1,10 @@
 //! Writes objects to the archive.
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use objects::Store;
 use snapshot::bbolt::{Plan, Source};
+use snapshot::directory::{Syncing, write_database};
 use snapshot::file::Hasher;
 use state::Reader;
 use state::snapshot::{ExportError, WithGrants};
@@ -97,24 +95,13 @@ pub async fn log(store: &Store, base: u64, part: Part, end: Moment) -> Result<Lo
     Ok(log)
 }
 
-/// Writes the current state to a new snapshot file, with the digest.
+/// Writes the current state to a new snapshot file, without a digest.
 ///
 /// # Errors
 /// If the state cannot be read, or the file cannot be written.
 pub fn file(reader: &Reader, path: &Path) -> Result<(), Error> {
-    let failed = |error| Error::File { path: path.to_owned(), error };
-    // The file has all values, and the hashes of passwords.
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
-    let mut file = BufWriter::new(file.map_err(failed)?);
-    let mut result = Ok(());
-    let written = reader.image(&|| true, |image| {
-        write(image, &mut |piece| {
-            result = file.write_all(&piece);
-            result.is_ok()
-        })
-    })?;
-    result.and_then(|()| file.flush()).map_err(failed)?;
-    Ok(written?)
+    let written = reader.image(&|| true, |image| write_database(image, path, Syncing::Never, &mut |_| {}))?;
+    Ok(written.map_err(|error| Error::File { path: path.to_owned(), error })??)
 }
 
 /// Passes the pieces of a snapshot file to `out`, which returns false to end this.

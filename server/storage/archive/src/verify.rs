@@ -67,5 +67,8 @@ pub async fn newest(
         None => restore.hash_kv()?,
     };
     let later = recorded.filter(|recorded| recorded.index > last);
-    Ok(Verified { restored: restore.end(dir)?, hash, compared, later })
+    let restored = restore.end(dir)?;
+    snapshot::file::append_digest(&restored.file)
+        .map_err(|error| Error::File { path: restored.file.clone(), error })?;
+    Ok(Verified { restored, hash, compared, later })
 }

@@ -12,6 +12,7 @@
 //! made. Once a member has run on a directory, its log has more entries, and the database may lack some of them: such a
 //! directory is refused. [`Restored::read_stopped`] reads it, with the entries that the database lacks.
 
+mod database;
 mod digest;
 mod members;
 mod raft;
@@ -26,20 +27,19 @@ mod wal;
 
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
-use std::num::NonZeroU64;
+use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use rustix::fs::{Advice, fadvise};
 
 use crate::Error;
-use crate::bbolt::{self, Database, Plan};
+use crate::bbolt::{self, Database};
 use crate::schema::{Malformed, Member, Meta};
 use rewritten::Rewritten;
 use wal::Kind;
 
+pub use database::{Syncing, write_database};
 pub use digest::Digest;
 pub use roster::Roster;
 pub use seat::Seat;
@@ -49,9 +49,6 @@ pub use wal::{FIRST, PREALLOCATED};
 
 /// The term of the entries.
 pub const TERM: u64 = 1;
-
-/// After this many bytes the kernel is told to begin writing them to disk.
-const WRITE_BACK: u64 = 32 << 20;
 
 /// Bytes that are read of a log. The records of a restored log are shorter; the rest of its file is zeros.
 const LOG_MAX: u64 = 8 << 20;
@@ -115,7 +112,7 @@ impl Restored {
     /// the directories.
     ///
     /// `bump` is added to the newest revision, and all older revisions are marked as compacted. Calls
-    /// `progress(done, total)` with numbers of bytes. Memory: as [`Plan::write`].
+    /// `progress(done, total)` with numbers of bytes. Memory: about 10 MiB.
     ///
     /// # Errors
     /// [`Error::Image`], [`Error::BucketMissing`] and [`Error::Row`] when the image cannot be read; [`Error::Bump`]
@@ -130,25 +127,9 @@ impl Restored {
     ) -> Result<Option<Bumped>, Error> {
         let rows = Rewritten::new(image, self, bump);
         let path = snap.join("db");
-        let io = |error| Error::io(&path, error);
-        let mut file = BufWriter::with_capacity(1 << 20, create(&path, 0o600).map_err(io)?);
-        let (mut end, mut begun, of) = (0, 0, image.image_len());
-        Plan::write_at_once(&rows, &mut |at, piece| {
-            if at != end {
-                file.seek(SeekFrom::Start(at)).map_err(io)?;
-            }
-            file.write_all(piece).map_err(io)?;
-            end = at + piece.len() as u64;
-            if end >= begun + WRITE_BACK {
-                // The kernel begins to write now: the sync at the end takes less time. An error does not matter.
-                fadvise(file.get_ref(), begun, NonZeroU64::new(end - begun), Advice::DontNeed).ok();
-                begun = end;
-                progress(end.min(of), of);
-            }
-            Ok(())
-        })?;
-        let file = file.into_inner().map_err(|error| io(error.into_error()))?;
-        file.sync_all().map_err(io)?;
+        let of = image.image_len();
+        write_database(&rows, &path, Syncing::AtTheEnd, &mut |done| progress(done.min(of), of))
+            .map_err(|error| Error::io(&path, error))??;
         progress(of, of);
         self.roster().save(self.last(), snap)?;
         write(&wal.join(FIRST), &self.log(), PREALLOCATED, 0o600)?;

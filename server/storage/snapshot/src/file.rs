@@ -146,6 +146,16 @@ impl<W: Write> Writer<W> {
 /// Bytes per read.
 const CHUNK: usize = 1 << 18;
 
+/// Makes a snapshot file of an image.
+///
+/// # Errors
+/// When the file cannot be read or written.
+pub fn append_digest(path: &Path) -> io::Result<()> {
+    let (mut file, mut hasher) = (File::options().read(true).append(true).open(path)?, Hasher::default());
+    io::copy(&mut io::BufReader::with_capacity(CHUNK, &file), &mut hasher.0)?;
+    file.write_all(&hasher.finish().0)
+}
+
 /// Reads a whole file and checks its digest. Calls `progress(done, total)` with numbers of bytes.
 ///
 /// # Errors

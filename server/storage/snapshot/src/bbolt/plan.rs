@@ -79,6 +79,9 @@ pub enum Unwritable {
     /// The second pass had other rows than the first. The bytes written so far are not a valid image.
     #[error("the rows changed between the two passes")]
     Changed,
+    /// The file takes no more bytes. Its writer has the reason.
+    #[error("the file takes no more bytes")]
+    Interrupted,
 }
 
 /// The layout of an image.

@@ -24,8 +24,8 @@ use crate::{
 
 /// A batch is written after this many records …
 const RECORDS_MAX: u64 = 20_000;
-/// … or after this many bytes.
-const BYTES_MAX: u64 = 8 << 20;
+/// … or after this many bytes. A larger batch outgrows its reserved memory, and the processor's cache.
+const BYTES_MAX: u64 = 768 << 10;
 
 /// The parts of the new state that do not come from the snapshot.
 #[derive(Debug, Clone)]
@@ -80,7 +80,7 @@ pub struct Restored {
 /// The directory must be missing, or hold an interrupted restore of the same file. Records that are already there are
 /// not written again.
 ///
-/// `progress` is called after every few thousand records.
+/// `progress` is called after each batch.
 ///
 /// The restore needs `options.memory_budget`, and the memory that reading the rows of [`Database`] takes.
 ///
