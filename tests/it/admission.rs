@@ -280,3 +280,21 @@ async fn a_long_write_waits_for_its_rate_and_short_ones_pass_it() -> Result<()> 
     ensure!(modest.put("short", "v").await?.revision == revision + 2);
     Ok(())
 }
+
+/// Regression: a sort by value kept all values in memory, and with a limit hundreds of them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sort_by_value_does_not_keep_the_values() -> Result<()> {
+    let options = Options::new(program()).arg(SMALL_MEMORY).arg("--memory-budget=32MiB");
+    let member = Member::start_with(options).await?;
+    let mut client = member.connect().await?;
+    for at in 0..250 {
+        client.put([b'k', at], vec![!at; 1 << 20]).await?;
+    }
+    let before = member.resident_bytes_max()?;
+    let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let lowest = client.kv.range(RangeRequest { sort_order: 1, sort_target: 4, limit: 1, ..all }).await?;
+    ensure!(lowest.get_ref().kvs[0].key[..] == [b'k', 249]);
+    let grown = member.resident_bytes_max()?.saturating_sub(before) >> 20;
+    ensure!(grown < 100, "the sort took {grown} MiB");
+    Ok(())
+}

@@ -58,8 +58,9 @@ fn of_response_and_selection(view: &View, query: &Query) -> Result<(usize, usize
     let row_len = sample.encoded_len().div_ceil(sample.len().max(1));
     let rows = if query.count_only { 0 } else { usize::try_from(sample.count).unwrap_or(0) };
     let rows = usize::try_from(query.limit).ok().filter(|limit| *limit > 0).map_or(rows, |max| max.min(rows));
-    // The values are kept, too, while they are sorted.
-    let values = if query.sort.target == Target::Value { rows * row_len } else { 0 };
+    // A sort by value keeps a rank for each row, and a few whole values.
+    let values =
+        if query.sort.target == Target::Value { rows * ROW_BYTES + rows.min(2) * row_len } else { 0 };
     // Later rows may be much longer than the first ones.
     let response = (rows * row_len).clamp(PIECE_MAX / 8, PIECE_MAX);
     Ok((response, values + of_selected(query, rows)))

@@ -40,6 +40,7 @@ mod rows;
 mod state_row;
 mod table;
 mod usage;
+mod value_order;
 mod view;
 mod writer;
 

@@ -54,7 +54,9 @@ impl Bounds {
 
 /// The number of bytes that two keys share at their beginning.
 pub(super) fn shared(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    let whole =
+        16 * a.as_chunks::<16>().0.iter().zip(b.as_chunks::<16>().0).take_while(|(a, b)| a == b).count();
+    whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
 
 /// The first eight bytes as a number that is ordered like the keys. Shorter keys are filled up with zeros.

@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 use super::query::{Order, Query, Target};
 use super::rows::Hit;
-use super::view::decode_row;
+use super::value_order::{self, Fetch};
 use crate::wanted::is_wanted;
 use crate::{Fault, Revision};
 
-/// The number of records collected beyond the limit before they are sorted, and the number of rows read at once.
+/// The number of records collected beyond the limit before they are sorted.
 const BATCH: usize = 256;
 
 /// The rows that a query returns.
@@ -36,81 +36,46 @@ pub(super) struct Choice {
 pub(super) fn choose(
     query: &Query,
     walk: impl FnOnce(&mut dyn FnMut(Hit) -> Result<bool, Fault>) -> Result<(), Fault>,
-    fetch: impl FnMut(&[Revision]) -> Result<Vec<Bytes>, Fault>,
+    mut fetch: impl FnMut(&[Revision]) -> Result<Vec<Bytes>, Fault>,
 ) -> Result<Choice, Fault> {
-    let mut best = Best { query, fetch, found: Vec::new(), read: 0 };
+    // Sorting is cheap per record, because at least half of the records are new.
+    let (mut hits, hits_max) =
+        (Vec::new(), query.limit().map(|limit| limit.saturating_mul(2).saturating_add(BATCH)));
     let (mut visited, mut matching, mut all) = (0, 0, true);
     let candidates_max = query.candidates_max();
     walk(&mut |hit| {
         visited += 1;
         if query.matches(&hit) {
             matching += 1;
-            best.add(hit)?;
+            hits.push(hit);
+            if Some(hits.len()) == hits_max {
+                sort_and_truncate(&mut hits, query, &mut fetch)?;
+            }
         }
         all = matching < candidates_max && is_wanted();
         Ok(all)
     })?;
-    best.sort_and_truncate()?;
+    sort_and_truncate(&mut hits, query, &mut fetch)?;
     let more = query.limit().is_some_and(|limit| matching > limit);
-    let hits = best.found.into_iter().map(|found| found.hit).collect();
     Ok(Choice { count: all.then_some(visited), more, hits })
 }
 
-/// A record, and its value if the query sorts by value.
-struct Found {
-    hit: Hit,
-    value: Bytes,
-}
-
-/// The first records of the answer so far, in the order of the query.
-struct Best<'a, F> {
-    query: &'a Query,
-    fetch: F,
-    found: Vec<Found>,
-    /// The number of records whose value has been read.
-    read: usize,
-}
-
-impl<F: FnMut(&[Revision]) -> Result<Vec<Bytes>, Fault>> Best<'_, F> {
-    fn add(&mut self, hit: Hit) -> Result<(), Fault> {
-        self.found.push(Found { hit, value: Bytes::new() });
-        match self.query.limit() {
-            // Sorting is cheap per record, because at least half of the records are new.
-            Some(limit) if self.found.len() >= limit.saturating_mul(2).saturating_add(BATCH) => {
-                self.sort_and_truncate()
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Sorts the records and removes those beyond the limit. Equal records stay in key order.
-    fn sort_and_truncate(&mut self) -> Result<(), Fault> {
-        if self.query.sort.target == Target::Value {
-            for batch in self.found[self.read..].chunks_mut(BATCH).take_while(|_| is_wanted()) {
-                let revisions: Vec<_> = batch.iter().map(|found| found.hit.revision).collect();
-                for (found, row) in batch.iter_mut().zip((self.fetch)(&revisions)?) {
-                    found.value = decode_row(row)?.value;
-                }
-            }
-        }
-        if self.query.is_sorted() {
-            self.found.sort_by(|a, b| compare(self.query, a, b));
-        }
-        self.found.truncate(self.query.limit().unwrap_or(usize::MAX));
-        self.read = self.found.len();
-        Ok(())
-    }
-}
-
-fn compare(query: &Query, a: &Found, b: &Found) -> Ordering {
-    let ascending = match query.sort.target {
-        Target::Key => a.hit.key.cmp(&b.hit.key),
-        Target::Version => a.hit.version.cmp(&b.hit.version),
-        Target::Create => a.hit.created.cmp(&b.hit.created),
-        Target::Mod => a.hit.revision.main.cmp(&b.hit.revision.main),
-        Target::Value => a.value.cmp(&b.value),
+/// Sorts the records and removes those beyond the limit. Equal records stay in key order.
+fn sort_and_truncate(hits: &mut Vec<Hit>, query: &Query, fetch: Fetch<'_>) -> Result<(), Fault> {
+    let is_descending = query.sort.order == Order::Descending;
+    let mut sort_by = |compare: fn(&Hit, &Hit) -> Ordering| {
+        hits.sort_by(|a, b| if is_descending { compare(b, a) } else { compare(a, b) });
     };
-    if query.sort.order == Order::Descending { ascending.reverse() } else { ascending }
+    match query.sort.target {
+        _ if !query.is_sorted() => {}
+        Target::Key => sort_by(|a, b| a.key.cmp(&b.key)),
+        Target::Version => sort_by(|a, b| a.version.cmp(&b.version)),
+        Target::Create => sort_by(|a, b| a.created.cmp(&b.created)),
+        Target::Mod => sort_by(|a, b| a.revision.main.cmp(&b.revision.main)),
+        Target::Value => value_order::sort(hits, is_descending, fetch)?,
+    }
+    hits.truncate(query.limit().unwrap_or(usize::MAX));
+    Ok(())
 }
 
 #[cfg(test)]
@@ -136,12 +101,12 @@ mod tests {
     fn a_limit_bounds_the_memory_of_a_sorted_list() {
         let sort = Sort { order: Order::Descending, target: Target::Version };
         let query = Query { limit: 10, sort, ..Query::all(KeyRange::From(vec![0].into())) };
-        let mut best =
-            Best { query: &query, fetch: |_: &[Revision]| unreachable!("no value"), found: vec![], read: 0 };
-        (0..100_000).try_for_each(|n| best.add(hit(n))).expect("no row is read");
-        assert!(best.found.capacity() < 1024, "{}", best.found.capacity());
-        best.sort_and_truncate().expect("no row is read");
-        let first: Vec<_> = best.found.iter().map(|found| found.hit.key.clone()).collect();
+        let walk = |visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>| {
+            (0..100_000).try_for_each(|n| visit(hit(n)).map(drop))
+        };
+        let hits = choose(&query, walk, |_| unreachable!("no value")).expect("no row is read").hits;
+        assert!(hits.capacity() < 1024, "{}", hits.capacity());
+        let first: Vec<_> = hits.into_iter().map(|hit| hit.key).collect();
         let expected: Vec<_> = (0..10).map(|n| hit(99 + 100 * n).key).collect();
         assert_eq!(first, expected, "equal versions stay in key order");
     }
