@@ -232,7 +232,11 @@ impl Storage {
 
     /// An empty batch.
     pub(crate) fn batch(&self) -> Batch {
-        let reserved = self.inner.batch_len.load(Ordering::Relaxed);
+        self.batch_for(self.inner.batch_len.load(Ordering::Relaxed))
+    }
+
+    /// An empty batch with memory for this many bytes.
+    pub(crate) fn batch_for(&self, reserved: usize) -> Batch {
         Batch { storage: self.clone(), writes: WriteBatch::with_capacity_bytes(reserved), row_hashes: 0 }
     }
 
@@ -341,7 +345,10 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
     options.set_write_buffer_size(32 << 20);
     options.set_max_write_buffer_number(3);
     options.set_level_compaction_dynamic_level_bytes(true);
-    options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);
+    // A compaction deletes a few records in each old file of `rev`. With this option, RocksDB would then rewrite all of them.
+    if column != Column::Rev {
+        options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);
+    }
     options
 }
 
@@ -367,6 +374,11 @@ pub(crate) trait Read {
     /// A cursor over the rows with `from` ≤ key < `to`.
     fn cursor(&self, column: Column, from: &[u8], to: &[u8]) -> Cursor<'_> {
         self.cursor_with(column, options_between(from, to))
+    }
+
+    /// A cursor over the rows with key < `to`. `None`: no upper bound.
+    fn cursor_up_to(&self, column: Column, to: Option<&[u8]>) -> Cursor<'_> {
+        self.cursor_with(column, options_up_to(to))
     }
 
     /// Like [`Read::cursor`], but does not add the rows to the block cache.

@@ -67,7 +67,7 @@ impl Core {
 
     /// Takes the batch for the next commit. It may already contain page rows.
     pub(super) fn take_batch(&mut self, storage: &Storage) -> Batch {
-        std::mem::replace(&mut self.next, storage.batch())
+        std::mem::replace(&mut self.next, storage.batch_for(0))
     }
 }
 

@@ -37,6 +37,8 @@ struct Content {
     page: Option<Arc<Page>>,
     /// Counts the changes. A load uses it to notice a change that happened while it read the rows.
     version: u64,
+    /// Counts the lookups that found no page.
+    misses: usize,
 }
 
 impl Slot {
@@ -59,9 +61,11 @@ impl Slot {
     /// Reads the page from the `idx` column, without storing it in the slot.
     pub(super) fn load(&self, from: &impl Read) -> Result<Page, Fault> {
         let mut page = Page::default();
-        for row in from.scan(Column::Idx, &self.first, self.end.as_deref()) {
-            let (key, entry) = row?;
-            page.set(&key, &entry);
+        let mut rows = from.cursor_up_to(Column::Idx, self.end.as_deref());
+        let mut row = rows.at_or_after(&self.first)?;
+        while let Some((key, entry)) = row {
+            page.push(key, entry);
+            row = rows.next()?;
         }
         page.shrink();
         Ok(page)
@@ -114,8 +118,9 @@ impl Budget {
         }
     }
 
+    /// An eviction ends just below the limit. That rest does not count: a page there would evict the next one.
     fn has_space(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) < self.bytes_max
+        self.bytes.load(Ordering::Relaxed) < self.bytes_max / 8 * 7
     }
 }
 
@@ -210,16 +215,21 @@ impl Index {
     }
 
     /// The entry of a key whose page is `slot`. If the page is not loaded and the memory is full, only this entry is
-    /// read.
+    /// read, until such reads have cost more than the page.
     pub(super) fn entry(&self, slot: &Arc<Slot>, key: &[u8]) -> Result<Option<Entry>, Fault> {
         if slot.keys() == 0 {
             return Ok(None);
         }
-        if let Some(page) = &slot.content.lock().page {
-            slot.touch();
-            return page.get(key).map(Entry::decode).transpose();
-        }
-        if self.budget.has_space() {
+        let misses = {
+            let mut content = slot.content.lock();
+            if let Some(page) = &content.page {
+                slot.touch();
+                return page.get(key).map(Entry::decode).transpose();
+            }
+            content.misses += 1;
+            content.misses
+        };
+        if self.budget.has_space() || misses.is_multiple_of(KEYS_MAX) {
             return self.page(slot)?.get(key).map(Entry::decode).transpose();
         }
         self.storage.get(Column::Idx, key)?.as_deref().map(Entry::decode).transpose()
@@ -349,7 +359,7 @@ impl Index {
             newest: AtomicI64::new(newest),
             keys: AtomicU32::new(keys),
             touched: AtomicBool::new(true),
-            content: Mutex::new(Content { page, version: 0 }),
+            content: Mutex::new(Content { page, ..Content::default() }),
             budget: self.budget.clone(),
         });
         if let Some(bytes) = bytes {
@@ -413,6 +423,22 @@ mod tests {
         let page = index.page_by(&slot, load).expect("loaded");
         assert_eq!(page.get(b"a"), Some(&b"entry"[..]));
         assert_eq!(index.page(&slot).expect("kept").get(b"a"), Some(&b"entry"[..]));
+    }
+
+    /// Regression: if the index exceeded its memory, each lookup that missed loaded a whole page, and evicted another one.
+    #[test]
+    fn a_full_index_loads_only_a_page_that_is_often_missed() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let options = Options::new(dir.path().join("db"));
+        let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
+        let (index, _) = Index::open(&storage, 20 * Page::default().bytes() + 1, 1).expect("open");
+        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None));
+        let (cold, others) = slots.split_first().expect("slots");
+        others.iter().for_each(|slot| drop(index.page(slot)));
+        for miss in 1..=KEYS_MAX {
+            index.entry(cold, b"k").expect("read");
+            assert_eq!(cold.content.lock().page.is_some(), miss == KEYS_MAX);
+        }
     }
 
     /// Regression: after a commit with very many new keys, the removal of an empty page moved the page before it, and the

@@ -144,6 +144,20 @@ impl Page {
         }
     }
 
+    /// Adds a key that is greater than all others.
+    pub(super) fn push(&mut self, key: &[u8], entry: &[u8]) {
+        if self.starts.is_empty() {
+            self.prefix = key.to_vec();
+        } else if !key.starts_with(&self.prefix) {
+            self.shorten_prefix(key);
+        }
+        let suffix = &key[self.prefix.len()..];
+        self.starts.push(Start { head: head(suffix), at: self.data.len() as u32 });
+        encode_varint(suffix.len() as u64, &mut self.data);
+        self.data.extend_from_slice(suffix);
+        self.data.extend_from_slice(entry);
+    }
+
     /// Removes a key from the page. Returns true if the key was there.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         let Ok(at) = self.search(key) else { return false };
