@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::Context;
 use super::to_leader::ToLeader;
-use super::types::{Command, OpenraftLogId, Origin, ResultSender, Term, TypeConfig};
+use super::types::{Command, OpenraftLogId, Origin, ResultSender, Term, TypeConfig, state_index};
 use crate::base::error::Unavailable;
 
 /// Proposals that may wait in the queue. Further ones are refused.
@@ -35,6 +35,8 @@ const FORWARD_PROPOSALS: usize = 1024;
 const FORWARDS_IN_FLIGHT: usize = 2;
 /// … but they wait no longer than this. The wait only saves CPU time, and adds little to any round trip.
 pub(super) const LINGER_MAX: Duration = Duration::from_millis(3);
+/// With more entries under way, the leader lets proposals wait in the same way. So a few clients never wait.
+const BUSY_ENTRIES: usize = 4;
 
 pub(crate) type Written = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>>;
 pub(crate) type Read = Result<u64, Unavailable>;
@@ -264,6 +266,10 @@ pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
     let mut proposals = Vec::new();
     let window = Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT));
     while requests.proposals.drain(&mut proposals).await {
+        if let Some(last) = entry_to_wait_for(&context, proposals.len()) {
+            timeout(LINGER_MAX, context.status.wait_applied(last)).await.ok();
+            requests.proposals.drain_now(&mut proposals);
+        }
         let (leader, term) = context.status.leader();
         if leader != 0 && leader != context.peers.member_id() {
             // Proposals that arrive while messages are under way join the next message. The wait is short, because the
@@ -323,6 +329,14 @@ pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
             }
         }
     }
+}
+
+/// The last entry of a busy leader, unless the `waiting` proposals are a large group already. Each group costs a sync on each
+/// member, and a message to it.
+fn entry_to_wait_for(context: &Context, waiting: usize) -> Option<u64> {
+    let (status, last) = (context.status.status(), state_index(context.log.state().last?.index));
+    let is_busy = last > status.applied + waiting.max(BUSY_ENTRIES) as u64;
+    (status.leader == status.member_id && is_busy).then_some(last)
 }
 
 /// Sends proposals to the leader, in messages of moderate size. If no answer comes, the clients continue to wait,
