@@ -4,16 +4,16 @@ mod api_server;
 mod mix;
 mod objects;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use proto::etcdserverpb::SnapshotRequest;
 use tests::{Cluster, Shape};
 use tokio::time::sleep;
 
 use self::mix::Mix;
-use crate::process::{Usage, bytes_below, pid, thread_times, usage};
+use crate::process::{Usage, bytes_below, pid, stolen_time, thread_costs, thread_times, usage};
 use crate::report::{Outcome, Turn, table};
 
 /// The background work of a turn has ended when a member needs less than this share of a core.
@@ -34,6 +34,10 @@ pub struct Plan {
     pub pairs: usize,
     /// True if the watches ask for the previous values, as those of kube-apiserver do.
     pub prev_kv: bool,
+    /// True if the API servers list their objects.
+    pub lists: bool,
+    /// True if a client reads a snapshot in the last turn.
+    pub snapshot: bool,
     /// The learners that our cluster has in addition. If there are any, the API servers use only these.
     pub replicas: usize,
 }
@@ -57,7 +61,7 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
     for pair in 0..plan.pairs {
         for at in 0..sides.len() {
             let at = (at + pair) % sides.len();
-            sides[at].turn(plan.turn).await.context(sides[at].name)?;
+            sides[at].turn(plan).await.context(sides[at].name)?;
         }
     }
     for side in &mut sides {
@@ -98,11 +102,13 @@ impl Side {
         Ok(side)
     }
 
-    async fn turn(&mut self, length: Duration) -> Result<()> {
+    async fn turn(&mut self, plan: Plan) -> Result<()> {
         let leader = self.cluster.leader().await?;
         let leader = pid(&self.cluster[leader])?;
-        let (before, threads_before) = (self.usage()?, thread_times(leader)?);
-        let seen = self.mix.turn(length).await?;
+        let (before, threads_before, stolen) = (self.usage()?, thread_times(leader)?, stolen_time());
+        let saves = plan.snapshot && self.turns.len() + 1 == plan.pairs;
+        let snapshot = async { if saves { self.read_snapshot().await } else { Ok(()) } };
+        let (seen, ()) = tokio::try_join!(self.mix.turn(plan.turn, plan.lists), snapshot)?;
         let turn = Turn { seen, before, after: self.settled().await? };
         let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|share| turn.seen.percentile(share) / 1e3);
         println!(
@@ -114,15 +120,27 @@ impl Side {
             turn.disk_bytes(),
             turn.rss_mib(),
         );
-        let threads = thread_times(leader)?.into_iter().map(|(name, time)| {
-            let time = time.saturating_sub(threads_before.get(&name).copied().unwrap_or_default());
-            (name, time.as_micros() as u64 / turn.seen.requests.max(1))
-        });
+        let threads = thread_costs(leader, &threads_before, turn.seen.requests)?;
         println!(
-            "  the leader's threads, µs for a write: {:?}",
-            BTreeMap::from_iter(threads.filter(|(_, us)| *us > 0))
+            "  the leader's threads, µs for a write: {threads}; stolen CPU time: {:.1?}",
+            stolen_time() - stolen
         );
         self.turns.push(turn);
+        Ok(())
+    }
+
+    async fn read_snapshot(&self) -> Result<()> {
+        let (mut client, began, mut bytes) = (self.cluster[0].connect().await?, Instant::now(), 0);
+        // A task of its own, so that the calls begin on time.
+        let reading = tokio::spawn(async move {
+            let mut pieces = client.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+            while let Some(piece) = pieces.message().await? {
+                bytes += piece.blob.len();
+            }
+            anyhow::Ok(bytes)
+        });
+        let bytes = reading.await??;
+        println!("{}: a snapshot of {} MB in {:.0?}", self.name, bytes / 1_000_000, began.elapsed());
         Ok(())
     }
 

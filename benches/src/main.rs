@@ -14,7 +14,7 @@ use benches::growth::{self, Growth};
 use benches::kubernetes::{self, Plan};
 use benches::load::connect_as;
 use benches::logins::{Storm, logins};
-use benches::process::{Usage, pid, reset_peak, usage};
+use benches::process::{Usage, pid, reset_peak, thread_costs, thread_times, usage};
 use benches::report::{Outcome, Turn, table};
 use benches::stress::{self, Scenario};
 use clap::Parser;
@@ -60,6 +60,15 @@ struct Args {
     /// The watches of `--kubernetes` do not ask for previous values.
     #[arg(long, requires = "kubernetes")]
     no_prev_kv: bool,
+    /// The API servers of `--kubernetes` list nothing.
+    #[arg(long, requires = "kubernetes")]
+    no_lists: bool,
+    /// A client reads a snapshot in the last turn of `--kubernetes`.
+    #[arg(long, requires = "kubernetes")]
+    snapshot: bool,
+    /// A flag for our members in the cases and in `--kubernetes`, such as `--flag=--compress-writes`. May be repeated.
+    #[arg(long)]
+    flag: Vec<String>,
     /// This many learners serve the API servers of `--kubernetes`, on our side.
     #[arg(long, default_value_t = 0, requires = "kubernetes")]
     replicas: usize,
@@ -115,6 +124,11 @@ struct Args {
 }
 
 impl Args {
+    fn shape(&self, program: Program) -> Shape {
+        let flags = if program.is_ours() { &self.flag[..] } else { &[] };
+        flags.iter().fold(Shape { tls: self.tls, ..shape(program, self.members) }, Shape::arg)
+    }
+
     /// Returns false if `--only` excludes this name.
     fn selects(&self, name: &str) -> bool {
         self.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
@@ -192,8 +206,8 @@ struct Side {
 }
 
 impl Side {
-    async fn start(program: Program, &Args { members, tls, .. }: &Args) -> Result<Self> {
-        let cluster = Cluster::start(Shape { tls, ..shape(program, members) }).await?;
+    async fn start(program: Program, args: &Args) -> Result<Self> {
+        let (cluster, members) = (Cluster::start(args.shape(program)).await?, args.members);
         let mut channels = Vec::with_capacity(members);
         for (at, url) in cluster.endpoints().iter().enumerate() {
             channels.push(
@@ -236,9 +250,13 @@ impl Side {
         let (pids, leader) = (self.pids()?, self.cluster.leader().await?);
         pids.iter().copied().try_for_each(reset_peak)?;
         let of_each = || pids.iter().copied().map(usage).collect::<Result<Vec<_>>>();
-        let before = of_each()?;
+        let (before, threads) = (of_each()?, thread_times(pids[leader])?);
         let seen = case.run(&channels, data, scale).await?;
         let after = of_each()?;
+        eprintln!(
+            "the leader's threads, µs for a request: {}",
+            thread_costs(pids[leader], &threads, seen.requests)?
+        );
         let turns = GROUPS.map(|(group, _)| {
             let sum = |each: &[Usage]| self.members(group, leader).into_iter().map(|at| each[at]).sum();
             Turn { seen: seen.clone(), before: sum(&before), after: sum(&after) }
@@ -444,14 +462,12 @@ async fn main() -> Result<()> {
     }
     let etcd = Program::etcd().context("REAL_ETCD_BIN names no etcd to compare with")?;
     if let Some(nodes) = args.kubernetes {
-        let Args { scale, pairs, replicas, .. } = args;
+        let Args { scale, pairs, replicas, snapshot, .. } = args;
         let turn = std::time::Duration::from_secs(args.seconds);
-        let plan = Plan { nodes: nodes.get(), scale, turn, pairs, prev_kv: !args.no_prev_kv, replicas };
-        return kubernetes::run(
-            args.servers(etcd)?.map(|(name, program)| (name, shape(program, args.members))),
-            plan,
-        )
-        .await;
+        let (prev_kv, lists) = (!args.no_prev_kv, !args.no_lists);
+        let plan = Plan { nodes: nodes.get(), scale, turn, pairs, prev_kv, lists, snapshot, replicas };
+        return kubernetes::run(args.servers(etcd)?.map(|(name, program)| (name, args.shape(program))), plan)
+            .await;
     }
     if let Some(rounds) = args.failover {
         return failovers(etcd, args.members, rounds).await;

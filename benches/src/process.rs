@@ -86,6 +86,27 @@ pub fn thread_times(pid: u32) -> Result<BTreeMap<String, Duration>> {
     Ok(times)
 }
 
+/// The time for which the host of this virtual machine has withheld its cores since its start. Zero if it is unknown.
+pub fn stolen_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    Duration::from_millis(
+        10 * stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse().ok()).unwrap_or(0),
+    )
+}
+
+/// The CPU time of each busy thread since `before`, in microseconds for one of these requests.
+///
+/// # Errors
+/// When the process has ended.
+pub fn thread_costs(pid: u32, before: &BTreeMap<String, Duration>, requests: u64) -> Result<String> {
+    let costs = thread_times(pid)?.into_iter().filter_map(|(name, time)| {
+        let time = time.saturating_sub(before.get(&name).copied().unwrap_or_default());
+        let us = time.as_secs_f64() * 1e6 / requests.max(1) as f64;
+        (us >= 0.1).then(|| format!("{name} {us:.1}"))
+    });
+    Ok(Vec::from_iter(costs).join(", "))
+}
+
 /// The disk space of the files below a folder, in bytes.
 ///
 /// # Errors

@@ -84,9 +84,9 @@ impl Mix {
 
     /// Runs the load for this time, and waits for all events. Returns the latencies of the writes.
     ///
-    /// The turn compacts the history before it, and has its share of the lists. So a write causes the same work as in a turn
+    /// The turn compacts the history before it, and with `lists` has its share of them. So a write causes the same work as in a turn
     /// of five minutes.
-    pub async fn turn(self: &Arc<Self>, length: Duration) -> Result<Seen> {
+    pub async fn turn(self: &Arc<Self>, length: Duration, lists: bool) -> Result<Seen> {
         let mut client = self.servers[0].client(Kind::Event);
         let lease =
             client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 3_660, id: 0 }).await?.into_inner().id;
@@ -96,8 +96,8 @@ impl Mix {
             anyhow::Ok(client.kv.compact(pb::CompactionRequest { revision, physical: true }).await?)
         };
         let calls = RATES.map(|(call, rate)| self.repeat(call, rate * self.nodes as f64, length, lease));
-        let (latencies, (), _) =
-            tokio::try_join!(futures::future::try_join_all(calls), self.lists(length), compaction)?;
+        let lists = async { if lists { self.lists(length).await } else { Ok(()) } };
+        let (latencies, (), _) = tokio::try_join!(futures::future::try_join_all(calls), lists, compaction)?;
         let wall = began.elapsed();
         for server in &self.servers {
             eventually("the watches have all events", || async {
@@ -120,7 +120,7 @@ impl Mix {
         length: Duration,
         lease: i64,
     ) -> Result<Vec<u32>> {
-        let (began, mut calls) = (Instant::now(), JoinSet::new());
+        let (began, mut calls, mut latencies) = (Instant::now(), JoinSet::new(), Vec::new());
         for at in 0..(rate * length.as_secs_f64()) as u32 {
             let due = began + Duration::from_secs_f64((f64::from(at) + rand::random::<f64>()) / rate);
             sleep_until(due).await;
@@ -128,8 +128,12 @@ impl Mix {
             calls.spawn(async move {
                 mix.call(call, number, lease).await.map(|()| due.elapsed().as_micros() as u32)
             });
+            // An ended task keeps its memory.
+            while let Some(latency) = calls.try_join_next() {
+                latencies.push(latency??);
+            }
         }
-        calls.join_all().await.into_iter().collect()
+        latencies.into_iter().map(Ok).chain(calls.join_all().await).collect()
     }
 
     async fn call(&self, call: Call, number: usize, lease: i64) -> Result<()> {

@@ -15,6 +15,7 @@ use tests::{Client, Program, eventually, free_port};
 use tokio::time::timeout;
 
 use super::{Background, Recorder, quiet};
+use crate::process::stolen_time;
 
 /// Quorate's limit in this scenario.
 pub(super) const MEMORY_FLAG: &str = "--request-memory=268435456";
@@ -54,10 +55,11 @@ pub(super) async fn run(recorder: &Recorder, url: &str, program: &Program, strea
                 Ok(())
             }
         });
+        let stolen = stolen_time();
         clients.run_for(FLOOD).await?;
         let (failures, longest) = *reads.lock();
         recorder.note(format!(
-            "{phase}: {failures} honest reads of 100 kB failed; the longest one took {longest:.1?}"
+            "{phase}: {failures} honest reads of 100 kB failed; the longest one took {longest:.1?}; stolen CPU time: {:.1?}", stolen_time() - stolen
         ));
     }
     Ok(())
