@@ -45,6 +45,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
+use state::compressed;
+use state::log_version::WITH_COMPRESSION;
 use state::{Fault, Reader, Reply, Response};
 use tokio::time::timeout;
 
@@ -101,6 +103,8 @@ pub struct Settings {
     pub request_memory: usize,
     /// The bytes per second for long writes beside short ones. 0: no limit.
     pub long_write_rate: u64,
+    /// True: this member compresses the commands of its clients.
+    pub compresses_writes: bool,
     /// Whether the leader regularly writes the remaining times of long leases to the log.
     pub lease_checkpoint: bool,
     /// Requests that take longer are logged; zero logs none.
@@ -326,6 +330,10 @@ impl Node {
         if let Some(etcd) = raft.etcd() {
             return Box::pin(self.submit_to_etcd(etcd, command, None)).await;
         }
+        let compresses = self.settings().compresses_writes
+            && compressed::LENGTHS.contains(&command.len())
+            && self.all_members_know(WITH_COMPRESSION);
+        let command = if compresses { compressed::compress(command) } else { command };
         self.applied(ask(raft, || raft.propose(command.clone()))).await
     }
 

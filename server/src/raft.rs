@@ -51,6 +51,7 @@ mod requests;
 mod retention;
 mod search;
 mod send_state;
+mod senders;
 mod start;
 mod state_machine;
 mod status;
@@ -123,6 +124,8 @@ pub struct RaftConfig {
     pub advance_first_election: bool,
     /// The value of `--leadership`.
     pub preference: Preference,
+    /// The number of threads that send entries and proposals. 0: the raft thread does.
+    pub replication_threads: usize,
     /// Opens the connections to peers.
     pub dialer: Dialer,
     /// For a member without a log that joins a running cluster: the ids and peer URLs of the cluster's members.
@@ -441,6 +444,14 @@ impl Raft {
         match self.etcd() {
             Some(_) => Some(state::log_version::WITH_AUTH),
             None => self.shared.context.peers.log_version(member, needed).await,
+        }
+    }
+
+    /// Like [`Raft::log_version`], but never asks the member. `None`: it has not answered yet.
+    pub fn reported_log_version(&self, member: u64) -> Option<u32> {
+        match self.etcd() {
+            Some(_) => Some(state::log_version::WITH_AUTH),
+            None => Some(self.shared.context.peers.link(member).ok()?.probed.lock().last?.log_version),
         }
     }
 

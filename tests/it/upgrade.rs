@@ -205,3 +205,42 @@ async fn a_cluster_from_before_authentication_is_upgraded_member_by_member() -> 
     disable(&cluster.client(0), &root).await?;
     cluster.finish().await
 }
+
+/// An older member would stop at a compressed command. A member without the flag reads it, also after a kill.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_are_compressed_only_after_the_upgrade_of_the_last_member() -> Result<()> {
+    let mut cluster = Cluster::prepare(three_members()).await?;
+    let older = OlderPeer::start(cluster[2].peer_port())?;
+    cluster[0].options_mut().args.extend(["--compress-writes".into(), "--replication-threads=2".into()]);
+    cluster[0].spawn()?;
+    cluster[1].spawn()?;
+    cluster.ready().await?;
+    let value = "managedFields".repeat(10_000);
+    let logged_for_a_put = async |cluster: &Cluster| {
+        let before = cluster[1].metric("etcd_disk_wal_write_bytes_total")?;
+        repeated("", async || cluster.client(0).put("k", value.clone()).await).await?;
+        // With a third member, this one need not be part of the quorum.
+        eventually("the log has the put", || async {
+            let bytes = (cluster[1].metric("etcd_disk_wal_write_bytes_total")? - before) as usize;
+            ensure!(bytes > 500);
+            Ok(bytes)
+        })
+        .await
+    };
+    // This waits for the older member's answer.
+    refuses_users(&cluster.client(0), &["m2"]).await?;
+    ensure!(logged_for_a_put(&cluster).await? > value.len());
+    drop(older);
+    cluster[2].start_again().await?;
+    eventually("a put is compressed", || async {
+        ensure!(logged_for_a_put(&cluster).await? < value.len() / 10);
+        Ok(())
+    })
+    .await?;
+    cluster[1].kill().await?;
+    cluster[1].start_again().await?;
+    let found =
+        eventually("a read", || async { cluster.client(1).get("k").await?.context("the key") }).await?;
+    ensure!(found.value == value);
+    cluster.finish().await
+}

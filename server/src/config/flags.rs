@@ -377,6 +377,12 @@ flags! {
         /// Bytes per second for all writes above 256 KiB, such as 32MiB, while other connections to this member send shorter
         /// ones (0: no limit).
         long_write_rate: Size<u64> = "0",
+        /// Compress writes of 2 to 256 KiB in the Raft log and between members, once all members can read them. Releases
+        /// without this flag cannot read such a log, or its archive.
+        compress_writes: bool = "false",
+        /// Threads that send log entries to other members, at most 16 (0: the thread for Raft does). For thousands of writes
+        /// per second, use one for each other member.
+        replication_threads: u64 = "0",
     }
     "Unsafe" {
         /// Continue with only this member and its data. All other members are removed.

@@ -248,7 +248,9 @@ async fn promoted(node: &Node, id: u64) -> Result<(), Failure> {
     if let Some(etcd) = node.raft().etcd().filter(|_| !node.is_leader()) {
         node.promote_in_etcd(etcd, id).await?;
         // The response should list the new voter, but the promotion holds in any case.
-        node.linearizable_view().await.ok();
+        if let Err(failure) = node.linearizable_view().await {
+            warn!(%failure, "the learner is promoted, and this member does not see it yet");
+        }
         return Ok(());
     }
     let members = node.reader().members();

@@ -3,7 +3,6 @@
 //! A member stops at a command that it does not know. So this member does not propose a command while another member
 //! reports an older version of the log. Members report the version in their answers to probes.
 
-use futures::FutureExt;
 use futures::future::join_all;
 use state::log_version::WITH_AUTH;
 
@@ -46,6 +45,6 @@ impl Node {
     /// member that has not answered yet.
     pub fn all_members_know(&self, version: u32) -> bool {
         let mut others = self.reader().members().into_iter().filter(|member| member.id != self.member_id());
-        others.all(|member| self.raft().log_version(member.id, 0).now_or_never().flatten() >= Some(version))
+        others.all(|member| self.raft().reported_log_version(member.id) >= Some(version))
     }
 }

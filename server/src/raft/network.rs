@@ -178,6 +178,7 @@ impl Peer {
                 }
                 request
             });
+        let requests = self.peers.senders().relay(requests);
         let (response, pulses) =
             with_pulses(&link, client.clone(), client.append(link.request(requests))).await;
         let response = response?;

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! There are three connections, so that a long message does not delay a short
-//! one. All of them run on the runtime of the raft thread, whichever thread
-//! uses them.
+//! one. They run on the runtime of the raft thread, whichever thread uses them.
+//! Only the first may have [`Senders`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::probes::Probed;
+use super::senders::Senders;
 use super::timeouts::Timeouts;
 use super::types::{TypeConfig, state_index};
 use crate::observe::metrics::METRICS;
@@ -69,6 +70,7 @@ struct Shared {
     dialer: Dialer,
     timeouts: Timeouts,
     runtime: Handle,
+    senders: Senders,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
     links_changed: watch::Sender<()>,
     /// True once a peer reported that this member was removed from the cluster.
@@ -95,8 +97,19 @@ pub(crate) struct Link {
 }
 
 impl Peers {
-    /// Starts without peers. Later connections use the current runtime.
+    #[cfg(any(test, feature = "simulation"))]
     pub fn new(cluster_id: u64, member_id: u64, dialer: Dialer, timeouts: Timeouts) -> Self {
+        Self::with_senders(cluster_id, member_id, dialer, timeouts, Senders::default())
+    }
+
+    /// Starts without peers. Later connections use the current runtime, or one of `senders`.
+    pub fn with_senders(
+        cluster_id: u64,
+        member_id: u64,
+        dialer: Dialer,
+        timeouts: Timeouts,
+        senders: Senders,
+    ) -> Self {
         let (removed, _) = watch::channel(false);
         let (links, links_changed) = Default::default();
         let runtime = Handle::current();
@@ -107,6 +120,7 @@ impl Peers {
                 dialer,
                 timeouts,
                 runtime,
+                senders,
                 links,
                 links_changed,
                 removed,
@@ -121,6 +135,10 @@ impl Peers {
 
     pub fn timeouts(&self) -> Timeouts {
         self.shared.timeouts
+    }
+
+    pub fn senders(&self) -> &Senders {
+        &self.shared.senders
     }
 
     pub fn dialer(&self) -> &Dialer {
@@ -195,8 +213,10 @@ impl Peers {
         if let Some(client) = &*client {
             return Ok(client.clone());
         }
-        // The connection's tasks must run on the raft thread, also when another thread calls this.
-        let _runtime = self.shared.runtime.enter();
+        let position = self.shared.links.lock().range(..link.id).count();
+        let sender = self.shared.senders.runtime(position).filter(|_| kind == ConnectionKind::Append);
+        // The connection's tasks must not run on the caller's thread.
+        let _runtime = sender.unwrap_or(&self.shared.runtime).enter();
         let channel =
             self.shared.dialer.channel(link.url()).map_err(|e| Status::unavailable(format!("{e:#}")))?;
         let new = PeerClient::new(channel)

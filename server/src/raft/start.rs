@@ -23,6 +23,7 @@ use super::receive_state::ReceiveState;
 use super::requests::{self, Requests};
 use super::retention::Retention;
 use super::send_state::SendState;
+use super::senders::Senders;
 use super::state_machine::StateMachine;
 use super::status::Shared;
 use super::types::{Membership, OpenraftEntry, OpenraftNode, Vote, log_index, new_log_id, state_index};
@@ -79,6 +80,7 @@ pub(super) fn start(
     let (stop, stopped) = oneshot::channel();
     let (ready, started) = std::sync::mpsc::channel();
     let its_receive = Arc::clone(&receive);
+    let senders = Senders::start(config.replication_threads)?;
     std::thread::Builder::new().name("raft".into()).spawn(move || {
         let runtime = match threads::runtime("raft-files", threads::BLOCKING_MAX) {
             Ok(runtime) => runtime,
@@ -86,7 +88,13 @@ pub(super) fn start(
         };
         let peers = {
             let _runtime = runtime.enter();
-            Peers::new(config.cluster_id, config.member_id, config.dialer.clone(), config.timeouts)
+            Peers::with_senders(
+                config.cluster_id,
+                config.member_id,
+                config.dialer.clone(),
+                config.timeouts,
+                senders,
+            )
         };
         for (id, urls) in &config.known_peers {
             peers.set(*id, urls);

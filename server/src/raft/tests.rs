@@ -275,6 +275,7 @@ fn config(dir: &Path) -> RaftConfig {
         pre_vote: true,
         advance_first_election: true,
         preference: Default::default(),
+        replication_threads: 0,
         dialer: Dialer::default(),
         known_peers: Vec::new(),
         receive_dir: dir.join("receive"),

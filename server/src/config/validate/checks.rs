@@ -8,6 +8,7 @@ use crate::config::gates::Gate;
 use crate::config::value::DiscoveryFallback;
 
 const ELECTION_MS_MAX: u64 = 50_000;
+const REPLICATION_THREADS_MAX: u64 = 16;
 /// The maximum size of a request. A message between members has 4 MiB more, for shorter requests in the same message.
 const REQUEST_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 - (4 << 20);
 
@@ -42,6 +43,11 @@ pub(super) fn unsupported(flags: &Flags) -> Result<(), String> {
     let token = flags.auth_token.split(',').next().unwrap_or_default();
     if !matches!(token, "" | "simple" | "jwt") {
         return Err("auth: invalid auth options".to_owned());
+    }
+    if flags.replication_threads > REPLICATION_THREADS_MAX {
+        return Err(format!(
+            "--replication-threads must be at most {REPLICATION_THREADS_MAX}: use one for each other member"
+        ));
     }
     if flags.max_request_bytes > REQUEST_BYTES_MAX {
         let given = flags.max_request_bytes;

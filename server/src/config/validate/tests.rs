@@ -134,6 +134,10 @@ fn refuses_with_etcds_texts() {
             "distributed tracing configurition is not valid: (tracing sampling rate must be less than 1000000)",
         ),
         (
+            "--replication-threads=17",
+            "--replication-threads must be at most 16: use one for each other member",
+        ),
+        (
             "--data-check-rate=0",
             "--data-check-rate must be greater than 0: --data-check-interval=0 turns the check off",
         ),

@@ -173,15 +173,21 @@ impl State {
         let mut done = Applied { replies: Vec::with_capacity(entries.size_hint().0), ..Applied::default() };
         let (mut staged, mut bytes, mut reply_bytes) = (0, 0, 0);
         while reply_bytes < reply_bytes_max
-            && let Some(Entry { log_id, body }) = entries.next()
+            && let Some(Entry { log_id, mut body }) = entries.next()
         {
             if log_id.index <= self.applied.index && !mutants::on(Mutant::ApplyTwice) {
                 done.replies.push(Reply { revision: self.mvcc.revision(), result: Ok(Response::Done) });
                 continue;
             }
             staged += 1;
-            bytes += if let EntryBody::Command(command) = &body { command.len() } else { 0 };
             let digest = Digest::of(log_id, &body);
+            if let EntryBody::Command(command) = &mut body {
+                let stored_len = command.len();
+                *command = crate::compressed::expand(std::mem::take(command))?;
+                bytes += command.len();
+                // The events keep these bytes, and the caller has limited only the stored ones.
+                reply_bytes += command.len().saturating_sub(stored_len);
+            }
             if mutants::on(Mutant::RepeatCommand) && self.mvcc.revision() % 32 == 0 {
                 self.entry(log_id, body.clone(), &mut Changes::of(&mut done)).ok();
                 done.blocks.extend(self.mvcc.end_command());

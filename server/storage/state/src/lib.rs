@@ -23,6 +23,7 @@ pub mod apply;
 mod archived;
 pub mod auth;
 mod checkpoint;
+pub mod compressed;
 mod directories;
 pub mod entry;
 pub mod error;
