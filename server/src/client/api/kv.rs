@@ -87,8 +87,14 @@ pub async fn delete_range(call: &Call<'_>, message: Bytes) -> Answer {
 
 /// Runs a transaction: evaluates the compares, then runs one of the two lists of operations.
 pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
-    let size = txn_size::measure(&message);
     let node = call.check()?.node;
+    let size = match txn_size::measure_quickly(&message) {
+        Some(size) => size,
+        None => {
+            let message = message.clone();
+            Box::pin(node.connection().blocking(move || txn_size::measure(&message))).await
+        }
+    };
     if size.decoded_bytes > DECODED_UNCHECKED_MAX {
         if size.operations > node.settings().txn_ops_max {
             return Err(Invalid::Request(validate::Invalid::TooManyOperations).into());

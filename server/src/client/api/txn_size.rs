@@ -8,6 +8,8 @@ use state::validate::TXN_DEPTH_MAX;
 const COMPARE: u32 = 1;
 const FAILURE: u32 = 3;
 const NESTED: u32 = 4;
+/// Fewer compares and operations than this are measured within 0.1 ms.
+const QUICK_ITEMS: usize = 2048;
 
 /// The size of a transaction.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,10 +22,16 @@ pub struct Size {
 
 /// Measures a transaction up to its first malformed field. A decoder reads no further either.
 pub fn measure(txn: &[u8]) -> Size {
-    measure_within(txn, TXN_DEPTH_MAX)
+    measure_within(txn, TXN_DEPTH_MAX, &mut { usize::MAX })
 }
 
-fn measure_within(txn: &[u8], depth: usize) -> Size {
+/// Like [`measure`], for a thread that serves other clients. `None`: it would take too long.
+pub fn measure_quickly(txn: &[u8]) -> Option<Size> {
+    let mut items_left = QUICK_ITEMS;
+    Some(measure_within(txn, TXN_DEPTH_MAX, &mut items_left)).filter(|_| items_left > 0)
+}
+
+fn measure_within(txn: &[u8], depth: usize, items_left: &mut usize) -> Size {
     if depth == 0 {
         return Size {
             decoded_bytes: txn.len().saturating_mul(4 * size_of::<pb::RequestOp>()),
@@ -32,9 +40,11 @@ fn measure_within(txn: &[u8], depth: usize) -> Size {
     }
     let (mut lists, mut size) = ([0_usize; 3], Size::default());
     for (number, item) in messages(txn).filter(|(number, _)| (COMPARE..=FAILURE).contains(number)) {
+        let Some(left) = items_left.checked_sub(1) else { break };
+        *items_left = left;
         lists[(number - COMPARE) as usize] += 1;
         for (_, nested) in messages(item).filter(|(inner, _)| number != COMPARE && *inner == NESTED) {
-            let nested = measure_within(nested, depth - 1);
+            let nested = measure_within(nested, depth - 1, items_left);
             size.decoded_bytes += nested.decoded_bytes;
             size.operations = size.operations.max(nested.operations);
         }
@@ -70,6 +80,17 @@ mod tests {
     use state::validate::{self, Invalid};
 
     use super::*;
+
+    /// Regression: transactions with 100,000 operations blocked the other connections of their thread.
+    #[test]
+    fn a_quick_measurement_is_exact_or_gives_up() {
+        for (items, is_quick) in [(QUICK_ITEMS - 2, true), (QUICK_ITEMS, false)] {
+            let nested = pb::TxnRequest { compare: vec![Default::default(); items], ..Default::default() };
+            let success = vec![pb::RequestOp { request: Some(Request::RequestTxn(nested)) }];
+            let txn = pb::TxnRequest { success, ..Default::default() }.encode_to_vec();
+            assert_eq!(measure_quickly(&txn), is_quick.then(|| measure(&txn)));
+        }
+    }
 
     fn txns() -> impl Strategy<Value = pb::TxnRequest> {
         let get = Request::RequestRange(pb::RangeRequest { key: "k".into(), limit: 4, ..Default::default() });
