@@ -8,6 +8,8 @@
 //! request waits for at most a quarter of the pool. So even the largest one gets its part while others use the pool. Small
 //! requests wait before the large ones of their connection.
 //!
+//! Parts above a quarter are oversized. A few of them cannot take the last quarter away from connections without a part.
+//!
 //! A part that is already in use is booked without waiting, also beyond the size of the pool.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -49,6 +51,8 @@ pub(super) struct Gauges {
 #[derive(Default)]
 struct State {
     taken: usize,
+    /// The same by [`Pool::as_ordinary`].
+    ordinary: usize,
     /// The connections that have a part or wait for one.
     connections: BTreeMap<u64, Share>,
     /// The connections with waiting requests, in the order of their turns.
@@ -117,10 +121,12 @@ impl Pool {
     pub(super) async fn take(self: &Arc<Self>, connection: u64, amount: usize) -> Permit {
         let (ticket, permit) = {
             let mut state = self.state.lock();
-            let free = self.size.saturating_sub(state.taken);
+            let (free, ordinary) = (self.size.saturating_sub(state.taken), state.ordinary);
             let share = state.connections.entry(connection).or_default();
             let is_first = share.waiting.is_empty();
-            if self.passes(share.taken, amount, free) || is_first && self.allows(share.taken, amount, free) {
+            if self.passes(share.taken, amount, free)
+                || is_first && self.allows(share.taken, amount, free, ordinary)
+            {
                 return self.hand_out(&mut state, connection, amount);
             }
             let (granted, permit) = oneshot::channel();
@@ -149,6 +155,7 @@ impl Pool {
     fn hand_out(self: &Arc<Self>, state: &mut State, connection: u64, amount: usize) -> Permit {
         state.connections.entry(connection).or_default().taken += amount;
         state.taken += amount;
+        state.ordinary += self.as_ordinary(amount);
         self.show(state);
         self.permit(connection, amount)
     }
@@ -186,6 +193,11 @@ impl Pool {
         (state.waiting, longest.unwrap_or_default())
     }
 
+    /// An oversized part counts a little. Otherwise any number of parts could pass with low estimates, and then grow.
+    fn as_ordinary(&self, amount: usize) -> usize {
+        if amount > self.size.div_ceil(4) { self.size / 32 } else { amount }
+    }
+
     fn is_small(&self, amount: usize) -> bool {
         amount <= SMALL_PER_MODEST * self.modest
     }
@@ -196,7 +208,10 @@ impl Pool {
     }
 
     /// Returns true if a connection that has `taken` may take another part when it has its turn.
-    fn allows(&self, taken: usize, amount: usize, free: usize) -> bool {
+    fn allows(&self, taken: usize, amount: usize, free: usize, ordinary: usize) -> bool {
+        if taken == 0 && ordinary + amount <= self.size / 4 {
+            return true;
+        }
         let amount = amount.min(self.size.div_ceil(4));
         taken + amount <= free && (taken == 0 || free - amount >= self.size / 4)
     }
@@ -209,7 +224,8 @@ impl Pool {
         {
             let Some(share) = state.connections.get_mut(&connection) else { continue };
             let (taken, free) = (share.taken, self.size.saturating_sub(state.taken));
-            let fits = |amount| self.passes(taken, amount, free) || self.allows(taken, amount, free);
+            let fits =
+                |amount| self.passes(taken, amount, free) || self.allows(taken, amount, free, state.ordinary);
             let next = share.next().filter(|(_, waiter)| fits(waiter.amount)).map(|(ticket, _)| *ticket);
             skipped += 1;
             if let Some(Waiter { amount, granted, since }) = next.and_then(|next| share.waiting.remove(&next))
@@ -218,7 +234,10 @@ impl Pool {
                 state.newest_is_next = !state.newest_is_next && since.elapsed() > CROWD_AGE;
                 state.turns.rotate_right(usize::from(state.newest_is_next && !state.turns.is_empty()));
                 match granted.send(self.permit(connection, amount)) {
-                    Ok(()) => (share.taken, state.taken) = (share.taken + amount, state.taken + amount),
+                    Ok(()) => {
+                        (share.taken, state.taken) = (share.taken + amount, state.taken + amount);
+                        state.ordinary += self.as_ordinary(amount);
+                    }
                     // The client has given up. Nothing was taken, so nothing must be given back.
                     Err(mut unused) => unused.amount = 0,
                 }
@@ -302,6 +321,7 @@ impl Permit {
         }
         let mut state = self.pool.state.lock();
         state.taken = state.taken - before + amount;
+        state.ordinary = state.ordinary - self.pool.as_ordinary(before) + self.pool.as_ordinary(amount);
         let share = state.connections.entry(self.connection).or_default();
         share.taken = share.taken - before + amount;
         state.forget_idle(self.connection);
@@ -345,6 +365,7 @@ mod tests {
     fn assert_empty(pool: &Pool) {
         let state = pool.state.lock();
         assert_eq!((state.taken, state.waiting, state.connections.len(), state.turns.len()), (0, 0, 0, 0));
+        assert_eq!(state.ordinary, 0);
     }
 
     #[test]
@@ -454,12 +475,27 @@ mod tests {
         assert_empty(&pool);
     }
 
+    /// Regression: a list waited for a minute, while 30 huge responses were not read and were reset in turn.
+    #[test]
+    fn oversized_parts_leave_a_quarter_to_others() {
+        let pool = Pool::new(100, 0, None);
+        let huge = (take(&pool, 1, 1000), wait(&pool, 2, 1000));
+        let lists = [3, 4].map(|connection| take(&pool, connection, 10).expect("it passes"));
+        let mut third = wait(&pool, 5, 10);
+        drop(lists);
+        assert!(granted(&mut third).is_some());
+        let grown = [(); 7].map(|()| pool.book(6, 1000));
+        assert!(take(&pool, 7, 10).is_none());
+        drop((huge, third, grown));
+        assert_empty(&pool);
+    }
+
     /// Regression: an estimate stayed booked until the client had read a much shorter response.
     #[test]
     fn a_request_above_the_pool_gets_its_part_and_is_corrected() {
         let pool = Pool::new(100, 0, None);
         let mut estimate = take(&pool, 1, 1000).expect("it must not wait for ever");
-        let mut next = wait(&pool, 2, 10);
+        let mut next = wait(&pool, 2, 30);
         estimate.resize(5);
         assert!(granted(&mut next).is_some());
     }
