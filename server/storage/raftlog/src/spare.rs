@@ -4,7 +4,6 @@
 //! of a removed file to the disk, and the log's syncs wait for that.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -15,7 +14,7 @@ use crate::segment::Segment;
 use crate::{Disk, Error, File, Options};
 
 /// The name of a spare file until its space is reserved.
-const ZEROING: &str = "zeroing.tmp";
+const UNFINISHED: &str = "zeroing.tmp";
 const PREFIX: &str = "spare-";
 /// The number of spare files that are not removed.
 const SPARES_KEPT: usize = 2;
@@ -76,7 +75,7 @@ impl Spares {
         let mut ready = Ready::default();
         for name in names {
             let serial = name.strip_prefix(PREFIX).and_then(|serial| u64::from_str_radix(serial, 16).ok());
-            if name == ZEROING || (serial.is_some() && !adopt) {
+            if name == UNFINISHED || (serial.is_some() && !adopt) {
                 disk.remove(name).map_err(|error| Error::io("remove", &disk.path(name), error))?;
                 continue;
             }
@@ -162,21 +161,21 @@ impl Spares {
         if !self.ready.lock().spares.is_empty() {
             return Ok(());
         }
-        let path = self.disk.path(ZEROING);
-        let io = |action| move |error| Error::io(action, &self.disk.path(ZEROING), error);
-        if self.disk.list().map_err(io("list the folder of"))?.iter().any(|name| name == ZEROING) {
-            self.remove(ZEROING)?;
+        let path = self.disk.path(UNFINISHED);
+        let io = |action| move |error| Error::io(action, &self.disk.path(UNFINISHED), error);
+        if self.disk.list().map_err(io("list the folder of"))?.iter().any(|name| name == UNFINISHED) {
+            self.remove(UNFINISHED)?;
         }
-        let file = self.disk.create(ZEROING).map_err(io("create"))?;
+        let file = self.disk.create(UNFINISHED).map_err(io("create"))?;
         if let Err(error) = allocate(&*file, len, self.fsync) {
             // Frees the space, in case the disk is full.
-            if let Err(error) = self.disk.remove(ZEROING) {
+            if let Err(error) = self.disk.remove(UNFINISHED) {
                 tracing::warn!(%error, path = %path.display(), "cannot remove a file");
             }
             return Err(Error::io("allocate", &path, error));
         }
         let name = self.next_name();
-        self.disk.rename(ZEROING, &name).map_err(io("rename"))?;
+        self.disk.rename(UNFINISHED, &name).map_err(io("rename"))?;
         self.disk.sync_dir().map_err(io("sync the folder of"))?;
         self.ready.lock().spares.push(Spare { name, file, len, is_recycled: false });
         Ok(())
@@ -229,12 +228,6 @@ fn warn_on_error(result: Result<(), Error>) {
 pub(crate) fn allocate(file: &dyn File, len: u64, fsync: bool) -> std::io::Result<()> {
     file.allocate(len)?;
     if fsync { file.sync() } else { Ok(()) }
-}
-
-/// Fills a part of a file with zeros.
-pub(crate) fn zero(file: &dyn File, part: Range<u64>) -> std::io::Result<()> {
-    let (zeros, end) = ([0; PAGE], part.end);
-    part.step_by(PAGE).try_for_each(|at| file.write_at(&zeros[..PAGE.min((end - at) as usize)], at))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Writes queued operations as records: one write and one sync for all that are queued.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use crate::index::{Index, next_of};
 use crate::queue::Op;
 use crate::record::{self, Head, Kind};
 use crate::segment::{self, Header, Segment};
-use crate::spare::{self, PAGE, Spares, Task};
+use crate::spare::{PAGE, Spares, Task};
 use crate::types::{Callback, Observer, Options};
 use crate::{Disk, Error, File, LogId};
 
@@ -211,7 +212,7 @@ impl Writer {
                 let zeros =
                     if self.usual_write < LARGE_WRITE && self.options.fsync { ZEROED_AHEAD } else { 0 };
                 current.filled = (page_end + zeros).min(current.len);
-                spare::zero(&*current.file, page_end..current.filled)
+                zero(&*current.file, page_end..current.filled)
                     .map_err(|error| Error::io("write", &self.disk.path(&current.name), error))?;
             }
             self.write_time += begin.elapsed();
@@ -362,4 +363,10 @@ impl Header {
     pub fn set_vote(&mut self, vote: &[u8]) {
         self.vote = Some(Bytes::copy_from_slice(vote));
     }
+}
+
+/// Fills a part of a file with zeros.
+fn zero(file: &dyn File, part: Range<u64>) -> std::io::Result<()> {
+    let (zeros, end) = ([0; PAGE], part.end);
+    part.step_by(PAGE).try_for_each(|at| file.write_at(&zeros[..PAGE.min((end - at) as usize)], at))
 }
