@@ -63,7 +63,9 @@ impl PastState {
     /// If the flags contradict each other, or the archive does not contain the state.
     pub fn fetch(&self, archive: &Path, parent: &Path, keys: Option<Keys>) -> Result<PastSnapshot, Failure> {
         match (self.to_revision, &self.to_time) {
-            (None, None) => Err(Failure::args("--to-revision or --to-time is missing")),
+            (None, None) => Err(Failure::args(
+                "--to-revision or --to-time is missing: --to-time=now selects the newest state",
+            )),
             (Some(_), Some(_)) => Err(Failure::args("--to-revision and --to-time exclude each other")),
             _ => self.read(archive, parent, keys),
         }

@@ -33,6 +33,12 @@ pub(super) fn run(command: &Verify, path: &Path, format: Format) -> Result<(), F
         let mut bars = Bars::new();
         verify::newest(&store, branch, dir.path(), &mut |phase, done, of| bars.set(phase, done, of)).await
     })?;
+    let verdict = match &verified {
+        Err(error) if error.is_local() => {
+            "cannot check the archive (TMPDIR needs space for three copies of the data)"
+        }
+        _ => "the archive is not sound",
+    };
     let report = match verified {
         Ok(verified) => Report::of(verified, command.max_age)?,
         Err(error) => {
@@ -46,7 +52,7 @@ pub(super) fn run(command: &Verify, path: &Path, format: Format) -> Result<(), F
     }
     output::write(&out)?;
     match report.first_error() {
-        Some(error) => Err(Failure::new(exit::ERROR, format!("the archive is not sound: {error}"))),
+        Some(error) => Err(Failure::new(exit::ERROR, format!("{verdict}: {error}"))),
         None => Ok(()),
     }
 }

@@ -16,7 +16,9 @@ pub enum Error {
     #[error(transparent)]
     Store(#[from] objects::Error),
     /// There is no state at this URL.
-    #[error("{url}: there is no archive: use the URL of --archive")]
+    #[error(
+        "{url}: there is no archive: use the URL of --archive, and check that its folder base/ has a state"
+    )]
     NoArchive {
         /// The URL.
         url: String,
@@ -131,6 +133,16 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns true if a temporary file failed, for example on a full disk. The archive may be sound.
+    pub fn is_local(&self) -> bool {
+        matches!(
+            self,
+            Self::File { .. }
+                | Self::Fault(Fault::Storage { .. })
+                | Self::Base { error: BaseError::Import(ImportError::Fault(Fault::Storage { .. })), .. }
+        )
+    }
+
     /// Returns true if an object is gone or damaged. Another try would fail again, but another object may help.
     pub fn is_damage(&self) -> bool {
         use objects::Error::{Missing, NotEncrypted, Undecryptable};
