@@ -451,7 +451,7 @@ impl Raft {
     pub fn reported_log_version(&self, member: u64) -> Option<u32> {
         match self.etcd() {
             Some(_) => Some(state::log_version::WITH_AUTH),
-            None => Some(self.shared.context.peers.link(member).ok()?.probed.lock().last?.log_version),
+            None => self.shared.context.peers.reported_log_version(member),
         }
     }
 

@@ -109,11 +109,16 @@ impl Peers {
     /// The newest version of the log that a peer knows. Asks the peer if its last reported version is below `needed`.
     /// Without an answer, returns the last reported version. `None`: it has not answered since this member started.
     pub async fn log_version(&self, of: u64, needed: u32) -> Option<u32> {
-        let reported = self.link(of).ok()?.probed.lock().last.map(|answer| answer.log_version);
+        let reported = self.reported_log_version(of);
         match reported {
             Some(version) if version >= needed => reported,
             _ => self.ping(of).await.ok().map(|answer| answer.log_version).or(reported),
         }
+    }
+
+    /// The version of the log in the peer's last answer.
+    pub fn reported_log_version(&self, of: u64) -> Option<u32> {
+        self.link(of).ok()?.probed.lock().last.map(|answer| answer.log_version)
     }
 
     /// Probes all peers for as long as they are members. A slow peer does not delay the probes of the others.

@@ -151,7 +151,10 @@ impl Page {
         } else if !key.starts_with(&self.prefix) {
             self.shorten_prefix(key);
         }
-        let suffix = &key[self.prefix.len()..];
+        self.push_suffix(&key[self.prefix.len()..], entry);
+    }
+
+    fn push_suffix(&mut self, suffix: &[u8], entry: &[u8]) {
         self.starts.push(Start { head: head(suffix), at: self.data.len() as u32 });
         encode_varint(suffix.len() as u64, &mut self.data);
         self.data.extend_from_slice(suffix);
@@ -194,11 +197,7 @@ impl Page {
         let shared = shared(&first, &last);
         page.prefix = first[..shared].to_vec();
         for at in from..to {
-            let key = self.key(at);
-            page.starts.push(Start { head: head(&key[shared..]), at: page.data.len() as u32 });
-            encode_varint((key.len() - shared) as u64, &mut page.data);
-            page.data.extend_from_slice(&key[shared..]);
-            page.data.extend_from_slice(self.entry(at));
+            page.push_suffix(&self.key(at)[shared..], self.entry(at));
         }
         page
     }
