@@ -1,6 +1,6 @@
 //! The replicated state machine: the same log gives the same state on every member.
 //!
-//! Applying an entry uses no clock, no network and no random number. [`State`] is the only writer: it applies the
+//! The result of an entry depends on no clock, no network and no random number. [`State`] is the only writer: it applies the
 //! entries of the log in order. A [`Reader`] gives read access to all other code and is cheap to clone. Its [`View`]
 //! shows the keys at one revision. [`Reader::checkpoint`] copies the state of a member to files, and [`State::install`]
 //! replaces the state of another member by them.
