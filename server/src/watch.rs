@@ -69,6 +69,7 @@ pub struct Options {
     /// How often a watch with `progress_notify` reports its revision while it has no events.
     pub progress_interval: Duration,
     /// The queue of one stream accepts events while it has fewer bytes. So the last response may exceed the limit.
+    /// The limit falls while the other queues fill.
     pub queue_bytes_max: usize,
     /// When the queues of all streams together have this many bytes, each one may only use a small share.
     pub queues_bytes_max: usize,
@@ -81,7 +82,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             progress_interval: Duration::from_mins(10),
-            queue_bytes_max: 1 << 20,
+            queue_bytes_max: 8 << 20,
             queues_bytes_max: 64 << 20,
             inbox_bytes_max: 64 << 20,
         }

@@ -193,7 +193,8 @@ async fn replay(store: &Store, dir: &Path, visit: &mut dyn FnMut(&Reader) -> Res
     let file = dir.join("first.db");
     std::fs::write(&file, store.read(&first.to_string()).await?)?;
     let options = state::Options::new(dir.join("state"));
-    let (mut state, reader) = state::snapshot::continue_from(options, &Database::open(&file)?)?;
+    state::snapshot::continue_from(options.clone(), &Database::open(&file)?)?;
+    let (mut state, reader) = state::State::open(options)?;
     visit(&reader)?;
     for log in catalog::logs(store, branch).await? {
         ensure!(log.name.first <= state.applied().index + 1, "entries before {} are missing", log.name);

@@ -6,9 +6,13 @@ use std::path::{Path, PathBuf};
 
 use gocli::failure::Failure;
 use objects::Keys;
+use snapshot::Buckets;
 
 #[cfg(feature = "state")]
 use crate::workspace::Workspace;
+
+#[cfg(not(feature = "state"))]
+const NEEDS_ETCDUTL: &str = "this program cannot read an archive: use the same command of etcdutl";
 
 /// The flags that select a state in an archive.
 #[derive(Debug, clap::Args)]
@@ -29,19 +33,13 @@ pub struct PastState {
     branch: Option<String>,
 }
 
-/// A state of an archive as a snapshot file without a digest, in a temporary directory.
+/// A state of an archive, in a temporary directory that is removed with this value.
 #[derive(Debug)]
-pub struct PastSnapshot {
-    file: PathBuf,
+pub struct Fetched<T> {
+    /// A snapshot file without a digest, or the rows.
+    pub content: T,
     #[cfg(feature = "state")]
     _dir: Workspace,
-}
-
-impl PastSnapshot {
-    /// The path of the file. It is removed with this value.
-    pub fn path(&self) -> &Path {
-        &self.file
-    }
 }
 
 impl PastState {
@@ -61,24 +59,46 @@ impl PastState {
     ///
     /// # Errors
     /// If the flags contradict each other, or the archive does not contain the state.
-    pub fn fetch(&self, archive: &Path, parent: &Path, keys: Option<Keys>) -> Result<PastSnapshot, Failure> {
+    #[cfg_attr(not(feature = "state"), expect(unused_variables, reason = "it only refuses"))]
+    pub fn fetch(
+        &self,
+        archive: &Path,
+        parent: &Path,
+        keys: Option<Keys>,
+    ) -> Result<Fetched<PathBuf>, Failure> {
+        self.check()?;
+        #[cfg(feature = "state")]
+        return commands::read(self, archive, parent, keys, archive::Replayed::into_file);
+        #[cfg(not(feature = "state"))]
+        Err(Failure::args(NEEDS_ETCDUTL))
+    }
+
+    /// Like [`PastState::fetch`], but writes no snapshot file.
+    ///
+    /// # Errors
+    /// The same.
+    #[cfg_attr(not(feature = "state"), expect(unused_variables, reason = "it only refuses"))]
+    pub fn fetch_rows(
+        &self,
+        archive: &Path,
+        parent: &Path,
+        keys: Option<Keys>,
+    ) -> Result<Fetched<Box<dyn Buckets + Send>>, Failure> {
+        self.check()?;
+        #[cfg(feature = "state")]
+        return commands::read(self, archive, parent, keys, |state| Ok(Box::new(state) as _));
+        #[cfg(not(feature = "state"))]
+        Err(Failure::args(NEEDS_ETCDUTL))
+    }
+
+    fn check(&self) -> Result<(), Failure> {
         match (self.to_revision, &self.to_time) {
             (None, None) => Err(Failure::args(
                 "--to-revision or --to-time is missing: --to-time=now selects the newest state",
             )),
             (Some(_), Some(_)) => Err(Failure::args("--to-revision and --to-time exclude each other")),
-            _ => self.read(archive, parent, keys),
+            _ => Ok(()),
         }
-    }
-
-    #[cfg(not(feature = "state"))]
-    fn read(&self, _archive: &Path, _parent: &Path, _keys: Option<Keys>) -> Result<PastSnapshot, Failure> {
-        Err(Failure::args("this program cannot read an archive: use the same command of etcdutl"))
-    }
-
-    #[cfg(feature = "state")]
-    fn read(&self, archive: &Path, parent: &Path, keys: Option<Keys>) -> Result<PastSnapshot, Failure> {
-        commands::read(self, archive, parent, keys)
     }
 }
 
@@ -105,7 +125,7 @@ pub(crate) mod commands {
     use gocli::table;
     use objects::{Keys, Store};
 
-    use super::{PastSnapshot, PastState};
+    use super::{Fetched, PastState};
     use crate::keys::KeyFile;
     use crate::workspace::Workspace;
     use crate::{file, object, print};
@@ -125,20 +145,22 @@ pub(crate) mod commands {
     }
 
     /// [`PastState::fetch`]
-    pub(super) fn read(
+    pub(super) fn read<T: Send>(
         past: &PastState,
         archive: &Path,
         parent: &Path,
         keys: Option<Keys>,
-    ) -> Result<PastSnapshot, Failure> {
+        finish: fn(archive::Replayed) -> Result<T, archive::Error>,
+    ) -> Result<Fetched<T>, Failure> {
         let target = past.target()?;
         let branch = past.branch.as_deref().map(str::parse::<Branch>).transpose().map_err(Failure::args)?;
         let store = open(archive)?.with_keys(keys);
         let dir = workspace(parent)?;
-        let restored = object::wait(async || {
+        let (restored, content) = object::wait(async || {
             let mut bars = Bars::new();
             let mut report = |phase, done, of| bars.set(phase, done, of);
-            restore::snapshot(&store, branch, target, dir.path(), &mut report).await
+            let (restored, state) = restore::state(&store, branch, target, dir.path(), &mut report).await?;
+            finish(state).map(|content| (restored, content))
         })?
         .map_err(Failure::general)?;
         let (at, branch) = (restored.at, restored.branch.to_string());
@@ -164,7 +186,7 @@ pub(crate) mod commands {
             let text = "the archive has no later entries before the requested time: the cluster may have had a newer state";
             console("warn", text, &[("requested", Value::Text(past.to_time.as_deref().unwrap_or_default()))]);
         }
-        Ok(PastSnapshot { file: restored.file, _dir: dir })
+        Ok(Fetched { content, _dir: dir })
     }
 
     /// The warning about a branch that may lack data.
@@ -289,8 +311,8 @@ earlier revisions. The first argument is the URL of \"etcd --archive\".";
             let parent =
                 to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             let past = self.past.fetch(file::path(archive), parent, self.keys.read()?)?;
-            snapshot::file::append_digest(past.path())
-                .and_then(|()| fs::rename(past.path(), to))
+            snapshot::file::append_digest(&past.content)
+                .and_then(|()| fs::rename(&past.content, to))
                 .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))
         }
     }

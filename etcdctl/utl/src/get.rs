@@ -89,7 +89,7 @@ impl Get {
         let state = past.is_given().then(|| past.fetch(path, &object::temporary_directory(), keys.clone()));
         let state = state.transpose()?;
         let held = match &state {
-            Some(state) => LockedFile::open(state.path(), timeout, None)?,
+            Some(state) => LockedFile::open(&state.content, timeout, None)?,
             None => LockedFile::open(path, timeout, keys).map_err(|failure| explain(failure, path))?,
         };
         let database = Database::open(held.path()).map_err(|error| held.failure(error))?;

@@ -109,8 +109,7 @@ impl Restore {
             restore::check(&request).map_err(Failure::general)?;
             let beside = existing_parent(&request.data_dir);
             if self.past.is_given() {
-                request.snapshot = past.insert(self.past.fetch(path, beside, keys)?).path().to_owned();
-                request.skip_hash_check = true;
+                past = Some(self.past.fetch_rows(path, beside, keys)?);
             } else if let Some(url) = source {
                 request.snapshot = copy.insert(Arc::new(LocalCopy::new(&url, beside, keys)?)).path();
             }
@@ -118,7 +117,9 @@ impl Restore {
         let mut checking = Progress::new("checking");
         let mut restoring = Progress::new("restoring");
         let done = Console::during(copy.clone(), || {
-            restore::restore(&request, &mut |step| match step.phase {
+            restore::restore(&request, past.as_ref().map(|past| &*past.content as _), &mut |step| match step
+                .phase
+            {
                 Phase::Check => checking.set(step.done, step.total),
                 Phase::Write => restoring.set(step.done, step.total),
             })

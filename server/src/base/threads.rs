@@ -87,7 +87,7 @@ fn set_scheduling(attributes: &libc::sched_attr) -> io::Result<()> {
 /// # Errors
 /// When the system provides no file descriptors.
 pub fn runtime(name: &str, blocking_max: usize) -> io::Result<Runtime> {
-    build(&mut Builder::new_current_thread(), name, blocking_max)
+    build(Builder::new_current_thread().on_thread_start(end_slices_on_time), name, blocking_max)
 }
 
 /// Like [`runtime`], but the threads for blocking work have a lower priority than the other threads of the member.
@@ -109,6 +109,11 @@ pub fn lower_priority() {
     };
     // After an error, the thread keeps its priority.
     scheduling().and_then(|current| set_scheduling(&lowered(current))).ok();
+    end_slices_on_time();
+}
+
+/// Makes the long reads of this thread give way when its time slice has ended.
+pub fn end_slices_on_time() {
     state::preemption::check_every(SLICE_CHECK, check_time_slice);
 }
 

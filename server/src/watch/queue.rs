@@ -108,6 +108,10 @@ impl Item {
 
 /// Bytes that each queue may always have, even when all queues together are full.
 const SHARE_BYTES: usize = 16 << 10;
+/// Bytes that each queue may have until then.
+const USUAL_BYTES: usize = 1 << 20;
+/// In a burst, a queue may take this part of the free memory. A watcher that lags must read its events from the disk.
+const BURST_PART: usize = 8;
 
 /// When all queues together are full, streams end whose client read nothing for this time. The client then opens
 /// another stream, and continues after the last revision that it received.
@@ -326,7 +330,8 @@ impl Queue {
     }
 
     fn limit(&self) -> usize {
-        if self.total.is_full() { self.bytes_max.min(SHARE_BYTES) } else { self.bytes_max }
+        let free = self.total.bytes_max.saturating_sub(self.total.bytes.load(Ordering::Relaxed));
+        self.bytes_max.min(if free == 0 { SHARE_BYTES } else { (free / BURST_PART).max(USUAL_BYTES) })
     }
 
     fn push_to(&self, inner: &mut Inner, item: Item) {
@@ -413,6 +418,16 @@ mod tests {
 
     fn events(len: usize) -> Item {
         Item::Events { id: 0, revision: 1, fragment: false, count: 1, events: vec![0; len].into() }
+    }
+
+    /// One pause of the disk made the watchers of pods lag.
+    #[test]
+    fn a_queue_takes_a_burst_while_the_others_are_short() {
+        let total = Total::new(64 << 20);
+        let queues = [(); 30].map(|()| Queue::new(8 << 20, total.clone()));
+        let taken =
+            queues.each_ref().map(|queue| (0..99).filter(|_| queue.offer(|| events(1 << 19))).count());
+        assert_eq!((taken[0], taken[19], taken[29]), (15, 2, 1));
     }
 
     #[test]

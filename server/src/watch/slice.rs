@@ -136,7 +136,9 @@ impl Slice {
                 Previous::At(revision) if mutants::on(Mutant::StalePrevious) => {
                     view.previous(&change.key, revision.main)?
                 }
-                Previous::At(revision) => view.row(revision)?,
+                Previous::At(old) => {
+                    view.replaced_row(old, Revision { main: change.revision, sub: change.sub })?
+                }
                 // As in etcd, compacted records are not shown, even if the store still has them.
                 Previous::Search if change.revision <= view.compacted() => None,
                 Previous::Search => view.previous(&change.key, change.revision)?,

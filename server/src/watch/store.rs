@@ -28,11 +28,11 @@ pub trait View: Send {
     /// When the store cannot be read.
     fn scan(&self, from: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault>;
 
-    /// The encoded `mvccpb.KeyValue` that was written at a revision; none if it is compacted.
+    /// The encoded `mvccpb.KeyValue` that was written at `old` and replaced at `new`; none if it is compacted.
     ///
     /// # Errors
     /// When the store cannot be read.
-    fn row(&self, revision: Revision) -> Result<Option<Bytes>, Fault>;
+    fn replaced_row(&self, old: Revision, new: Revision) -> Result<Option<Bytes>, Fault>;
 
     /// The encoded `mvccpb.KeyValue` that `key` had just before main revision `before`.
     ///
@@ -77,8 +77,8 @@ impl View for mvcc::View {
         Ok(())
     }
 
-    fn row(&self, revision: Revision) -> Result<Option<Bytes>, Fault> {
-        self.row(revision)
+    fn replaced_row(&self, old: Revision, new: Revision) -> Result<Option<Bytes>, Fault> {
+        self.replaced_row(old, new)
     }
 
     fn previous(&self, key: &[u8], before: i64) -> Result<Option<Bytes>, Fault> {

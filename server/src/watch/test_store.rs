@@ -81,7 +81,7 @@ impl View for TestStoreView {
         Ok(())
     }
 
-    fn row(&self, revision: Revision) -> Result<Option<Bytes>, Fault> {
+    fn replaced_row(&self, revision: Revision, _: Revision) -> Result<Option<Bytes>, Fault> {
         let mut history = self.store.0.lock();
         history.reads += 1;
         Ok(history.rows.get(&revision).map(|(_, kv)| kv.encode_to_vec().into()))

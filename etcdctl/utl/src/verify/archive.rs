@@ -61,7 +61,7 @@ impl Report {
     /// Also checks the restored file, as the command does for each snapshot.
     fn of(verified: Verified, age_max: Option<Duration>) -> Result<Self, Failure> {
         let mut progress = Progress::new("verifying");
-        let file = snapshot::verify::verify(&verified.restored.file, &mut |done, of| progress.set(done, of));
+        let file = snapshot::verify::verify(&verified.file, &mut |done, of| progress.set(done, of));
         let file = file.map_err(Failure::general)?;
         let mut findings = findings(&verified, age_max);
         if verified.restored.suspect.is_some() && file.live_keys == 0 {

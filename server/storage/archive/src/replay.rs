@@ -12,7 +12,7 @@ use state::{Fault, HashKv, Options, Reader, State};
 
 use crate::error::BaseError;
 use crate::restore::{Phase, Progress};
-use crate::{Base, Error, Moment, Part, save};
+use crate::{Base, Error, Moment, Part, Replayed};
 
 /// The number of entries that are applied at once. This limits the memory for their results.
 const GROUP_ENTRIES_MAX: u64 = 4096;
@@ -100,16 +100,13 @@ impl Replay {
         Ok(())
     }
 
-    /// Writes the state to a snapshot file, and removes the state.
-    pub(crate) fn end(self, file: &Path) -> Result<Moment, Error> {
+    /// Ends the changes of the state.
+    pub(crate) fn end(self) -> (Moment, Replayed) {
         let Self { state, reader, dir, time, .. } = self;
         // Each member of the new cluster may restore by itself, and all must get the same records.
         reader.wait_compacted(reader.view().compacted(), COMPACTION_MAX);
-        save::file(&reader, file)?;
         let at = Moment { index: state.applied().index, revision: reader.view().revision(), time };
-        drop((state, reader));
-        remove(fs::remove_dir_all(&dir), &dir)?;
-        Ok(at)
+        (at, Replayed { reader, dir })
     }
 }
 
@@ -118,9 +115,11 @@ fn import(file: &Path, dir: &Path) -> Result<(State, Reader), BaseError> {
     let options = Options { compaction_sleep: Duration::ZERO, ..Options::new(dir) };
     std::thread::scope(|threads| {
         let digest = threads.spawn(|| snapshot::file::verify(file, &mut |_, _| {}));
-        let imported = Database::open(file).map(|image| state::snapshot::continue_from(options, &image));
+        let imported =
+            Database::open(file).map(|image| state::snapshot::continue_from(options.clone(), &image));
         digest.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        imported?.map_err(BaseError::Import)
+        // Opening continues a compaction, which must not meet damaged rows.
+        imported?.and_then(|_| Ok(State::open(options)?)).map_err(BaseError::Import)
     })
 }
 

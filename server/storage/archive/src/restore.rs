@@ -1,12 +1,12 @@
-//! Makes a snapshot file of the state that the cluster had at a revision or time.
+//! Builds the state that the cluster had at a revision or time.
 //!
 //! ```text
-//!   newest state before it ─► temporary state ─► log entries, one after the other ─► snapshot file
+//!   newest state before it ─► temporary state ─► log entries, one after the other
 //! ```
 //!
 //! The revisions in the archive are compared with those of the temporary state. So a difference is noticed.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use objects::Store;
 use state::HashKv;
@@ -15,7 +15,7 @@ use crate::catalog::{self, Listed};
 use crate::part::Damage;
 use crate::plan::{Listing, Suspect};
 use crate::replay::Replay;
-use crate::{Base, Branch, Error, Log, Moment, Part, clocks};
+use crate::{Base, Branch, Error, Log, Moment, Part, Replayed, clocks};
 
 /// A part of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +44,6 @@ pub enum Target {
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// The snapshot file, without a digest: see [`snapshot::file::append_digest`].
-    pub file: PathBuf,
     /// The branch.
     pub branch: Branch,
     /// The last applied entry, the revision, and the last known time before it.
@@ -59,7 +57,7 @@ pub struct Restored {
     pub suspect: Option<Suspect>,
 }
 
-/// Writes the state at `target` to a snapshot file in `dir`, which must be empty. The directory needs disk space for
+/// Builds the state at `target` in `dir`, which must be empty. The directory needs disk space for
 /// three copies of the state. `branch` selects a branch; by default, the newest one that begins before the target.
 /// If the newest state before the target is damaged, an older one and more entries take its place.
 ///
@@ -67,16 +65,16 @@ pub struct Restored {
 ///
 /// # Errors
 /// If the archive does not contain the state, an object is damaged, the store does not answer, or the disk is full.
-pub async fn snapshot(
+pub async fn state(
     store: &Store,
     branch: Option<Branch>,
     target: Target,
     dir: &Path,
     progress: Progress<'_>,
-) -> Result<Restored, Error> {
+) -> Result<(Restored, Replayed), Error> {
     let mut restore = Restore::begin(store, branch, target, dir, progress).await?;
     restore.apply_until(restore.last, progress).await?;
-    restore.end(dir)
+    Ok(restore.end())
 }
 
 /// A running restore.
@@ -192,11 +190,9 @@ impl<'a> Restore<'a> {
         })
     }
 
-    /// Writes the snapshot file.
-    pub(crate) fn end(self, dir: &Path) -> Result<Restored, Error> {
+    pub(crate) fn end(self) -> (Restored, Replayed) {
         let Self { target, history, wanted, logs, last, replay, damaged, suspect, .. } = self;
-        let file = dir.join("snapshot.db");
-        let at = replay.end(&file)?;
+        let (at, state) = replay.end();
         let may_be_older = match target {
             _ if at.revision < wanted.at.revision => true,
             Target::Newest => logs.last().is_some_and(|log| log.end.index > last),
@@ -209,7 +205,7 @@ impl<'a> Restore<'a> {
             }
         };
         let damaged = damaged.iter().map(ToString::to_string).collect();
-        Ok(Restored { file, branch: wanted.branch, at, may_be_older, damaged, suspect })
+        (Restored { branch: wanted.branch, at, may_be_older, damaged, suspect }, state)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Proves an archive: restores its newest state, and compares a hash with the one that the cluster has recorded.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use objects::Store;
 use state::HashKv;
@@ -14,6 +14,8 @@ use crate::{Branch, Error};
 pub struct Verified {
     /// The newest state.
     pub restored: Restored,
+    /// Its snapshot file.
+    pub file: PathBuf,
     /// Its HashKV.
     pub hash: HashKv,
     /// The newest hash of the cluster, and the hash of the restored state after the same entry. `None`: the cluster has
@@ -33,7 +35,7 @@ impl Verified {
     }
 }
 
-/// Restores the newest state as [`restore::snapshot`](crate::restore::snapshot) does, and hashes it on the way.
+/// Restores the newest state as [`restore::state`](crate::restore::state) does, and hashes it on the way.
 ///
 /// # Errors
 /// If the restore fails, or the object with the newest hash is damaged.
@@ -67,8 +69,8 @@ pub async fn newest(
         None => restore.hash_kv()?,
     };
     let later = recorded.filter(|recorded| recorded.index > last);
-    let restored = restore.end(dir)?;
-    snapshot::file::append_digest(&restored.file)
-        .map_err(|error| Error::File { path: restored.file.clone(), error })?;
-    Ok(Verified { restored, hash, compared, later })
+    let (restored, state) = restore.end();
+    let file = state.into_file()?;
+    snapshot::file::append_digest(&file).map_err(|error| Error::File { path: file.clone(), error })?;
+    Ok(Verified { restored, file, hash, compared, later })
 }

@@ -57,11 +57,29 @@ fn current(reader: &Reader, dir: &Path) -> Content {
     content
 }
 
+fn rows(buckets: &dyn snapshot::Buckets) -> Vec<[Vec<u8>; 3]> {
+    let mut rows = Vec::new();
+    for name in buckets.names().expect("read") {
+        let mut add = |key: &[u8], value: &[u8]| {
+            rows.push([name.clone(), key.into(), value.into()]);
+            Ok(())
+        };
+        buckets.copy(&name, &mut add).expect("read");
+    }
+    rows
+}
+
 async fn restored(store: &Store, target: Target) -> Result<(Content, Moment), Error> {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let restored = restore::snapshot(store, None, target, dir.path(), &mut |_, _, _| {}).await?;
+    let (restored, state) = restore::state(store, None, target, dir.path(), &mut |_, _, _| {}).await?;
+    let direct = rows(&state);
+    let file = state.into_file()?;
+    assert!(
+        direct == rows(&snapshot::bbolt::Database::open(&file).expect("an image")),
+        "the file has other rows"
+    );
     assert_eq!(std::fs::read_dir(dir.path()).expect("read").count(), 1, "temporary files are removed");
-    Ok((content(&restored.file), restored.at))
+    Ok((content(&file), restored.at))
 }
 
 /// The states of a random history.
@@ -229,8 +247,8 @@ async fn missing_and_damaged_objects_are_named() {
     save::log(&store, 3, part(7..9), end).await.expect("written");
     assert!(error(Target::Revision(9)).await.contains("the log entries from 6 to 7 are missing"));
     let copy = tempfile::tempdir().expect("a temporary directory");
-    let newest = restore::snapshot(&store, None, Target::Newest, copy.path(), &mut |_, _, _| {}).await;
-    let newest = newest.expect("the entries before the gap are there");
+    let newest = restore::state(&store, None, Target::Newest, copy.path(), &mut |_, _, _| {}).await;
+    let newest = newest.expect("the entries before the gap are there").0;
     assert_eq!((newest.at.index, newest.may_be_older), (5, true));
     assert!(error(Target::Time(1)).await.contains("the archive begins at"));
 
@@ -239,7 +257,7 @@ async fn missing_and_damaged_objects_are_named() {
     let found = error(Target::Newest).await;
     assert!(found.contains("several clusters") && found.contains(&other.to_string()), "{found}");
     let unknown = Some(Branch { cluster_id: 1, id: 1 });
-    let found = restore::snapshot(&store, unknown, Target::Newest, copy.path(), &mut |_, _, _| {}).await;
+    let found = restore::state(&store, unknown, Target::Newest, copy.path(), &mut |_, _, _| {}).await;
     assert!(matches!(found, Err(Error::NoBranch { .. })), "{found:?}");
     store.remove(&foreign.to_string()).await.expect("removed");
 

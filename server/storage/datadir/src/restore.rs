@@ -17,6 +17,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use snapshot::Buckets;
 use snapshot::bbolt::Database;
 use snapshot::directory::{Bumped, Restored};
 use snapshot::file::{DIGEST_LEN, Digest, Hasher, has_digest};
@@ -126,11 +127,15 @@ pub enum Error {
 }
 
 /// Restores a snapshot to a data directory. All files are synced to disk before it returns. On an error, it deletes
-/// them.
+/// them. `content` takes the place of the file, whose path then only names it in the log.
 ///
 /// # Errors
 /// If the parameters contradict each other, the directory is not empty, the file is damaged, or the disk fails.
-pub fn restore(restore: &Restore, progress: &mut dyn FnMut(Progress)) -> Result<Done, Error> {
+pub fn restore(
+    restore: &Restore,
+    content: Option<&dyn Buckets>,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Done, Error> {
     let (founding, wal_dir) = checked(restore)?;
     let data_dir = &restore.data_dir;
     let log = |message: &str| {
@@ -143,13 +148,18 @@ pub fn restore(restore: &Restore, progress: &mut dyn FnMut(Progress)) -> Result<
         );
     };
     log("restoring snapshot");
-    check_digest(&restore.snapshot, restore.skip_hash_check, progress)?;
-    let image = Database::open(&restore.snapshot).map_err(snapshot::Error::from)?;
+    let image: &dyn Buckets = match content {
+        Some(content) => content,
+        None => {
+            check_digest(&restore.snapshot, restore.skip_hash_check, progress)?;
+            &Database::open(&restore.snapshot).map_err(snapshot::Error::from)?
+        }
+    };
     let restoring = Restoring::begin(data_dir, &wal_dir).map_err(Error::Directory)?;
     make_dir(restoring.wal()).map_err(Error::Directory)?;
     let bump = Some(restore.bump_revision).filter(|bump| *bump > 0 && restore.mark_compacted);
     let restored = restored(&founding);
-    let bumped = restored.write(&image, bump, &restoring.snap(), restoring.wal(), &mut |done, total| {
+    let bumped = restored.write(image, bump, &restoring.snap(), restoring.wal(), &mut |done, total| {
         progress(Progress { phase: Phase::Write, done, total });
     })?;
     restoring.complete().map_err(Error::Directory)?;
@@ -318,7 +328,7 @@ mod tests {
     }
 
     fn restore_silently(parameters: &Restore) -> Result<Done, Error> {
-        restore(parameters, &mut |_| {})
+        restore(parameters, None, &mut |_| {})
     }
 
     #[test]
@@ -327,7 +337,7 @@ mod tests {
         for wal in [None, Some(dir.path().join("wal"))] {
             let parameters = Restore { wal_dir: wal.clone(), ..parameters(dir.path()) };
             let mut seen = Vec::new();
-            let done = restore(&parameters, &mut |progress| seen.push(progress)).unwrap();
+            let done = restore(&parameters, None, &mut |progress| seen.push(progress)).unwrap();
             assert_eq!(
                 done.identity.member_id,
                 ids::member_id(&["http://127.0.0.1:2".to_owned()], "token", None)

@@ -33,9 +33,9 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 
-use crate::Error;
 use crate::bbolt::{self, Database};
 use crate::schema::{Malformed, Member, Meta};
+use crate::{Buckets, Error};
 use rewritten::Rewritten;
 use wal::Kind;
 
@@ -119,7 +119,7 @@ impl Restored {
     /// when `bump` is too large; [`Error::Unwritable`] and [`Error::Io`] when a row or a file cannot be written.
     pub fn write(
         &self,
-        image: &Database,
+        image: &dyn Buckets,
         bump: Option<u64>,
         snap: &Path,
         wal: &Path,
@@ -127,7 +127,7 @@ impl Restored {
     ) -> Result<Option<Bumped>, Error> {
         let rows = Rewritten::new(image, self, bump);
         let path = snap.join("db");
-        let of = image.image_len();
+        let of = image.bytes();
         write_database(&rows, &path, Syncing::AtTheEnd, &mut |done| progress(done.min(of), of))
             .map_err(|error| Error::io(&path, error))??;
         progress(of, of);

@@ -19,6 +19,7 @@
 //!  3. All calls block. The crate uses no clock, no socket and no async task.
 
 pub mod bbolt;
+mod buckets;
 #[cfg(target_os = "linux")]
 pub mod directory;
 mod error;
@@ -33,4 +34,5 @@ pub mod status;
 mod tests;
 pub mod verify;
 
+pub use buckets::{AddRow, Buckets};
 pub use error::Error;

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// Receives events of the compaction thread, for metrics.
 pub trait Observer: std::fmt::Debug + Send + Sync {
+    /// Runs on the compaction thread before its work.
+    fn compaction_thread_started(&self) {}
     /// One step has deleted this number of records. Commands waited for this time.
     fn compaction_step(&self, records: usize, took: Duration);
     /// A compaction has deleted all records that it made unreachable. The time includes the pauses between its steps.

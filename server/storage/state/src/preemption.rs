@@ -56,4 +56,18 @@ mod tests {
             assert_eq!(CALLS.get(), expected);
         }
     }
+
+    /// Regression: snapshots and hashes had no preemption point.
+    #[test]
+    fn a_read_of_a_whole_column_has_points() {
+        use crate::storage::{Column, Memory, Storage};
+        let dir = tempfile::tempdir().expect("a folder");
+        let storage = Storage::open(dir.path(), true, &Memory::new(&crate::Options::new(""))).expect("open");
+        let mut batch = storage.batch();
+        (0..10).for_each(|key| batch.put(Column::Rev, &[key], &[0; 8 << 10]));
+        storage.write(batch).expect("written");
+        check_every(Duration::ZERO, || CALLS.set(CALLS.get() + 1));
+        storage.snapshot().for_each_row::<crate::Fault>(Column::Rev, |_, _| Ok(())).expect("read");
+        assert_eq!(CALLS.get(), 10);
+    }
 }

@@ -5,6 +5,7 @@
 //! them. With `atomic_flush` the surviving changes are always all batches up to
 //! some point, never a mixture.
 
+mod bulk;
 mod read;
 
 use std::path::{Path, PathBuf};
@@ -13,12 +14,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB,
-    DBCompressionType, FlushOptions, MemtableFactory, WriteBatch, WriteBufferManager, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily,
+    ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType, FlushOptions, MemtableFactory, WriteBatch,
+    WriteBufferManager, WriteOptions,
     checkpoint::Checkpoint,
     properties::{self, PropName},
 };
 
+pub(crate) use self::bulk::Bulk;
 pub(crate) use self::read::{Cursor, DbSnapshot, OwnedDbSnapshot, Read};
 use crate::fingerprint::row_hash;
 use crate::{Activity, Fault, Options, directories};
@@ -129,6 +132,8 @@ impl Storage {
         options.create_if_missing(create);
         options.create_missing_column_families(true);
         options.set_atomic_flush(true);
+        // Otherwise the last reader of a replaced file removes it, and that may be the apply thread.
+        options.set_avoid_unnecessary_blocking_io(true);
         // There is only one writer at a time.
         options.set_allow_concurrent_memtable_write(false);
         options.set_write_buffer_manager(&memory.buffers);
@@ -224,6 +229,19 @@ impl Storage {
         for (column, _) in COLUMNS {
             self.db().compact_range_cf(self.handle(column), None::<&[u8]>, None::<&[u8]>);
         }
+        // That skips the files of the last level, which may have kept deleted records for a snapshot.
+        let mut forced = CompactOptions::default();
+        forced.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        for file in self.db().live_files().into_iter().flatten() {
+            if file.column_family_name == COLUMNS[Column::Rev as usize].1 && file.num_deletions > 0 {
+                self.db().compact_range_cf_opt(
+                    self.handle(Column::Rev),
+                    file.start_key,
+                    file.end_key,
+                    &forced,
+                );
+            }
+        }
     }
 
     /// The size of all table files of the database, in bytes.
@@ -291,6 +309,12 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
         table.set_optimize_filters_for_memory(true);
     }
     let mut options = rocksdb::Options::default();
+    if column == Column::Rev {
+        // After a snapshot, RocksDB rewrites each file that it has only moved so far, even one without deleted data. Most
+        // young records are deleted soon anyway. The binding has no method for this option.
+        options =
+            options.get_options_from_string("bottommost_file_compaction_delay=3600").expect("a known option");
+    }
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
     if column == Column::Pages {
@@ -339,5 +363,39 @@ impl Batch {
     /// The sum of the hashes of the changes since the last call, for the fingerprint.
     pub(crate) fn take_row_hashes(&mut self) -> u64 {
         std::mem::take(&mut self.row_hashes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: after a snapshot, RocksDB rewrote all records.
+    #[test]
+    fn a_snapshot_neither_causes_a_rewrite_nor_prevents_a_later_one() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let storage = Storage::open(dir.path(), true, &Memory::new(&Options::new(""))).expect("open");
+        let write = |change: &dyn Fn(&mut Batch)| {
+            let mut batch = storage.batch();
+            change(&mut batch);
+            batch.put(Column::Meta, b"later", b"");
+            storage.write(batch).and_then(|()| storage.flush()).expect("written");
+        };
+        let files = || {
+            storage.db().wait_for_compact(&Default::default()).expect("no error");
+            let files = storage.db().live_files().expect("a list").into_iter();
+            Vec::from_iter(files.filter(|file| file.column_family_name == "rev").map(|file| file.name))
+        };
+        write(&|batch| batch.put(Column::Rev, b"1", b"record"));
+        let before = files();
+        drop(storage.snapshot());
+        assert_eq!(files(), before);
+
+        let snapshot = storage.snapshot();
+        write(&|batch| batch.delete(Column::Rev, b"1"));
+        storage.rocksdb_compaction();
+        drop(snapshot);
+        storage.rocksdb_compaction();
+        assert_eq!(files(), [""; 0]);
     }
 }

@@ -21,18 +21,18 @@ impl Source for Rows {
             if bucket != Bucket::Key {
                 continue;
             }
-            for main in 2..RECORDS + 2 {
+            for at in 0..RECORDS {
+                // Batches end within a main revision.
+                let (main, sub) = (2 + at / 7, at % 7);
                 let kv = KeyValue {
-                    key: format!("k{}", main % 1000).into(),
+                    key: format!("k{}", at % 1000).into(),
                     create_revision: main,
                     mod_revision: main,
                     version: 1,
                     ..KeyValue::default()
                 };
-                visitor.row(
-                    RevisionKey { main, sub: 0, tombstone: false }.to_bytes().as_ref(),
-                    &kv.to_bytes(),
-                )?;
+                visitor
+                    .row(RevisionKey { main, sub, tombstone: false }.to_bytes().as_ref(), &kv.to_bytes())?;
             }
         }
         Ok(())
@@ -73,10 +73,29 @@ fn a_restore_continues_after_a_kill() {
     let resumed = make("killed", usize::MAX);
     assert!(resumed.already_written > 0 && resumed.already_written < RECORDS as u64, "{resumed:?}");
     assert_eq!(Restored { already_written: 0, ..resumed }, whole);
-    let hashes = ["whole", "killed"].map(|name| {
+    // A kill can leave the rows behind the index, or ahead of it.
+    for (name, rows) in [("behind", 5_000), ("ahead", 90_000)] {
+        assert!(catch_unwind(AssertUnwindSafe(|| make(name, 1))).is_err());
+        set_rows(&dir.path().join(name), &image, rows);
+        assert_eq!(make(name, usize::MAX), Restored { already_written: rows as u64, ..whole });
+    }
+    let hashes = ["whole", "killed", "behind", "ahead"].map(|name| {
         let (state, reader) = State::open(Options::new(dir.path().join(name))).expect("open");
         let hash = reader.hash_kv(0).expect("read").expect("the newest").hash;
-        (state.applied(), state.entry_hash(), reader.view().keys(), hash)
+        (state.applied(), state.entry_hash(), reader.view().keys(), reader.bytes_in_use(), hash)
     });
-    assert_eq!(hashes[0], hashes[1]);
+    assert_eq!(hashes, [hashes[0]; 4]);
+}
+
+/// Leaves the first rows of the image in a database.
+fn set_rows(dir: &std::path::Path, image: &Database, rows: usize) {
+    let options = rocksdb::Options::default();
+    let db = rocksdb::DB::open_cf(&options, dir, rocksdb::DB::list_cf(&options, dir).unwrap()).unwrap();
+    let (column, mut batch) = (db.cf_handle("rev").unwrap(), rocksdb::WriteBatch::default());
+    for (at, row) in image.bucket(b"key").unwrap().unwrap().rows().enumerate() {
+        let (key, value) = row.unwrap();
+        if at < rows { batch.put_cf(column, key, value) } else { batch.delete_cf(column, key) }
+    }
+    db.write_without_wal(batch).unwrap();
+    db.flush_cf(column).unwrap();
 }

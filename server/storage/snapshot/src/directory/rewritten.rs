@@ -4,23 +4,20 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Bumped, Restored, TERM};
-use crate::Error;
-use crate::bbolt::{Database, Source, Visitor};
+use crate::bbolt::{Source, Visitor};
 use crate::schema::{Bucket, ConfState, Meta, RevisionKey, member_key};
+use crate::{Buckets, Error};
 
 /// Replaces the members and the log position, and raises the revision on request. Other rows stay as they are.
 pub(super) struct Rewritten<'a> {
-    image: &'a Database,
+    image: &'a dyn Buckets,
     restored: &'a Restored,
     bump: Option<u64>,
     bumped: Cell<Option<Bumped>>,
 }
 
-/// Receives a row: its key and its value.
-type AddRow<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Error>;
-
 impl<'a> Rewritten<'a> {
-    pub(super) fn new(image: &'a Database, restored: &'a Restored, bump: Option<u64>) -> Self {
+    pub(super) fn new(image: &'a dyn Buckets, restored: &'a Restored, bump: Option<u64>) -> Self {
         Self { image, restored, bump, bumped: Cell::default() }
     }
 
@@ -31,11 +28,11 @@ impl<'a> Rewritten<'a> {
 
     fn keys(&self, visitor: &mut dyn Visitor<Error>) -> Result<(), Error> {
         let bucket = Bucket::Key;
-        if self.image.bucket(bucket.name().as_bytes())?.is_none() {
+        if !self.image.names()?.contains(&bucket.name().into()) {
             return Err(Error::BucketMissing { path: self.image.path().into(), bucket });
         }
         let mut last = Vec::new();
-        self.copy(bucket.name().as_bytes(), &mut |key, value| {
+        self.image.copy(bucket.name().as_bytes(), &mut |key, value| {
             last.clear();
             last.extend_from_slice(key);
             visitor.row(key, value)
@@ -72,21 +69,12 @@ impl<'a> Rewritten<'a> {
             ..Meta::default()
         };
         let mut rows = BTreeMap::new();
-        self.copy(Bucket::Meta.name().as_bytes(), &mut |key, value| {
+        self.image.copy(Bucket::Meta.name().as_bytes(), &mut |key, value| {
             rows.insert(key.to_vec(), value.to_vec());
             Ok(())
         })?;
         rows.extend(replaced.rows().into_iter().map(|(key, value)| (key.as_bytes().to_vec(), value)));
         rows.iter().try_for_each(|(key, value)| visitor.row(key, value))
-    }
-
-    fn copy(&self, bucket: &[u8], add_row: AddRow<'_>) -> Result<(), Error> {
-        let Some(bucket) = self.image.bucket(bucket)? else { return Ok(()) };
-        for row in bucket.rows() {
-            let (key, value) = row?;
-            add_row(&key, &value)?;
-        }
-        Ok(())
     }
 }
 
@@ -95,8 +83,7 @@ impl Source for Rewritten<'_> {
 
     /// Visits all buckets of the image, and those of etcd that the image lacks.
     fn visit(&self, visitor: &mut dyn Visitor<Error>) -> Result<(), Error> {
-        let mut names: BTreeSet<Vec<u8>> =
-            self.image.buckets()?.iter().map(|bucket| bucket.name().to_vec()).collect();
+        let mut names = BTreeSet::from_iter(self.image.names()?);
         names.extend(Bucket::ALL.map(|bucket| bucket.name().as_bytes().to_vec()));
         for name in names {
             visitor.bucket(&name)?;
@@ -105,7 +92,7 @@ impl Source for Rewritten<'_> {
                 Some(Bucket::Members) => self.members(visitor)?,
                 Some(Bucket::MembersRemoved) => {}
                 Some(Bucket::Meta) => self.meta(visitor)?,
-                _ => self.copy(&name, &mut |key, value| visitor.row(key, value))?,
+                _ => self.image.copy(&name, &mut |key, value| visitor.row(key, value))?,
             }
         }
         Ok(())

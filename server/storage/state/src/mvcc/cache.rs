@@ -23,6 +23,10 @@ const WRITTEN_PART: usize = 4;
 const WRITTEN_PART_OF_DATA: usize = 16;
 /// … unless this is less than so many bytes.
 const WRITTEN_MIN: usize = 2 << 20;
+/// A watch caches the rows of changing keys up to this size. Each would cost it a whole block of the database.
+const FOLLOWED_BYTES_MAX: usize = 2 << 10;
+/// The number of long lists that are remembered.
+const LISTS_MAX: usize = 16;
 
 #[derive(Clone)]
 struct ByBytes;
@@ -61,6 +65,8 @@ pub(super) struct RowCache {
     written: Mutex<Written>,
     /// The main revision of the oldest row in `written`. Most reads of older rows need no lock.
     oldest_written: AtomicI64,
+    /// Checksums of the first keys of the last long lists, newest first.
+    lists: Mutex<VecDeque<u32>>,
 }
 
 /// The rows of the last commits, oldest first. Adding a commit costs nearly nothing, even if nobody reads its rows.
@@ -86,6 +92,7 @@ impl RowCache {
             read: Cache::with(1024, (bytes_max - written) as u64, ByBytes, hasher, lifecycle),
             written: Mutex::new(Written { commits: VecDeque::new(), bytes: 0, bytes_max: written }),
             oldest_written: AtomicI64::new(i64::MAX),
+            lists: Mutex::default(),
         }
     }
 
@@ -102,6 +109,27 @@ impl RowCache {
     /// belongs to.
     pub(super) fn insert(&self, revision: Revision, row: Bytes) {
         self.read.insert(revision, row);
+    }
+
+    /// Removes the row of a key, and adds its next row if that is small and was just written.
+    pub(super) fn follow(&self, old: Revision, new: Revision) {
+        self.read.remove(&old);
+        let row = self.written.lock().get(new);
+        if let Some(row) = row.filter(|row| row.len() <= FOLLOWED_BYTES_MAX) {
+            self.insert(new, row);
+        }
+    }
+
+    /// Notes a long list. Returns true if its rows should be added: they fit, and the list is repeated.
+    pub(super) fn admits_list(&self, start: &[u8], rows: usize, row_len: usize) -> bool {
+        if rows as u64 * (row_len as u64 + OVERHEAD) > self.read.capacity() {
+            return false;
+        }
+        let (list, mut lists) = (crc32c::crc32c(start), self.lists.lock());
+        let is_repeated = lists.contains(&list);
+        lists.push_front(list);
+        lists.truncate(LISTS_MAX);
+        is_repeated
     }
 
     /// Adds the rows of a commit, in the order of their revisions. Each one must own its bytes. `data_bytes` is the
@@ -176,5 +204,17 @@ mod tests {
         assert_eq!(cache.get(at(1999, 3)), None);
         cache.insert(at(2, 0), row(2, 0));
         assert_eq!(cache.get(at(2, 0)), Some(row(2, 0)));
+    }
+
+    #[test]
+    fn only_the_newest_small_row_of_a_watched_key_stays() {
+        let (cache, at) = (RowCache::new(1 << 20), |main| Revision { main, sub: 0 });
+        for (old, new, len) in [(1, 3, 500), (3, 4, 500), (2, 5, 5_000)] {
+            cache.add_commit(vec![(at(new), vec![0; len].into())], 0);
+            cache.follow(at(old), at(new));
+        }
+        // This pushes all written rows out.
+        cache.add_commit(vec![(at(6), vec![0; 1 << 20].into())], 0);
+        assert_eq!([3, 4, 5].map(|main| cache.get(at(main)).is_some()), [false, true, false]);
     }
 }

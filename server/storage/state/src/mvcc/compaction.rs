@@ -116,6 +116,7 @@ struct Worker {
 
 impl Worker {
     fn run(self) {
+        self.observer.compaction_thread_started();
         while self.wait() {
             if let Err(fault) = self.compact() {
                 tracing::error!(error = %fault, "compaction failed, the member stops");

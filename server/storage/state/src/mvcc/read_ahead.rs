@@ -4,6 +4,8 @@
 //! and decompress a block for each row. The rows of a large window share their blocks.
 //!
 //! One list at a time has a window. The others read piece by piece, so none waits.
+//!
+//! A repeated list that fits into the row cache goes there, and then needs no window.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use bytes::Bytes;
 
 use super::lookup::{Lookup, Visit};
 use super::query::Query;
-use super::rows::Hit;
+use super::rows::{Hit, revisions};
 use crate::wanted::is_wanted;
 use crate::{Fault, Revision};
 
@@ -23,6 +25,8 @@ const ROW_OVERHEAD: usize = 104;
 const NEAR: u64 = 32;
 /// Larger rows rarely share one.
 const SMALL_ROW: usize = 3 << 10;
+/// One in this many rows shows whether the cache has most of a piece.
+const SAMPLED: usize = 16;
 
 /// The memory for the one window of a state.
 pub(super) struct Room {
@@ -37,6 +41,8 @@ pub struct ReadAhead {
     /// The number of its rows that may still be read ahead.
     left: usize,
     window: Option<Window>,
+    /// True: the rows go into the row cache. The first piece decides.
+    caches: Option<bool>,
 }
 
 struct Window {
@@ -54,16 +60,22 @@ impl Room {
 impl ReadAhead {
     /// For the first `len` rows of a query that names its revision.
     pub fn new(query: Query, len: usize) -> Box<Self> {
-        Box::new(Self { left: if query.is_sorted() { 0 } else { len }, query, window: None })
+        Box::new(Self { left: if query.is_sorted() { 0 } else { len }, query, window: None, caches: None })
     }
 
-    /// Visits the next rows of the list. False: the caller must read them itself.
+    /// Visits the next rows of a list of `len` rows: at least one.
     pub(super) fn visit(
         &mut self,
         lookup: Lookup<'_>,
         hits: &[Hit],
+        len: usize,
         visit: Visit<'_>,
-    ) -> Result<bool, Fault> {
+    ) -> Result<(), Fault> {
+        let cache = &lookup.shared.rows;
+        let admits = || cache.admits_list(self.query.range.start(), len, mean_row_len(hits));
+        let caches = *self.caches.get_or_insert_with(admits);
+        let is_cached = |hit: &&Hit| cache.get(hit.revision).is_some();
+        let are_cached = || 2 * SAMPLED * hits.iter().step_by(SAMPLED).filter(is_cached).count() > hits.len();
         let has_hits = |window: &Window| {
             window
                 .rows
@@ -73,25 +85,35 @@ impl ReadAhead {
                 .eq(hits.iter().map(|hit| &hit.revision))
         };
         if !self.window.as_ref().is_some_and(has_hits) {
-            self.fill(lookup, hits)?;
+            if !(caches && are_cached()) {
+                self.fill(lookup, hits)?;
+            }
             self.window.take_if(|window| !has_hits(window));
         }
         self.left = self.left.saturating_sub(hits.len());
         if let Some(last) = hits.last() {
             self.query.range.begin_after(&last.key);
         }
-        let Some(window) = &mut self.window else { return Ok(false) };
-        for (at, (_, row)) in window.rows.drain(..hits.len()).enumerate() {
+        let Some(window) = &mut self.window else {
+            if caches {
+                lookup.fetch(&revisions(hits))?.iter().enumerate().for_each(|(at, row)| visit(at, row));
+                return Ok(());
+            }
+            return lookup.visit_once(&revisions(hits), visit);
+        };
+        for (at, (revision, row)) in window.rows.drain(..hits.len()).enumerate() {
             visit(at, &row);
+            if caches {
+                cache.insert(revision, row);
+            }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Reads a window that begins with these rows, if that saves work.
     fn fill(&mut self, lookup: Lookup<'_>, hits: &[Hit]) -> Result<(), Fault> {
-        let are_small = hits.iter().map(Hit::row_len).sum::<usize>() <= SMALL_ROW * hits.len();
         if self.left <= hits.len()
-            || !are_small
+            || mean_row_len(hits) > SMALL_ROW
             || are_near(&Vec::from_iter(hits.iter().map(|hit| hit.revision.main)))
         {
             return Ok(());
@@ -134,6 +156,10 @@ impl Drop for Window {
     }
 }
 
+fn mean_row_len(hits: &[Hit]) -> usize {
+    hits.iter().map(Hit::row_len).sum::<usize>() / hits.len()
+}
+
 /// True if at least half of these revisions are near the one before.
 fn are_near(mains: &[i64]) -> bool {
     2 * mains.windows(2).filter(|pair| pair[0].abs_diff(pair[1]) <= NEAR).count() + 1 >= mains.len()
@@ -146,25 +172,48 @@ mod tests {
     use proto::etcdserverpb::RangeResponse;
 
     use super::*;
-    use crate::mvcc::Mvcc;
+    use crate::mvcc::{Mvcc, View};
     use crate::storage::{Memory, Storage};
     use crate::{KeyRange, Options};
 
-    #[test]
-    fn a_list_has_the_same_rows_with_and_without_a_window() {
-        const KEYS: i64 = 9_000;
+    const KEYS: i64 = 9_000;
+
+    /// Writes the keys out of order. Each value is its revision.
+    fn shuffled(memory_budget: usize) -> (tempfile::TempDir, View) {
         let dir = tempfile::tempdir().expect("a folder");
-        // A list needs several windows.
-        let options = Options { memory_budget: 2 << 20, ..Options::new(dir.path().join("db")) };
+        let options = Options { memory_budget, ..Options::new(dir.path().join("db")) };
         let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
-        let (mut mvcc, views) = Mvcc::open(&storage, &options).expect("open");
+        let (mut mvcc, _) = Mvcc::open(&storage, &options).expect("open");
         for at in 0..KEYS + 2_000 {
             mvcc.put(format!("{:05}", at * 7_919 % KEYS).into(), (at + 2).to_string().into(), 0)
                 .expect("put");
             mvcc.end_command();
         }
         mvcc.commit(Default::default(), Default::default()).expect("written");
-        let (view, all) = (views.view(), Query::all(KeyRange::From("0".into())));
+        // With empty caches.
+        (dir, Mvcc::open(&storage, &options).expect("open").1.view())
+    }
+
+    #[test]
+    fn a_list_is_cached_if_it_is_repeated_and_fits() {
+        for (budget, expected) in [(64 << 20, [0, KEYS, KEYS]), (2 << 20, [0; 3])] {
+            let (_dir, view) = shuffled(budget);
+            let lists = expected.map(|expected| {
+                let mut rows = view.range(&Query::all(KeyRange::From("0".into()))).unwrap().unwrap();
+                let mut bytes = BytesMut::new();
+                while rows.put_chunk(&mut bytes, 5_000).expect("read").is_some() {}
+                let cached = |main| view.lookup().shared.rows.get(Revision { main, sub: 0 });
+                assert_eq!((0..=view.revision()).filter_map(cached).count() as i64, expected);
+                bytes
+            });
+            assert!(lists.iter().all(|list| *list == lists[0]));
+        }
+    }
+
+    #[test]
+    fn a_list_has_the_same_rows_with_and_without_a_window() {
+        // A list needs several windows.
+        let ((_dir, view), all) = (shuffled(2 << 20), Query::all(KeyRange::From("0".into())));
         for query in [
             Query { revision: KEYS, ..all.clone() },
             Query { min_mod: 4_000, limit: 5_000, ..all.clone() },

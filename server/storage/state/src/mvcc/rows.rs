@@ -106,8 +106,8 @@ pub struct Rows {
     form: Form,
     len: usize,
     encoded_len: usize,
-    /// Whether the rows are read without adding them to the row cache.
-    uncached: bool,
+    /// The number of rows in the whole list, of which these may be a part.
+    list_len: usize,
     source: Source,
 }
 
@@ -147,10 +147,10 @@ impl Rows {
         self.encoded_len
     }
 
-    /// Declares these rows to be a part of a list of `keys` rows. The rows of a long list are not added to the caches.
+    /// Declares these rows to be a part of a list of `keys` rows.
     #[must_use]
     pub fn part_of(self, keys: i64) -> Self {
-        Self { uncached: keys > REMEMBERED_MAX as i64, ..self }
+        Self { list_len: keys as usize, ..self }
     }
 
     /// The next rows, encoded: at least one, and more until they have `bytes_max` bytes or more. `None` after the last
@@ -200,8 +200,9 @@ impl Rows {
         };
         let (lookup, revisions) = (self.view.lookup(), revisions(&hits));
         if self.is_read_once() {
-            if !self.read_ahead.as_mut().map_or(Ok(false), |ahead| ahead.visit(lookup, &hits, &mut put))? {
-                lookup.visit_once(&revisions, &mut put)?;
+            match &mut self.read_ahead {
+                Some(ahead) => ahead.visit(lookup, &hits, self.list_len, &mut put)?,
+                None => lookup.visit_once(&revisions, &mut put)?,
             }
         } else {
             lookup.fetch(&revisions)?.iter().enumerate().for_each(|(at, row)| put(at, row));
@@ -219,9 +220,9 @@ impl Rows {
         }
     }
 
-    /// Returns true for the rows of a long list. They are not added to the caches.
+    /// Returns true for the rows of a long list. Only [`ReadAhead`] adds them to the caches.
     fn is_read_once(&self) -> bool {
-        self.uncached || self.encoded_len > CACHED_BYTES_MAX || matches!(self.source, Source::Walk { .. })
+        self.list_len > REMEMBERED_MAX || self.encoded_len > CACHED_BYTES_MAX
     }
 
     /// The next records: at least one, and more until their rows have `bytes_max` bytes or more. None after the last
@@ -263,7 +264,7 @@ impl Rows {
     }
 }
 
-fn revisions(hits: &[Hit]) -> Vec<Revision> {
+pub(super) fn revisions(hits: &[Hit]) -> Vec<Revision> {
     hits.iter().map(|hit| hit.revision).collect()
 }
 
@@ -294,7 +295,7 @@ pub(super) fn select(view: &View, query: &Query, revision: i64, counted: Option<
             form,
             len,
             encoded_len,
-            uncached: false,
+            list_len: len,
             source,
         })
     };

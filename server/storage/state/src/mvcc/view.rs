@@ -147,6 +147,11 @@ impl View {
         )
     }
 
+    /// Like [`View::row`], for a watcher of a key that has changed at `new`. It will need that row at the next change.
+    pub fn replaced_row(&self, old: Revision, new: Revision) -> Result<Option<Bytes>, Fault> {
+        self.row(old).inspect(|_| self.shared.rows.follow(old, new))
+    }
+
     /// The record that a key had just before the main revision `before`. `None`: the key did not exist then.
     pub fn previous(&self, key: &[u8], before: i64) -> Result<Option<Bytes>, Fault> {
         match self.lookup().find(key, before - 1)? {

@@ -367,7 +367,8 @@ impl Mvcc {
         if lease_before != newest.lease {
             staged.leases.extend([lease_before, newest.lease]);
         }
-        staged.add(key.clone(), known, newest, &row);
+        staged.batch.put(Column::Rev, revision.to_key(delete).as_ref(), &row);
+        staged.add(key.clone(), known, newest, row.len());
         if !delete {
             staged.rows.push((revision, row));
         }

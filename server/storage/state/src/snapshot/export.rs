@@ -73,7 +73,11 @@ impl<'a> Image<'a> {
         self
     }
 
-    fn rows(&self, bucket: Bucket, with_grants: bool, emit: Emit<'_>) -> Result<(), ExportError> {
+    /// Passes the rows of a bucket to `emit`. `with_grants`: see [`WithGrants`].
+    ///
+    /// # Errors
+    /// If the state cannot be read, and the first one of `emit`.
+    pub fn rows(&self, bucket: Bucket, with_grants: bool, emit: Emit<'_>) -> Result<(), ExportError> {
         match bucket {
             Bucket::Alarm => {
                 for alarm in alarm::rows(&self.snapshot) {

@@ -16,15 +16,13 @@ use snapshot::schema::{self, Alarm, Bucket, Lease, Malformed, Meta, RevisionKey}
 
 use super::{ImportError, Problem, STORAGE_VERSION, version};
 use crate::directories::Directories;
-use crate::mvcc::{FIRST_REVISION, ImportedRecord, ImportedState, Mvcc, applied};
-use crate::storage::{Column, Read, Storage};
-use crate::{
-    EntryHash, Fault, LogId, Node, Options, Reader, Revision, State, alarm, auth, lease, members, reader,
-};
+use crate::mvcc::{FIRST_REVISION, IMPORTING, ImportedRecord, ImportedState, Mvcc, applied};
+use crate::storage::{Bulk, Column, Read, Storage};
+use crate::{EntryHash, Fault, LogId, Node, Options, Revision, alarm, auth, lease, members, reader};
 
 /// A batch is written after this many records …
 const RECORDS_MAX: u64 = 20_000;
-/// … or after this many bytes. A larger batch outgrows its reserved memory, and the processor's cache.
+/// … or after this many bytes. A larger batch outgrows the processor's cache.
 const BYTES_MAX: u64 = 768 << 10;
 
 /// The parts of the new state that do not come from the snapshot.
@@ -96,18 +94,17 @@ pub fn restore(
     build(options, image, Some(restore), None, progress)
 }
 
-/// Builds a state in `options.dir` that continues the log of the file, and opens it. It has the members and the position
+/// Builds a state in `options.dir` that continues the log of the file. It has the members and the position
 /// of the file. So later entries of that log have the same results as in the cluster that wrote it. The file must come
 /// from [`WithGrants`](super::WithGrants).
 ///
 /// # Errors
 /// The errors of [`restore`].
-pub fn continue_from(options: Options, image: &Database) -> Result<(State, Reader), ImportError> {
-    build(options.clone(), image, None, None, &mut |_| {})?;
-    Ok(State::open(options)?)
+pub fn continue_from(options: Options, image: &Database) -> Result<Restored, ImportError> {
+    build(options, image, None, None, &mut |_| {})
 }
 
-/// Builds a state in `options.dir` that continues etcd's log, for [`State::install`].
+/// Builds a state in `options.dir` that continues etcd's log, for [`State::install`](crate::State::install).
 ///
 /// # Errors
 /// The errors of [`restore`].
@@ -125,7 +122,7 @@ fn build(
 ) -> Result<Restored, ImportError> {
     let directories = Directories::new(options);
     let storage = directories.open_for_restore()?;
-    if applied(&storage)?.0 != LogId::default() {
+    if ![LogId::default(), IMPORTING].contains(&applied(&storage)?.0) {
         let detail = "it already holds a complete state".to_owned();
         return Err(Fault::Corrupt { what: "directory for a restore", detail }.into());
     }
@@ -296,30 +293,39 @@ impl Import<'_> {
         }
         let (mut taken, mut told, mut last) = (Progress::default(), Progress::default(), Revision::default());
         let (written, mut already_written) = (last_written(self.storage)?, 0);
+        // The mark of an incomplete import must be on disk before the first row.
+        self.mvcc.write_imported()?;
+        self.storage.flush()?;
+        let (mut bulk, mut rows) = (Bulk::start(self.storage, Column::Rev)?, Vec::new());
         self.for_each_row(bucket, |import, key, row| {
             let record = record(key, row, last)?;
             last = record.revision;
             taken.records += 1;
             taken.bytes += (key.len() + record.row.len()) as u64;
             if last > written {
-                import.record(record).map_err(Stop::Fault)?;
+                rows.push((key.clone(), record.row.clone()));
             } else {
                 already_written += 1;
             }
+            import.record(record).map_err(Stop::Fault)?;
             if taken.records - told.records >= RECORDS_MAX || taken.bytes - told.bytes >= BYTES_MAX {
+                bulk.append(std::mem::take(&mut rows)).map_err(Stop::Fault)?;
                 import.mvcc.write_imported().map_err(Stop::Fault)?;
                 told = taken;
                 progress(taken);
             }
             Ok(())
         })?;
+        bulk.append(rows)?;
+        bulk.finish()?;
         Ok((taken, already_written, last.main))
     }
 
     fn record(&mut self, record: ImportedRecord) -> Result<(), Fault> {
         let (key, lease) = (record.kv.key.clone(), record.kv.lease);
-        let before = self.mvcc.import_record(record)?;
-        lease::attach(self.mvcc.batch(), &key, before, lease);
+        if let Some(before) = self.mvcc.import_record(record)? {
+            lease::attach(self.mvcc.batch(), &key, before, lease);
+        }
         Ok(())
     }
 
@@ -361,8 +367,8 @@ impl Import<'_> {
     }
 }
 
-/// The last record that an interrupted restore wrote. Batches are written in order, so all records before it are there
-/// too.
+/// The last record that an interrupted restore wrote. All rows before it are there too. The index may end
+/// earlier or later.
 fn last_written(storage: &Storage) -> Result<Revision, ImportError> {
     const END: [u8; 1] = [u8::MAX];
     let mut records = storage.cursor(Column::Rev, &[], &END);

@@ -51,8 +51,6 @@ impl Storage {
     pub(crate) fn cursor_over(&self, column: Column) -> Cursor<'_> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
-        // The cursor may be the last user of a file. The thread that drops it must not wait for the disk.
-        options.set_background_purge_on_iterator_cleanup(true);
         self.cursor_with(column, options)
     }
 }
@@ -164,6 +162,7 @@ impl DbSnapshot<'_> {
         rows.seek_to_first();
         while let Some((key, value)) = rows.item() {
             visit(key, value)?;
+            preemption::after_row(value.len());
             rows.next();
         }
         rows.status().map_err(|e| self.storage.fault(e).into())

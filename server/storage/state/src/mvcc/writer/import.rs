@@ -1,7 +1,7 @@
 //! Fills a new key space with the records of a snapshot.
 //!
 //! An imported record is staged like a put or a delete, with three differences:
-//! it is stored unchanged, there is no event, and it belongs to no log entry.
+//! the caller stores its row, there is no event, and it belongs to no log entry.
 
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
@@ -9,6 +9,9 @@ use proto::mvccpb::KeyValue;
 use super::{Entry, Mvcc};
 use crate::mvcc::state_row::put_finished;
 use crate::{EntryHash, Fault, LogId, Revision};
+
+/// The applied entry of an incomplete import. 0 would promise that the index has all stored rows, and some releases rely on that.
+pub(crate) const IMPORTING: LogId = LogId { term: u64::MAX, index: 0 };
 
 /// A record of a snapshot.
 #[derive(Debug)]
@@ -41,12 +44,20 @@ pub(crate) struct ImportedState {
 
 impl Mvcc {
     /// Stages a record. Records must be imported in the order of their revisions. Returns the previous lease of the
-    /// key, 0 for none. The staged records stay in memory until [`Mvcc::write_imported`].
-    pub(crate) fn import_record(&mut self, record: ImportedRecord) -> Result<i64, Fault> {
+    /// key, 0 for none. `None`: an interrupted import has indexed the record.
+    /// The staged records stay in memory until [`Mvcc::write_imported`].
+    pub(crate) fn import_record(&mut self, record: ImportedRecord) -> Result<Option<i64>, Fault> {
         let ImportedRecord { revision, tombstone, kv, row } = record;
+        if revision.main < self.revision {
+            return Ok(None);
+        }
         // A copy: `kv.key` may be a slice of a whole page of the file, and would keep it in memory.
         let key = Bytes::copy_from_slice(&kv.key);
         let known = self.take_entry(&key)?;
+        // A batch can end within a main revision.
+        if known.committed.as_ref().is_some_and(|entry| entry.modified >= revision) {
+            return Ok(None);
+        }
         let lease = known.record().map_or(0, |record| record.lease);
         let newest = match tombstone {
             true => Entry { modified: revision, tombstone, ..Entry::default() },
@@ -60,13 +71,13 @@ impl Mvcc {
             },
         };
         self.revision = revision.main;
-        self.stage().add(key, known, newest, &row);
-        Ok(lease)
+        self.stage().add(key, known, newest, row.len());
+        Ok(Some(lease))
     }
 
-    /// Writes the staged records. `applied` stays 0, which marks the import as incomplete.
+    /// Writes the staged records, and marks the import as incomplete.
     pub(crate) fn write_imported(&mut self) -> Result<(), Fault> {
-        self.write_staged(LogId::default(), EntryHash::default())
+        self.write_staged(IMPORTING, EntryHash::default())
     }
 
     /// Writes the remaining records and the final values. An unfinished compaction continues after the state is opened.

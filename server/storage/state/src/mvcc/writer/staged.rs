@@ -13,7 +13,7 @@ use crate::mvcc::rows::Hit;
 use crate::mvcc::table::Place;
 use crate::mvcc::view::Shared;
 use crate::revision::KEY_LEN;
-use crate::storage::{Batch, Column};
+use crate::storage::Batch;
 use crate::{Fault, KeyRange, Revision};
 
 /// The changes of the current group of commands. The group holds the write lock until its commit.
@@ -86,11 +86,9 @@ impl StagedEntry {
 }
 
 impl Staged {
-    /// Stages the newest record of a key.
-    pub(super) fn add(&mut self, key: Bytes, mut known: StagedEntry, newest: Entry, row: &[u8]) {
-        let (revision, delete) = (newest.modified, newest.tombstone);
-        self.batch.put(Column::Rev, revision.to_key(delete).as_ref(), row);
-        self.core.in_use += (KEY_LEN + usize::from(delete) + row.len()) as i64;
+    /// Stages the index entry for the newest record of a key. The caller writes its row.
+    pub(super) fn add(&mut self, key: Bytes, mut known: StagedEntry, newest: Entry, row_len: usize) {
+        self.core.in_use += (KEY_LEN + usize::from(newest.tombstone) + row_len) as i64;
         match known.newest.replace(newest) {
             Some(before) => known.superseded.push(before.mark(key.len())),
             None if known.committed.is_none() => self.core.in_use += key_cost(&key),
