@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::command::EtcdEntry;
 use state::auth::TokenChange;
-use state::{Applied, Block, Fault, LeaseChange, LogId, Reader, Reply, State};
+use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply, State};
 
 use super::peer_view::PeerView;
 use crate::base::simulation::end_member;
@@ -140,10 +140,15 @@ impl<W> ObservedMachine<W> {
 }
 
 impl<W: ApplyObserver> Machine for ObservedMachine<W> {
-    fn apply(&mut self, entries: &mut std::vec::IntoIter<state::Entry>) -> Result<Applied, Fault> {
+    fn apply(
+        &mut self,
+        entries: &mut std::vec::IntoIter<state::Entry>,
+        _: Awaited<'_>,
+    ) -> Result<Applied, Fault> {
         let seen = entries.as_slice().to_vec();
         self.observer.lock().applying(entries.as_mut_slice());
-        let applied = self.machine.apply(entries)?;
+        // The observer compares the replies of all members.
+        let applied = self.machine.apply(entries, &|_| true)?;
         self.await_compaction();
         let seen = &seen[..applied.replies.len()];
         self.observer.lock().applied(seen, &applied.replies, &applied.fingerprints);

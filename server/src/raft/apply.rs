@@ -46,6 +46,8 @@ pub(crate) type Batch = Vec<(state::Entry, Option<Waiter>)>;
 pub(crate) enum Waiter {
     /// A request that proposed the entry directly to openraft, on this member.
     Local(ApplyResponder<TypeConfig>),
+    /// The leader's handler for another member's proposal. It ignores the reply.
+    ForMember(ApplyResponder<TypeConfig>),
     /// A request on this member that was forwarded to the leader under this number.
     Forwarded(u64),
 }
@@ -206,14 +208,14 @@ fn replay(machine: &mut impl Machine, sink: &mut impl ApplySink, log: &Log) -> a
         next += batch.len() as u64;
         let mut batch = batch.into_iter();
         while !batch.as_slice().is_empty() {
-            let applied = machine.apply(&mut batch)?;
+            let applied = machine.apply(&mut batch, &|_| false)?;
             sink.applied(applied.blocks, applied.lease_changes, machine.applied());
         }
     }
     if mutants::on(Mutant::ApplyTwice) {
         let again = log.read(begin.max(end.saturating_sub(10))..end, REPLAY_BYTES)?;
         let again = again.into_iter().map(|entry| Ok(codec::state_entry(codec::decode_entry(entry)?)));
-        machine.apply(&mut again.collect::<io::Result<Vec<_>>>()?.into_iter())?;
+        machine.apply(&mut again.collect::<io::Result<Vec<_>>>()?.into_iter(), &|_| false)?;
     }
     Ok(())
 }
@@ -300,7 +302,12 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             |entry: &state::Entry| matches!(entry.body, state::EntryBody::Membership { .. });
         let membership = entries.as_slice().iter().any(changes_members);
         let began = Instant::now();
-        let applied = match self.machine.apply(entries) {
+        let awaited = |at: usize| match &waiters.as_slice()[at] {
+            Some(Waiter::Forwarded(number)) => self.status.forwarded.waits_for(*number),
+            Some(Waiter::Local(_)) => true,
+            Some(Waiter::ForMember(_)) | None => false,
+        };
+        let applied = match self.machine.apply(entries, &awaited) {
             Ok(applied) => applied,
             Err(fault @ Fault::EtcdEntry { .. }) => super::etcd::stop(&fault),
             Err(fault) => fatal(&fault),
@@ -326,7 +333,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                 self.status.forwarded.term_begins(term);
             }
             match waiter {
-                Some(Waiter::Local(responder)) => responder.send(reply),
+                Some(Waiter::Local(responder) | Waiter::ForMember(responder)) => responder.send(reply),
                 Some(Waiter::Forwarded(number)) => self.status.forwarded.applied(number, log_id, reply),
                 None => {}
             }

@@ -98,6 +98,11 @@ impl Forwarded {
         }
     }
 
+    /// False if [`Forwarded::applied`] will drop the reply.
+    pub fn waits_for(&self, number: u64) -> bool {
+        self.0.lock().answers.contains_key(&number)
+    }
+
     /// This member has applied the entry. Gives the reply to the waiter.
     pub fn applied(&self, number: u64, log_id: state::LogId, reply: Reply) {
         let waiter = self.0.lock().answers.remove(&number);

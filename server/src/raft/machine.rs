@@ -4,7 +4,7 @@ use std::path::Path;
 use std::vec;
 
 use bytes::Bytes;
-use state::{Applied, Checkpoint, Fault, LogId};
+use state::{Applied, Awaited, Checkpoint, Fault, LogId};
 
 use super::RaftConfig;
 
@@ -19,7 +19,11 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 pub(crate) trait Machine: Send + 'static {
     /// Applies entries in the order of the log: at least one, and further ones until the replies are too long. The rest
     /// stays in `entries`. When the call returns, readers see the applied entries.
-    fn apply(&mut self, entries: &mut vec::IntoIter<state::Entry>) -> Result<Applied, Fault>;
+    fn apply(
+        &mut self,
+        entries: &mut vec::IntoIter<state::Entry>,
+        awaited: Awaited<'_>,
+    ) -> Result<Applied, Fault>;
     /// The last entry applied.
     fn applied(&self) -> LogId;
     /// The last membership applied, and its log id.
@@ -66,8 +70,12 @@ impl Persistent {
 }
 
 impl Machine for Persistent {
-    fn apply(&mut self, entries: &mut vec::IntoIter<state::Entry>) -> Result<Applied, Fault> {
-        self.state.apply_some(entries, REPLY_BYTES_MAX)
+    fn apply(
+        &mut self,
+        entries: &mut vec::IntoIter<state::Entry>,
+        awaited: Awaited<'_>,
+    ) -> Result<Applied, Fault> {
+        self.state.apply_some(entries, REPLY_BYTES_MAX, awaited)
     }
 
     fn applied(&self) -> LogId {

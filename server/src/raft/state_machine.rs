@@ -93,12 +93,16 @@ pub(crate) async fn queue(
 ) -> io::Result<()> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while let Some((entry, responder)) = entries.try_next().await? {
-        let mut waiter = responder.map(Waiter::Local);
+        let mut origin = None;
         if let EntryPayload::Normal(command) = &entry.payload {
             bytes += command.payload.len();
-            let own = command.origin().filter(|origin| origin.member_id == member_id);
-            waiter = own.map(|origin| Waiter::Forwarded(origin.number)).or(waiter);
+            origin = command.origin();
         }
+        let waiter = match origin {
+            Some(origin) if origin.member_id == member_id => Some(Waiter::Forwarded(origin.number)),
+            Some(_) => responder.map(Waiter::ForMember),
+            None => responder.map(Waiter::Local),
+        };
         batch.push((codec::state_entry(entry), waiter));
         if bytes >= BATCH_BYTES {
             applier.apply(std::mem::take(&mut batch), std::mem::take(&mut bytes)).await?;

@@ -14,7 +14,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError};
 use parking_lot::Mutex;
 use raftlog::{Log, NoObserver, Options, RealDisk};
-use state::{Applied, Checkpoint, Entry, EntryBody, Fault, Response};
+use state::{Applied, Awaited, Checkpoint, Entry, EntryBody, Fault, Response};
 use tempfile::TempDir;
 
 use super::apply::{Applier, BYTES_MAX};
@@ -64,7 +64,7 @@ impl Memory {
 }
 
 impl Machine for Memory {
-    fn apply(&mut self, entries: &mut std::vec::IntoIter<Entry>) -> Result<Applied, Fault> {
+    fn apply(&mut self, entries: &mut std::vec::IntoIter<Entry>, _: Awaited<'_>) -> Result<Applied, Fault> {
         let content = &mut self.disk.lock().written;
         let mut applied = Applied::default();
         for entry in entries.take(ENTRIES_A_CALL) {

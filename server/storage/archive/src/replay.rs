@@ -42,15 +42,17 @@ impl Replay {
         revision: i64,
         progress: Progress<'_>,
     ) -> Result<Self, Error> {
-        let (name, file) = (base.to_string(), dir.join("base.db"));
+        let (name, copy) = (base.to_string(), dir.join("base.db"));
         let dir = dir.join("state");
         if dir.exists() {
             remove(fs::remove_dir_all(&dir), &dir)?;
         }
-        download(store, &name, &file, progress).await?;
+        let file = fetch(store, &name, &copy, progress).await?;
         let failed = |error| Error::Base { url: store.url_of(&name), error };
         let (state, reader) = import(&file, &dir).map_err(failed)?;
-        remove(fs::remove_file(&file), &file)?;
+        if file == copy {
+            remove(fs::remove_file(&copy), &copy)?;
+        }
         Ok(Self { state, reader, dir, revision, time: base.at.time })
     }
 
@@ -85,7 +87,11 @@ impl Replay {
                 // An entry raises the revision by at most 1. So this stops at the first state with the revision.
                 let to_revision = self.revision.abs_diff(self.reader.view().revision());
                 let count = left.min(to_revision).min(GROUP_ENTRIES_MAX);
-                self.state.apply_some(&mut entries.by_ref().take(count as usize), REPLY_BYTES_MAX)?;
+                self.state.apply_some(
+                    &mut entries.by_ref().take(count as usize),
+                    REPLY_BYTES_MAX,
+                    &|_| false,
+                )?;
             }
             let (index, found) = (self.state.applied().index, self.reader.view().revision());
             if let Some(Moment { revision: expected, time, .. }) =
@@ -123,17 +129,21 @@ fn import(file: &Path, dir: &Path) -> Result<(State, Reader), BaseError> {
     })
 }
 
-async fn download(store: &Store, name: &str, path: &Path, progress: Progress<'_>) -> Result<(), Error> {
+/// Returns a file with the content of an object: the store's own, or else a download at `path`.
+async fn fetch(store: &Store, name: &str, path: &Path, progress: Progress<'_>) -> Result<PathBuf, Error> {
+    let ((len, mut content), mut done) = (store.get(name).await?, 0);
+    if let Some(file) = store.plain_file(name) {
+        return Ok(file);
+    }
     let failed = |error| Error::File { path: path.to_owned(), error };
     let mut file = File::create(path).map_err(failed)?;
-    let ((len, mut content), mut done) = (store.get(name).await?, 0);
     while let Some(piece) = content.next().await {
         let piece = piece?;
         file.write_all(&piece).map_err(failed)?;
         done += piece.len() as u64;
         progress(Phase::Download, done, len);
     }
-    Ok(())
+    Ok(path.to_owned())
 }
 
 fn remove(result: std::io::Result<()>, path: &Path) -> Result<(), Error> {

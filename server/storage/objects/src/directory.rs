@@ -31,7 +31,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// A directory that must exist.
 #[derive(Clone, Debug)]
-pub(crate) struct Directory(PathBuf);
+pub(crate) struct Directory(pub(crate) PathBuf);
 
 impl Directory {
     pub(crate) fn new(path: &str) -> Self {

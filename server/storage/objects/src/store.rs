@@ -230,6 +230,14 @@ impl Store {
         encryption::open(self.keys.as_ref(), name, self.url_of(name), len, content).await
     }
 
+    /// The file that has the same bytes as [`Store::get`] returns, if that succeeds. `None`: there is no such file.
+    pub fn plain_file(&self, name: &str) -> Option<std::path::PathBuf> {
+        match &self.place {
+            Place::Directory(directory) if self.keys.is_none() => Some(directory.0.join(name)),
+            _ => None,
+        }
+    }
+
     /// An object as it is stored.
     async fn stored(&self, name: &str) -> Result<(u64, Content), Error> {
         match &self.place {

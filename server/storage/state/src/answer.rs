@@ -24,6 +24,24 @@ pub fn txn_of_delete(request: &pb::DeleteRangeRequest) -> pb::TxnRequest {
     pb::TxnRequest { success: vec![operation], ..Default::default() }
 }
 
+/// Makes a transaction return no records. Its writes stay the same.
+pub(crate) fn drop_records(txn: &mut pb::TxnRequest) {
+    for operation in
+        txn.success.iter_mut().chain(&mut txn.failure).flat_map(|operation| &mut operation.request)
+    {
+        match operation {
+            // Its revision can still make the transaction fail.
+            Request::RequestRange(range) => {
+                let (key, revision) = (range.key.clone(), range.revision);
+                *range = pb::RangeRequest { key, revision, count_only: true, ..Default::default() };
+            }
+            Request::RequestPut(put) => put.prev_kv = false,
+            Request::RequestDeleteRange(delete) => delete.prev_kv = false,
+            Request::RequestTxn(nested) => drop_records(nested),
+        }
+    }
+}
+
 /// False if the answer cannot be too long while no record has more than this many bytes.
 pub fn may_be_too_long(request: &pb::TxnRequest, record_bytes_max: usize) -> bool {
     len_max(request, record_bytes_max, usize::MAX) > BYTES_MAX

@@ -65,6 +65,10 @@ pub struct State {
     at_etcd_entry: bool,
 }
 
+/// Returns true if a client waits for the reply at this position. The other replies may lack their records. So a long
+/// response needs memory only on its client's member, and none after a restart.
+pub type Awaited<'a> = &'a dyn Fn(usize) -> bool;
+
 /// The results of one call of [`State::apply`].
 #[derive(Debug, Default)]
 pub struct Applied {
@@ -157,7 +161,7 @@ impl State {
     /// # Errors
     /// After a fault the state in memory is undefined. The process must end; the next start replays the log.
     pub fn apply(&mut self, entries: Vec<Entry>) -> Result<Applied, Fault> {
-        self.apply_some(&mut entries.into_iter(), usize::MAX)
+        self.apply_some(&mut entries.into_iter(), usize::MAX, &|_| true)
     }
 
     /// Like [`State::apply`], but takes no further entry once the replies together have at least `reply_bytes_max`
@@ -169,6 +173,7 @@ impl State {
         &mut self,
         entries: &mut impl Iterator<Item = Entry>,
         reply_bytes_max: usize,
+        awaited: Awaited<'_>,
     ) -> Result<Applied, Fault> {
         let mut done = Applied { replies: Vec::with_capacity(entries.size_hint().0), ..Applied::default() };
         let (mut staged, mut bytes, mut reply_bytes) = (0, 0, 0);
@@ -189,10 +194,11 @@ impl State {
                 reply_bytes += command.len().saturating_sub(stored_len);
             }
             if mutants::on(Mutant::RepeatCommand) && self.mvcc.revision() % 32 == 0 {
-                self.entry(log_id, body.clone(), &mut Changes::of(&mut done)).ok();
+                self.entry(log_id, body.clone(), false, &mut Changes::of(&mut done)).ok();
                 done.blocks.extend(self.mvcc.end_command());
             }
-            let result = match self.entry(log_id, body, &mut Changes::of(&mut done)) {
+            let is_awaited = awaited(done.replies.len());
+            let result = match self.entry(log_id, body, is_awaited, &mut Changes::of(&mut done)) {
                 Ok(response) => Ok(response),
                 Err(Stop::Refused(refusal)) => Err(refusal),
                 Err(Stop::Failed(fault)) => return Err(fault),
@@ -257,7 +263,13 @@ impl State {
         reader::flush(&self.storage, self.mvcc.applied())
     }
 
-    fn entry(&mut self, log_id: LogId, body: EntryBody, changes: &mut Changes<'_>) -> Result<Response, Stop> {
+    fn entry(
+        &mut self,
+        log_id: LogId,
+        body: EntryBody,
+        is_awaited: bool,
+        changes: &mut Changes<'_>,
+    ) -> Result<Response, Stop> {
         match body {
             EntryBody::Blank => Ok(Response::Done),
             EntryBody::Membership { opaque, nodes } => {
@@ -286,7 +298,8 @@ impl State {
                     }
                     Some(op) => (op, Vec::new()),
                 };
-                let checks = txn::Checks { whole_answer: checks_whole_answer, limits };
+                let checks =
+                    txn::Checks { whole_answer: checks_whole_answer, limits, drops_records: !is_awaited };
                 self.alarms.check(&op)?;
                 self.check_caller(&caller.unwrap_or_default(), &op)?;
                 self.command(log_id.index, op, lease_granted_at, &checks, changes)
@@ -317,9 +330,7 @@ impl State {
         let mvcc = &mut self.mvcc;
         Ok(match op {
             Op::Put(request) => Response::Put(txn::put(mvcc, &self.leases, request, checks)?),
-            Op::DeleteRange(request) => {
-                Response::DeleteRange(txn::delete_range(mvcc, request, checks.whole_answer)?)
-            }
+            Op::DeleteRange(request) => Response::DeleteRange(txn::delete_range(mvcc, request, checks)?),
             Op::Txn(request) => Response::Txn(txn::txn(mvcc, &self.leases, request, checks)?),
             Op::Compaction(request) => {
                 mvcc.compact(request.revision)?;

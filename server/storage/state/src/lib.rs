@@ -51,7 +51,7 @@ pub mod txn;
 pub mod validate;
 pub mod wanted;
 
-pub use apply::{Applied, State};
+pub use apply::{Applied, Awaited, State};
 pub use checkpoint::Checkpoint;
 pub use entry::{Entry, EntryBody, LogId, Node};
 pub use error::{Fault, Refusal};

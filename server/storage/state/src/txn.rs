@@ -172,34 +172,38 @@ pub(crate) struct Checks {
     pub whole_answer: bool,
     /// See [`crate::prefix_quota`].
     pub limits: Vec<PrefixLimit>,
+    /// True: the records of the answer count for the checks, but are not read.
+    pub drops_records: bool,
 }
 
 /// Executes a put.
 pub(crate) fn put(
     mvcc: &mut Mvcc,
     leases: &lease::Table,
-    request: pb::PutRequest,
+    mut request: pb::PutRequest,
     checks: &Checks,
 ) -> Result<pb::PutResponse, Stop> {
     check_put(mvcc, leases, &request)?;
     if !checks.limits.is_empty() {
         prefix_quota::check(mvcc, &checks.limits, &[&request])?;
     }
+    request.prev_kv &= !checks.drops_records;
     Ok(execute_put(mvcc, request)?)
 }
 
 /// Executes a delete.
 pub(crate) fn delete_range(
     mvcc: &mut Mvcc,
-    request: pb::DeleteRangeRequest,
-    checks_whole_answer: bool,
+    mut request: pb::DeleteRangeRequest,
+    checks: &Checks,
 ) -> Result<pb::DeleteRangeResponse, Stop> {
     if request.prev_kv {
         Budget::of(mvcc, 1).check(mvcc, &Request::RequestDeleteRange(request.clone()))?;
     }
-    if checks_whole_answer {
+    if checks.whole_answer {
         answer::check_whole(mvcc, &answer::txn_of_delete(&request), &[true])?;
     }
+    request.prev_kv &= !checks.drops_records;
     Ok(execute_delete(mvcc, request)?)
 }
 
@@ -246,7 +250,7 @@ pub(crate) fn delete(mvcc: &mut Mvcc, key: Bytes) -> Result<Option<Record>, Faul
 pub(crate) fn txn(
     mvcc: &mut Mvcc,
     leases: &lease::Table,
-    request: pb::TxnRequest,
+    mut request: pb::TxnRequest,
     checks: &Checks,
 ) -> Result<pb::TxnResponse, Stop> {
     let mut path = Vec::new();
@@ -263,6 +267,9 @@ pub(crate) fn txn(
             _ => None,
         });
         prefix_quota::check(mvcc, &checks.limits, &puts.collect::<Vec<_>>())?;
+    }
+    if checks.drops_records {
+        answer::drop_records(&mut request);
     }
     Ok(execute(mvcc, request, &mut path.into_iter())?)
 }

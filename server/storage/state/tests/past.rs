@@ -287,7 +287,8 @@ fn long_replies_end_a_call() {
         let body = txn([Request::RequestRange(range), Request::RequestPut(put("other", 1))]);
         Entry { log_id: LogId { term: 1, index: index + number }, body }
     });
-    let calls = [(); 4].map(|()| world.state().apply_some(&mut entries, 1500).expect("apply").replies.len());
+    let calls = [(); 4]
+        .map(|()| world.state().apply_some(&mut entries, 1500, &|_| true).expect("apply").replies.len());
     assert_eq!(calls, [2, 2, 1, 0]);
     assert_eq!(world.reader().view().revision(), revision + 5);
 }

@@ -45,6 +45,13 @@ fn same_log_same_state() {
         }
         let log: Vec<_> = first.log.iter().map(|entry| entry.body.clone()).collect();
         let expected = Digest::of(&mut first);
+        let mut unasked = World::new(8 << 20);
+        unasked.state().apply_some(&mut first.log.iter().cloned(), usize::MAX, &|_| false).expect("applied");
+        assert_eq!(
+            unasked.state().fingerprint(),
+            first.state().fingerprint(),
+            "without the records of the replies"
+        );
         drop(first);
         let mut all = replay(&log, 64 << 20, log.len(), &[], &mut generator);
         assert_eq!(Digest::of(&mut all), expected);

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use proto::authpb::Permission;
 use proto::command::command::Op;
 use proto::command::{Caller, EtcdEntry};
+use proto::etcdserverpb::TxnRequest;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{self as pb, TxnRequest};
 
 use crate::KeyRange;
 use crate::auth::Users;
@@ -50,24 +50,10 @@ pub(crate) fn checked_by_all(txn: &TxnRequest) -> Op {
 
 /// Removes the work for the response. So no command fails for the length of its response, as in etcd.
 pub(crate) fn drop_response(op: &mut Op) {
-    fn of_txn(txn: &mut TxnRequest) {
-        for operation in operations(txn) {
-            match operation {
-                // Its revision can still make the transaction fail.
-                Request::RequestRange(range) => {
-                    let (key, revision) = (range.key.clone(), range.revision);
-                    *range = pb::RangeRequest { key, revision, count_only: true, ..Default::default() };
-                }
-                Request::RequestPut(put) => put.prev_kv = false,
-                Request::RequestDeleteRange(delete) => delete.prev_kv = false,
-                Request::RequestTxn(nested) => of_txn(nested),
-            }
-        }
-    }
     match op {
         Op::Put(put) => put.prev_kv = false,
         Op::DeleteRange(delete) => delete.prev_kv = false,
-        Op::Txn(txn) => of_txn(txn),
+        Op::Txn(txn) => crate::answer::drop_records(txn),
         _ => {}
     }
 }
