@@ -42,6 +42,10 @@ pub enum Case {
     Count,
     /// The transaction with which a kube-apiserver writes: it compares the mod revision, and then puts, or else gets.
     Txn,
+    /// Transactions of ten puts of 256 bytes, by 100 clients.
+    TenPuts,
+    /// 100 clients list 1,000 keys, and then put one. Only the latencies of the puts count.
+    Mixed,
     /// Keep-alives on 100 streams.
     KeepAlive,
     /// The time from a put until the watcher of the key gets the event.
@@ -91,6 +95,8 @@ impl Case {
             Self::StreamAll => "stream all",
             Self::Count => "count",
             Self::Txn => "txn",
+            Self::TenPuts => "ten puts at once",
+            Self::Mixed => "puts between lists",
             Self::KeepAlive => "keep-alive",
             Self::WatchLatency => "watch latency",
             Self::WatchFanOut => "watch fan-out 1:100",
@@ -103,8 +109,9 @@ impl Case {
             Self::Put(1) | Self::WatchLatency => 3_000.0,
             Self::Put(_) | Self::Txn => 60_000.0,
             Self::Range { .. } | Self::KeepAlive => 80_000.0,
-            Self::LargePut => 20_000.0,
+            Self::LargePut | Self::TenPuts => 20_000.0,
             Self::List => 1_000.0,
+            Self::Mixed => 2_000.0,
             Self::ListAll | Self::StreamAll => 3.0,
             Self::Count => 200.0,
             Self::WatchFanOut => 3_000.0,
@@ -165,6 +172,14 @@ impl Case {
                 })
                 .await
             }
+            Self::TenPuts => {
+                closed_loop(100, requests, move |at, _| {
+                    let (mut client, txn) = (client(at), put_all([256; 10].map(random_put)));
+                    async move { Ok(client.txn(txn).await.map(drop)?) }
+                })
+                .await
+            }
+            Self::Mixed => mixed(requests, client, data).await,
             Self::KeepAlive => keep_alive(channels, requests).await,
             Self::WatchLatency => watch_latency(channels, requests).await,
             Self::WatchFanOut => watch_fan_out(channels, 100, requests).await,
@@ -229,14 +244,37 @@ async fn puts_of(
     caller: Caller,
 ) -> Result<Seen> {
     closed_loop(clients, requests, move |at, _| {
-        let put = pb::PutRequest { key: random_key(), value: value(bytes), ..Default::default() };
-        let (mut client, request) = (client(at), caller.request(put));
+        let (mut client, request) = (client(at), caller.request(random_put(bytes)));
         async move {
             client.put(request).await?;
             Ok(())
         }
     })
     .await
+}
+
+fn random_put(bytes: usize) -> pb::PutRequest {
+    pb::PutRequest { key: random_key(), value: value(bytes), ..Default::default() }
+}
+
+async fn mixed(
+    requests: u64,
+    client: impl Fn(usize) -> KvClient<Channel> + Send + Sync + 'static,
+    data: Data,
+) -> Result<Seen> {
+    let (start, (sender, latencies)) = (Instant::now(), std::sync::mpsc::channel());
+    closed_loop(100, requests, move |at, _| {
+        let (mut client, sender) = (client(at), sender.clone());
+        async move {
+            let rows = client.range(all(1000)).await?.into_inner().kvs.len() as u64;
+            ensure!(rows == data.keys.min(1000), "{rows} rows listed");
+            let began = Instant::now();
+            client.put(random_put(256)).await?;
+            Ok(sender.send(micros(began))?)
+        }
+    })
+    .await?;
+    Ok(seen(start, latencies.try_iter().collect()))
 }
 
 /// Reads of single keys that [`load`] wrote.

@@ -162,12 +162,14 @@ const GROUPS: [(Via, &str); 3] = [
     (Via::Followers, "ours / etcd, followers"),
 ];
 
-const CASES: [Case; 14] = [
+const CASES: [Case; 16] = [
     Case::Put(1),
     Case::Put(100),
     Case::Put(1000),
     Case::LargePut,
     Case::Txn,
+    Case::TenPuts,
+    Case::Mixed,
     Case::KeepAlive,
     Case::WatchLatency,
     Case::WatchFanOut,
@@ -180,7 +182,7 @@ const CASES: [Case; 14] = [
 ];
 
 /// The cases for clusters.
-const CLUSTER_CASES: [(Case, Via, &str); 12] = [
+const CLUSTER_CASES: [(Case, Via, &str); 13] = [
     (Case::Put(1), Via::Leader, "put, 1 client, leader"),
     (Case::Put(1), Via::Followers, "put, 1 client, follower"),
     (Case::Put(100), Via::All, "put, 100 clients"),
@@ -188,6 +190,7 @@ const CLUSTER_CASES: [(Case, Via, &str); 12] = [
     (Case::LargePut, Via::All, "put of 12 KB"),
     (Case::ListAll, Via::Leader, "list of all keys"),
     (Case::Txn, Via::All, "txn"),
+    (Case::TenPuts, Via::All, "ten puts at once"),
     (Case::KeepAlive, Via::Leader, "keep-alive, leader"),
     (Case::KeepAlive, Via::Followers, "keep-alive, followers"),
     (Case::Range { serializable: false }, Via::Leader, "range, linearizable, leader"),

@@ -106,7 +106,7 @@ pub enum Error {
         found: i64,
     },
     /// The snapshot in the archive is damaged.
-    #[error("{url}: {error}")]
+    #[error("{url} is damaged or cannot be read: {error}")]
     Base {
         /// The URL of the object.
         url: String,
@@ -135,12 +135,7 @@ pub enum Error {
 impl Error {
     /// Returns true if a temporary file failed, for example on a full disk. The archive may be sound.
     pub fn is_local(&self) -> bool {
-        matches!(
-            self,
-            Self::File { .. }
-                | Self::Fault(Fault::Storage { .. })
-                | Self::Base { error: BaseError::Import(ImportError::Fault(Fault::Storage { .. })), .. }
-        )
+        matches!(self, Self::File { .. } | Self::Fault(Fault::Storage { .. } | Fault::Io { .. }))
     }
 
     /// Returns true if an object is gone or damaged. Another try would fail again, but another object may help.
@@ -150,7 +145,6 @@ impl Error {
             Self::Store(error) => {
                 matches!(error, Missing { .. } | NotEncrypted { .. } | Undecryptable { .. })
             }
-            Self::Base { error: BaseError::Import(ImportError::Fault(_)), .. } => false,
             Self::Damaged { .. } | Self::Base { .. } => true,
             _ => false,
         }

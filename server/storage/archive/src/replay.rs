@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use objects::Store;
 use snapshot::bbolt::Database;
+use state::snapshot::ImportError;
 use state::{Fault, HashKv, Options, Reader, State};
 
 use crate::error::BaseError;
@@ -48,7 +49,10 @@ impl Replay {
             remove(fs::remove_dir_all(&dir), &dir)?;
         }
         let file = fetch(store, &name, &copy, progress).await?;
-        let failed = |error| Error::Base { url: store.url_of(&name), error };
+        let failed = |error| match error {
+            BaseError::Import(ImportError::Fault(fault)) => Error::Fault(fault),
+            error => Error::Base { url: store.url_of(&name), error },
+        };
         let (state, reader) = import(&file, &dir).map_err(failed)?;
         if file == copy {
             remove(fs::remove_file(&copy), &copy)?;
