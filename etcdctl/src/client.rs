@@ -509,7 +509,10 @@ impl Client {
         call: impl Future<Output = T>,
     ) -> Result<T, CallError> {
         let Some(deadline) = deadline else { return Ok(call.await) };
-        if let Ok(ended) = tokio::time::timeout_at(deadline, call).await {
+        // The timer is up to a millisecond late, which is enough for a call.
+        if Instant::now() < deadline
+            && let Ok(ended) = tokio::time::timeout_at(deadline, call).await
+        {
             return Ok(ended);
         }
         self.log_timeout().await;
