@@ -116,10 +116,9 @@ impl Restore {
         }
         let mut checking = Progress::new("checking");
         let mut restoring = Progress::new("restoring");
+        let content = past.as_ref().map(|past| &*past.content as _);
         let done = Console::during(copy.clone(), || {
-            restore::restore(&request, past.as_ref().map(|past| &*past.content as _), &mut |step| match step
-                .phase
-            {
+            restore::restore(&request, content, &mut |step| match step.phase {
                 Phase::Check => checking.set(step.done, step.total),
                 Phase::Write => restoring.set(step.done, step.total),
             })

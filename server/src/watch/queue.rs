@@ -420,7 +420,6 @@ mod tests {
         Item::Events { id: 0, revision: 1, fragment: false, count: 1, events: vec![0; len].into() }
     }
 
-    /// One pause of the disk made the watchers of pods lag.
     #[test]
     fn a_queue_takes_a_burst_while_the_others_are_short() {
         let total = Total::new(64 << 20);

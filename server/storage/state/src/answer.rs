@@ -26,9 +26,7 @@ pub fn txn_of_delete(request: &pb::DeleteRangeRequest) -> pb::TxnRequest {
 
 /// Makes a transaction return no records. Its writes stay the same.
 pub(crate) fn drop_records(txn: &mut pb::TxnRequest) {
-    for operation in
-        txn.success.iter_mut().chain(&mut txn.failure).flat_map(|operation| &mut operation.request)
-    {
+    for operation in txn::operations_mut(txn) {
         match operation {
             // Its revision can still make the transaction fail.
             Request::RequestRange(range) => {

@@ -75,6 +75,10 @@ pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     )
 }
 
+pub(crate) fn operations_mut(txn: &mut pb::TxnRequest) -> impl Iterator<Item = &mut Request> {
+    txn.success.iter_mut().chain(&mut txn.failure).filter_map(|operation| operation.request.as_mut())
+}
+
 /// The range requests among these operations.
 pub fn ranges(operations: &[pb::RequestOp]) -> impl Iterator<Item = &pb::RangeRequest> {
     operations.iter().filter_map(|operation| match &operation.request {

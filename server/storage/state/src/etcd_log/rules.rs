@@ -9,6 +9,7 @@ use proto::etcdserverpb::request_op::Request;
 
 use crate::KeyRange;
 use crate::auth::Users;
+use crate::txn::operations_mut;
 
 /// Go's sort keeps equal elements in their order only in lists up to this length.
 const STABLE_SORT_MAX: usize = 12;
@@ -38,7 +39,7 @@ pub(crate) fn drop_ranges(txn: &mut TxnRequest) {
 /// The parts of a transaction that every release checks.
 pub(crate) fn checked_by_all(txn: &TxnRequest) -> Op {
     let mut txn = txn.clone();
-    for operation in operations(&mut txn) {
+    for operation in operations_mut(&mut txn) {
         match operation {
             Request::RequestTxn(nested) => *nested = TxnRequest::default(),
             Request::RequestPut(put) => (put.lease, put.prev_kv) = (0, false),
@@ -84,8 +85,4 @@ pub fn depends_on_sort(permissions: &[Permission], new: &Permission) -> bool {
     permissions.len() > STABLE_SORT_MAX
         && same_key().count() > 1
         && same_key().any(|one| one.range_end == new.range_end && one.perm_type != new.perm_type)
-}
-
-fn operations(txn: &mut TxnRequest) -> impl Iterator<Item = &mut Request> {
-    txn.success.iter_mut().chain(&mut txn.failure).filter_map(|operation| operation.request.as_mut())
 }
