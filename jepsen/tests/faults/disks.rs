@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use jepsen::cluster::Cluster;
 use jepsen::nemesis::Nemesis;
 use rand::SeedableRng;
@@ -62,11 +62,8 @@ async fn members_notice_full_disks() -> Result<()> {
                 continue;
             }
             noticed += 1;
-            let log = cluster.member(at).log();
-            ensure!(
-                log.contains("No space left on device"),
-                "{fault:?}: member {at} does not log the error:\n{log}"
-            );
+            // The fault stops filling when the quorum is lost. The last member may be refused in the same moment.
+            cluster.member(at).logs("No space left on device").await.with_context(|| format!("{fault:?}"))?;
         }
         ensure!(noticed > 0, "{fault:?}: no disk was full");
         let awake = cluster.awake();
