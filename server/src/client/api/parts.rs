@@ -123,13 +123,22 @@ impl Parts {
         stream(Pieces::new(pieces)).map(|body| body.keeping(memory))
     }
 
-    /// Takes about [`CHUNK`] bytes from the beginning.
-    fn piece(&mut self) -> Result<Bytes, Fault> {
-        let mut bytes = BytesMut::new();
-        while bytes.len() < CHUNK / 2
+    /// The whole message, with the gRPC prefix.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn whole(mut self) -> Result<Bytes, Fault> {
+        let mut bytes = BytesMut::with_capacity(PREFIX_LEN + self.len);
+        put_prefix(&mut bytes, self.len);
+        self.take(bytes, usize::MAX)
+    }
+
+    /// Moves parts from the beginning to `bytes`, until these are about `len` long.
+    fn take(&mut self, mut bytes: BytesMut, len: usize) -> Result<Bytes, Fault> {
+        while bytes.len() < len / 2
             && let Some(part) = self.parts.front_mut()
         {
-            let left = CHUNK - bytes.len();
+            let left = len - bytes.len();
             match part {
                 Part::Encoded(encoded) => bytes.put_slice(encoded),
                 Part::Rows(rows) => {
@@ -157,7 +166,7 @@ async fn next_piece(
 ) -> Result<Option<(Bytes, Option<Expiring<Parts>>)>, Status> {
     let Some(rest) = rest else { return Ok(None) };
     let mut parts = rest.take().ok_or(Invalid::NotTaken)?;
-    let (piece, parts) = connection.piece(move || (parts.piece(), parts)).await;
+    let (piece, parts) = connection.piece(move || (parts.take(BytesMut::new(), CHUNK), parts)).await;
     let piece = piece.map_err(read_failure)?;
     let rest = (!parts.parts.is_empty()).then(|| Expiring::new(parts, STALL_MAX));
     Ok((!piece.is_empty()).then_some((piece, rest)))

@@ -1,20 +1,18 @@
 //! Answers read-only transactions, which need no log entry. A long response is sent in pieces, like that of a range.
 
-use prost::Message;
 use proto::command::Caller;
 use proto::etcdserverpb::{self as pb};
 use state::auth::{Users, check_reads};
 use state::mvcc::View;
-use state::txn::{self, Selected, ranges};
+use state::txn::{self, ranges};
 
 use super::body::reply_with;
 use super::cost;
 use super::interceptor::Answer;
-use super::message::framed;
 use super::parts::{Parts, field};
 use super::range::{self, Frame};
 use super::status::check_answer_len;
-use crate::node::{Node, read_failure};
+use crate::node::{Failure, Node, read_failure};
 
 /// A response is made as a whole if that needs at most this many bytes.
 const WHOLE_MAX: usize = 4 * cost::PIECE_MAX;
@@ -33,11 +31,10 @@ pub async fn answer(node: &Node, request: pb::TxnRequest) -> Answer {
         .chain(ranges(&request.failure))
         .all(|request| range::parse(request).is_ok_and(|query| range::is_surely_short(&query, revision)))
         && request.compare.iter().all(|compare| compare.range_end.is_empty());
-    let read = move || txn::read(&view, &request);
-    let read = if quick { read() } else { node.connection().blocking(read).await };
-    let response = pb::TxnResponse { header: Some(node.header(revision)), ..read.map_err(read_failure)?? };
-    check_answer_len(response.encoded_len())?;
-    Ok(reply_with(framed(&response), memory))
+    let header = node.header(revision);
+    let read = move || select(header, &view, &request)?.whole().map_err(read_failure);
+    let message = if quick { read() } else { node.connection().blocking(read).await };
+    Ok(reply_with(message?, memory))
 }
 
 async fn in_pieces(node: &Node, view: View, request: pb::TxnRequest) -> Answer {
@@ -49,15 +46,13 @@ async fn in_pieces(node: &Node, view: View, request: pb::TxnRequest) -> Answer {
     };
     let (estimate, view, request) = connection.blocking(estimate).await;
     let memory = connection.take_for_response(estimate?).await;
-    let selected =
-        connection.blocking(move || txn::select(&view, &request)).await.map_err(read_failure)??;
-    let parts = encode(header, selected);
-    check_answer_len(parts.encoded_len())?;
+    let parts = connection.blocking(move || select(header, &view, &request)).await?;
     Ok(parts.respond(node, memory))
 }
 
-/// The parts of a `TxnResponse`.
-fn encode(header: pb::ResponseHeader, selected: Selected) -> Parts {
+/// Selects the rows, and returns the parts of the `TxnResponse`. The rows are copied as they are stored.
+fn select(header: pb::ResponseHeader, view: &View, request: &pb::TxnRequest) -> Result<Parts, Failure> {
+    let selected = txn::select(view, request).map_err(read_failure)??;
     let head = pb::TxnResponse { header: Some(header), succeeded: selected.succeeded, responses: Vec::new() };
     let mut parts = Parts::of(&head);
     for rows in selected.ranges {
@@ -66,7 +61,8 @@ fn encode(header: pb::ResponseHeader, selected: Selected) -> Parts {
         operation.add_message(field::RANGE, range);
         parts.add_message(field::RESPONSES, operation);
     }
-    parts
+    check_answer_len(parts.encoded_len())?;
+    Ok(parts)
 }
 
 #[cfg(test)]
@@ -78,6 +74,7 @@ mod tests {
 
     use super::*;
     use crate::client::api::PREFIX_LEN;
+    use crate::client::api::message::framed;
     use crate::node::Encoded;
     use crate::node::test_member::TestMember;
 
@@ -121,6 +118,9 @@ mod tests {
         let differs = pb::Compare { key: vec![b'k', 0].into(), ..Default::default() };
         for request in [
             pb::TxnRequest { success: operations.to_vec(), ..Default::default() },
+            // These two are short enough for one piece.
+            pb::TxnRequest { success: operations[1..4].to_vec(), ..Default::default() },
+            pb::TxnRequest { success: operations[1..2].to_vec(), ..Default::default() },
             pb::TxnRequest {
                 compare: vec![differs.clone()],
                 failure: operations.to_vec(),

@@ -121,7 +121,7 @@ impl Selected {
     }
 }
 
-/// Answers a [read-only](is_read_only) transaction from a view. The header is left empty.
+/// The decoded answer to a [read-only](is_read_only) transaction, for tests. The header is left empty.
 ///
 /// # Errors
 /// Returns the same errors as [`select`].
