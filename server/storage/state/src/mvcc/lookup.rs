@@ -19,7 +19,7 @@ use crate::{Fault, KeyRange, Revision, preemption};
 
 /// A scan for the rows of a long list may pass this many other rows for each row of the list. Beyond that, single
 /// lookups are faster.
-const PASSED_MAX: usize = 16;
+const PASSED_MAX: usize = 8;
 /// The same limit for the bytes of the other rows. The scan copies them, and there may be large values between small
 /// ones.
 const PASSED_BYTES_MAX: usize = 8 << 10;

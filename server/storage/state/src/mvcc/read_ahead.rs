@@ -7,7 +7,6 @@
 //!
 //! A repeated list that fits into the row cache goes there, and then needs no window.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,7 +19,7 @@ use crate::wanted::is_wanted;
 use crate::{Fault, Revision};
 
 /// The memory for a row of the window beside its bytes, while the window is filled.
-const ROW_OVERHEAD: usize = 104;
+const ROW_OVERHEAD: usize = 48;
 /// Small rows whose revisions are at most this far apart may share a block.
 const NEAR: u64 = 32;
 /// Larger rows rarely share one.
@@ -47,8 +46,14 @@ pub struct ReadAhead {
 
 struct Window {
     room: Arc<Room>,
-    /// The rows that are not taken yet, in the order of their keys.
-    rows: VecDeque<(Revision, Bytes)>,
+    /// The revisions of the rows, in the order of their keys.
+    revisions: Vec<Revision>,
+    /// The rows in the same order, one after the other. Later windows of the list use the same memory.
+    bytes: Vec<u8>,
+    /// The position of each row in `bytes`, and the end of the last one.
+    starts: Vec<usize>,
+    /// The number of rows that were taken.
+    taken: usize,
 }
 
 impl Room {
@@ -76,14 +81,7 @@ impl ReadAhead {
         let caches = *self.caches.get_or_insert_with(admits);
         let is_cached = |hit: &&Hit| cache.get(hit.revision).is_some();
         let are_cached = || 2 * SAMPLED * hits.iter().step_by(SAMPLED).filter(is_cached).count() > hits.len();
-        let has_hits = |window: &Window| {
-            window
-                .rows
-                .iter()
-                .take(hits.len())
-                .map(|(revision, _)| revision)
-                .eq(hits.iter().map(|hit| &hit.revision))
-        };
+        let has_hits = |window: &Window| window.begins_with(hits);
         if !self.window.as_ref().is_some_and(has_hits) {
             if !(caches && are_cached()) {
                 self.fill(lookup, hits)?;
@@ -101,10 +99,11 @@ impl ReadAhead {
             }
             return lookup.visit_once(&revisions(hits), visit);
         };
-        for (at, (revision, row)) in window.rows.drain(..hits.len()).enumerate() {
-            visit(at, &row);
+        for (at, hit) in hits.iter().enumerate() {
+            let row = window.take();
+            visit(at, row);
             if caches {
-                cache.insert(revision, row);
+                cache.insert(hit.revision, Bytes::copy_from_slice(row));
             }
         }
         Ok(())
@@ -121,20 +120,8 @@ impl ReadAhead {
         let Some(mut window) = self.window.take().or_else(|| Window::new(&lookup.shared.room)) else {
             return Ok(());
         };
-        window.rows = VecDeque::new();
-        let (mut revisions, mut bytes) = (Vec::new(), 0);
-        lookup.walk(&self.query.range, self.query.revision, &mut |hit| {
-            if self.query.matches(&hit) {
-                revisions.push(hit.revision);
-                bytes += hit.row_len() + ROW_OVERHEAD;
-            }
-            Ok(bytes < window.room.bytes && revisions.len() < self.left && is_wanted())
-        })?;
-        let mut mains = Vec::from_iter(revisions.iter().map(|revision| revision.main));
-        mains.sort_unstable();
-        if revisions.len() > hits.len() && are_near(&mains) && is_wanted() {
-            let rows = lookup.fetch_once(&revisions)?;
-            window.rows = revisions.into_iter().zip(rows).collect();
+        window.select(lookup, &self.query, self.left)?;
+        if window.revisions.len() > hits.len() && window.is_dense() && is_wanted() && window.read(lookup)? {
             self.window = Some(window);
         } else {
             self.left = 0;
@@ -146,7 +133,63 @@ impl ReadAhead {
 impl Window {
     fn new(room: &Arc<Room>) -> Option<Self> {
         let is_free = !room.is_taken.swap(true, Ordering::Relaxed);
-        is_free.then(|| Self { room: Arc::clone(room), rows: VecDeque::new() })
+        is_free.then(|| {
+            let (revisions, bytes, starts) = Default::default();
+            Self { room: Arc::clone(room), revisions, bytes, starts, taken: 0 }
+        })
+    }
+
+    /// Selects the first rows of a query: as many as fit, up to `rows_max`.
+    fn select(&mut self, lookup: Lookup<'_>, query: &Query, rows_max: usize) -> Result<(), Fault> {
+        self.revisions.clear();
+        self.starts.clear();
+        self.starts.push(0);
+        self.taken = 0;
+        let mut end = 0;
+        lookup.walk(&query.range, query.revision, &mut |hit| {
+            if query.matches(&hit) {
+                end += hit.row_len();
+                self.revisions.push(hit.revision);
+                self.starts.push(end);
+            }
+            let rows = self.revisions.len();
+            Ok(end + rows * ROW_OVERHEAD < self.room.bytes && rows < rows_max && is_wanted())
+        })
+    }
+
+    /// True if most of the selected rows share a block with another one.
+    fn is_dense(&self) -> bool {
+        let mut mains = Vec::from_iter(self.revisions.iter().map(|revision| revision.main));
+        mains.sort_unstable();
+        are_near(&mains)
+    }
+
+    /// Reads the selected rows. False: one does not have the length that the index names. A read without a window reports that.
+    fn read(&mut self, lookup: Lookup<'_>) -> Result<bool, Fault> {
+        let len = self.starts[self.revisions.len()];
+        if self.bytes.len() < len {
+            self.bytes = Vec::new();
+            // The next window may be a little longer.
+            self.bytes = vec![0; len + len / 64];
+        }
+        let mut fits = true;
+        lookup.visit_once(&self.revisions, &mut |at, row| match &mut self.bytes
+            [self.starts[at]..self.starts[at + 1]]
+        {
+            place if place.len() == row.len() => place.copy_from_slice(row),
+            _ => fits = false,
+        })?;
+        Ok(fits)
+    }
+
+    fn begins_with(&self, hits: &[Hit]) -> bool {
+        self.revisions[self.taken..].iter().take(hits.len()).eq(hits.iter().map(|hit| &hit.revision))
+    }
+
+    /// The next row.
+    fn take(&mut self) -> &[u8] {
+        self.taken += 1;
+        &self.bytes[self.starts[self.taken - 1]..self.starts[self.taken]]
     }
 }
 
