@@ -3,6 +3,7 @@
 mod api_server;
 mod mix;
 mod objects;
+mod relay;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,6 +41,8 @@ pub struct Plan {
     pub snapshot: bool,
     /// The learners that our cluster has in addition. If there are any, the API servers use only these.
     pub replicas: usize,
+    /// True if each round also has a turn of the relay, which does only the unavoidable work.
+    pub relay: bool,
 }
 
 struct Side {
@@ -62,6 +65,11 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
         for at in 0..sides.len() {
             let at = (at + pair) % sides.len();
             sides[at].turn(plan).await.context(sides[at].name)?;
+        }
+        if plan.relay {
+            let relay::Cost { cpu_us, disk_bytes } =
+                relay::run(plan.nodes, plan.turn).await.context("relay")?;
+            println!("relay: {cpu_us:.0} µs of CPU time and {disk_bytes:.0} bytes written for each write");
         }
     }
     for side in &mut sides {

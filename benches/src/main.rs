@@ -66,6 +66,9 @@ struct Args {
     /// A client reads a snapshot in the last turn of `--kubernetes`.
     #[arg(long, requires = "kubernetes")]
     snapshot: bool,
+    /// Adds turns of three threads to `--kubernetes` that only decrypt, sync and send the same bytes: a lower limit.
+    #[arg(long, requires = "kubernetes", conflicts_with_all = ["members", "no_prev_kv", "replicas"])]
+    relay: bool,
     /// A flag for our members in the cases and in `--kubernetes`, such as `--flag=--compress-writes`. May be repeated.
     #[arg(long)]
     flag: Vec<String>,
@@ -465,10 +468,10 @@ async fn main() -> Result<()> {
     }
     let etcd = Program::etcd().context("REAL_ETCD_BIN names no etcd to compare with")?;
     if let Some(nodes) = args.kubernetes {
-        let Args { scale, pairs, replicas, snapshot, .. } = args;
+        let Args { scale, pairs, replicas, snapshot, relay, .. } = args;
         let turn = std::time::Duration::from_secs(args.seconds);
         let (prev_kv, lists) = (!args.no_prev_kv, !args.no_lists);
-        let plan = Plan { nodes: nodes.get(), scale, turn, pairs, prev_kv, lists, snapshot, replicas };
+        let plan = Plan { nodes: nodes.get(), scale, turn, pairs, prev_kv, lists, snapshot, replicas, relay };
         return kubernetes::run(args.servers(etcd)?.map(|(name, program)| (name, args.shape(program))), plan)
             .await;
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
+use rand::seq::IndexedRandom;
 use tests::{Cluster, eventually};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -16,13 +17,15 @@ use super::objects::Kind;
 use crate::cases::put_all;
 use crate::load::{Seen, closed_loop};
 
-const API_SERVERS: usize = 6;
+pub const API_SERVERS: usize = 6;
 /// The stored objects of each [`Kind`] for one node: 100, with 320 KB.
 const STORED: [usize; 4] = [1, 15, 0, 84];
 /// Each API server lists all objects once in this many seconds.
 const LIST_INTERVAL: f64 = 300.0;
 /// The writes that replace a pod: mark it, delete it, create it, bind it, and two of its status.
 const POD_STEPS: usize = 6;
+const POD_DELETED: usize = 1;
+const POD_CREATED: usize = 2;
 /// The number of other pods whose replacement begins between two steps of a pod.
 const POD_SPACING: usize = 20;
 const LOADED_AT_ONCE: usize = 32;
@@ -39,6 +42,24 @@ enum Call {
 /// The calls in a second, for each node.
 const RATES: [(Call, f64); 5] =
     [(Call::Lease, 0.1), (Call::Pod, 0.05), (Call::Event, 0.01), (Call::Read, 0.01), (Call::Revision, 0.002)];
+
+/// The writes of these nodes in a second.
+pub fn writes_per_second(nodes: usize) -> f64 {
+    RATES[..Call::Read as usize].iter().map(|(_, rate)| rate * nodes as f64).sum()
+}
+
+/// The bytes of a random write of the mix, and those of its event with `prev_kv`. 0: it is not watched.
+pub fn sizes_of_write(number: usize) -> (usize, usize) {
+    let writes = RATES[..Call::Read as usize].choose_weighted(&mut rand::rng(), |(_, rate)| *rate);
+    let len = |kind: Kind| kind.key(number).len() + kind.value(number).len();
+    match (writes.expect("the rates are positive").0, rand::random_range(0..POD_STEPS)) {
+        (Call::Event, _) => (len(Kind::Event), 0),
+        (Call::Pod, POD_DELETED) => (Kind::Pod.key(number).len(), len(Kind::Pod)),
+        (Call::Pod, POD_CREATED) => (len(Kind::Pod), len(Kind::Pod)),
+        (Call::Pod, _) => (len(Kind::Pod), 2 * len(Kind::Pod)),
+        _ => (len(Kind::Lease), 2 * len(Kind::Lease)),
+    }
+}
 
 /// The API servers of one cluster, and their knowledge.
 pub struct Mix {
@@ -146,7 +167,11 @@ impl Mix {
             Call::Pod => {
                 let step = number % POD_STEPS;
                 // The prime spreads the pods over the order in which they were loaded.
-                (Kind::Pod, (number / POD_STEPS + (POD_STEPS - step) * POD_SPACING) * 1_000_003, step == 1)
+                (
+                    Kind::Pod,
+                    (number / POD_STEPS + (POD_STEPS - step) * POD_SPACING) * 1_000_003,
+                    step == POD_DELETED,
+                )
             }
         };
         let object = object % self.revisions[kind as usize].len();
