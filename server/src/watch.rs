@@ -20,6 +20,7 @@ mod index;
 mod lane;
 mod listeners;
 mod matcher;
+mod previous;
 mod queue;
 mod request;
 mod slab;
@@ -76,6 +77,13 @@ pub struct Options {
     /// Bytes of changes that may wait for the dispatcher, beside the largest group. Above it, they are dropped and the
     /// watchers read the store.
     pub inbox_bytes_max: usize,
+}
+
+impl Options {
+    /// The most bytes of previous records that are read ahead. They fit into a queue that has just made space.
+    fn previous_bytes_max(&self) -> usize {
+        self.queue_bytes_max / 2
+    }
 }
 
 impl Default for Options {

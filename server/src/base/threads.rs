@@ -16,9 +16,9 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Builder, Runtime};
 
 #[cfg(not(feature = "simulation"))]
-pub use real::{Running, blocking, simulated_delay, spawn_or_run, start};
+pub use real::{Running, blocking, simulated_delay, spawn_or_run, start, together};
 #[cfg(feature = "simulation")]
-pub use simulated::{Running, blocking, simulated_delay, spawn_or_run, start};
+pub use simulated::{Running, blocking, simulated_delay, spawn_or_run, start, together};
 
 /// The number of threads for blocking work in a runtime that serves no clients. It is high because each lookup of a
 /// name may wait for a name server that hangs.
@@ -183,6 +183,23 @@ mod real {
         }
     }
 
+    /// Runs the work on the caller's thread, and on as many of the further threads as the system gives.
+    ///
+    /// # Errors
+    /// One of the errors of the work.
+    pub fn together<E: Send>(
+        name: &str,
+        further: usize,
+        work: impl Fn() -> Result<(), E> + Sync,
+    ) -> Result<(), E> {
+        thread::scope(|scope| {
+            let start = |_| Builder::new().name(name.into()).spawn_scoped(scope, &work).ok();
+            let threads: Vec<_> = (0..further).map_while(start).collect();
+            work()?;
+            threads.into_iter().try_for_each(|thread| thread.join().expect("a panic ends the member"))
+        })
+    }
+
     fn run_once(work: &Mutex<Option<impl FnOnce()>>) {
         let work = work.lock().take();
         work.expect("it is done in one place")();
@@ -250,6 +267,14 @@ mod simulated {
             simulated_delay().await;
             work();
         });
+    }
+
+    /// Runs the work once.
+    ///
+    /// # Errors
+    /// That of the work.
+    pub fn together<E>(_name: &str, _further: usize, work: impl Fn() -> Result<(), E>) -> Result<(), E> {
+        work()
     }
 
     /// Runs the work later, and waits for it.

@@ -73,7 +73,7 @@ impl CatchUp {
         let sweep = &mut self.sweeps[self.turn].sweep;
         // Created after `add_waiting`, so that it shows all revisions that the watchers' clients have seen in headers.
         let view = self.shared.store.view();
-        let found = sweep.read(&*view)?;
+        let found = sweep.read(&*view, &self.shared.options)?;
         let mut events = 0;
         let mut table = self.shared.table.lock();
         let compacted = self.shared.store.view().compacted();
@@ -93,7 +93,7 @@ impl CatchUp {
         let view = self.shared.store.view();
         let new = |found| Rest { found, cursor: Cursor::default(), memory: None };
         let rest = match own.rest.take() {
-            None => own.sweep.read(&*view)?.map(new),
+            None => own.sweep.read(&*view, &self.shared.options)?.map(new),
             rest => rest,
         };
         let mut events = 0;

@@ -2,9 +2,9 @@
 //!
 //! So the events of a quiet cluster are queued before the response to their put, and one thread less wakes up. The apply
 //! thread must not wait. So it leaves the changes to the dispatcher if the table is locked, if requests are deferred, if
-//! many watchers match, or if a watcher needs a previous record, which may be on disk.
+//! many watchers match, or if a watcher needs a previous record that may be on disk.
 
-use state::{Block, Fault};
+use state::{Block, Event, Fault};
 
 use super::slice::Slice;
 use super::{Shared, queue};
@@ -32,18 +32,22 @@ pub(super) fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(
     if table.counts().streams == 0 || table.dispatched() + 1 != first {
         return Ok(());
     }
-    let mut events = 0;
+    let (view, mut events) = (shared.store.view(), 0);
+    let is_at_hand = |change: &Event| {
+        let is_small = change.previous_len as usize <= BYTES_MAX;
+        change.previous.is_none_or(|previous| is_small && previous.main < first && view.is_cached(previous))
+    };
     for change in changes() {
         for watcher in table.synced_watchers_of(&change.key, EVENTS_MAX + 1) {
             events += 1;
-            if events > EVENTS_MAX || watcher.form.prev_kv && change.previous.is_some() {
+            if events > EVENTS_MAX || watcher.form.prev_kv && !is_at_hand(change) {
                 return Ok(());
             }
         }
     }
     let (mut slice, mut to_wake) = (Slice::default(), Vec::new());
     blocks.drain(..).for_each(|block| slice.push_block(block));
-    let sent = table.dispatch(&mut slice, last, &*shared.store.view())?;
+    let sent = table.dispatch(&mut slice, last, &*view)?;
     table.take_queues_to_wake(&mut to_wake);
     drop(table);
     queue::wake(&mut to_wake);

@@ -1,6 +1,7 @@
 //! The thread `watch`: gives applied changes to the watchers that are up to date. It also serves the deferred requests of
 //! streams, before all changes that were published after them.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,8 +10,8 @@ use state::{Block, Fault};
 use tokio::sync::Notify;
 
 use super::request::Deferred;
-use super::slice::Slice;
-use super::{Shared, queue};
+use super::slice::{Change, Slice};
+use super::{Shared, previous, queue};
 use crate::base::shutdown::fatal;
 use crate::base::threads;
 
@@ -18,6 +19,10 @@ use crate::base::threads;
 /// free, large enough that a burst of changes wakes a stream once and not for every revision.
 const SLICE_BYTES_MAX: usize = 64 << 10;
 const SLICE_REVISIONS_MAX: i64 = 256;
+/// The most slices whose previous records are read together.
+const RUN_SLICES_MAX: usize = 32;
+/// A previous record is read ahead if one of this many watchers of its key needs it. Asking all could take long.
+const WATCHERS_ASKED_MAX: usize = 32;
 
 /// Applied changes and deferred requests that wait for the dispatcher.
 pub(super) struct Inbox {
@@ -189,6 +194,37 @@ impl Inner {
     }
 }
 
+/// Slices that follow each other without a gap, each with its revisions.
+struct Run {
+    slices: Vec<(Slice, RangeInclusive<i64>)>,
+    changes: usize,
+    last: i64,
+}
+
+impl Run {
+    fn after(last: i64) -> Self {
+        Self { slices: Vec::new(), changes: 0, last }
+    }
+
+    fn push(&mut self, block: Block) {
+        let open = self.slices.pop_if(|(slice, revisions)| !is_full(slice, revisions));
+        let (mut slice, first) =
+            open.map_or((Slice::default(), block.revision), |(slice, revisions)| (slice, *revisions.start()));
+        (self.changes, self.last) = (self.changes + block.events.len(), block.revision);
+        slice.push_block(block);
+        self.slices.push((slice, first..=self.last));
+    }
+
+    fn is_full(&self) -> bool {
+        self.slices.last().is_some_and(|(slice, revisions)| is_full(slice, revisions))
+            && (self.slices.len() >= RUN_SLICES_MAX || self.changes >= previous::CHANGES_MAX / 2)
+    }
+}
+
+fn is_full(slice: &Slice, revisions: &RangeInclusive<i64>) -> bool {
+    slice.bytes() >= SLICE_BYTES_MAX || revisions.end() - revisions.start() + 1 >= SLICE_REVISIONS_MAX
+}
+
 /// The worker behind the thread `watch`.
 pub(super) struct Dispatcher {
     shared: Arc<Shared>,
@@ -225,32 +261,52 @@ impl Dispatcher {
         if taken.skipped > self.dispatched {
             self.skip(taken.skipped);
         }
-        let mut slice = Slice::default();
-        let mut revisions = 0;
+        let mut run = Run::after(self.dispatched);
         for block in taken.blocks {
-            if block.revision > self.dispatched + 1 + revisions {
+            if block.revision > run.last + 1 {
                 // Blocks are missing. Watchers have to read them from the store.
-                self.flush(&mut slice, &mut revisions)?;
-                self.skip(block.revision - 1);
+                self.flush(&mut run)?;
+                run.last = block.revision - 1;
+                self.skip(run.last);
             }
-            if block.revision <= self.dispatched + revisions {
-                continue;
+            if block.revision > run.last {
+                run.push(block);
             }
-            slice.push_block(block);
-            revisions += 1;
-            if slice.bytes() >= SLICE_BYTES_MAX || revisions >= SLICE_REVISIONS_MAX {
-                self.flush(&mut slice, &mut revisions)?;
+            if run.is_full() {
+                self.flush(&mut run)?;
+            }
+        }
+        self.flush(&mut run)
+    }
+
+    fn flush(&mut self, run: &mut Run) -> Result<(), Fault> {
+        let mut slices = std::mem::replace(run, Run::after(run.last)).slices;
+        self.read_previous(slices.iter_mut().flat_map(|(slice, _)| slice.lacking_previous()))?;
+        for (mut slice, revisions) in slices {
+            self.offer(&mut slice, *revisions.end())?;
+            if is_full(&slice, &revisions) {
                 serve(&self.shared, self.shared.inbox.take_requests());
             }
         }
-        self.flush(&mut slice, &mut revisions)
+        Ok(())
     }
 
-    fn flush(&mut self, slice: &mut Slice, revisions: &mut i64) -> Result<(), Fault> {
-        if slice.is_empty() {
+    /// Reads the previous records that synced watchers will need.
+    fn read_previous<'a>(&self, changes: impl Iterator<Item = &'a mut Change>) -> Result<(), Fault> {
+        let mut changes = Vec::from_iter(changes.take(previous::CHANGES_MAX));
+        if changes.is_empty() {
             return Ok(());
         }
-        let last = self.dispatched + std::mem::take(revisions);
+        let table = self.shared.table.lock();
+        changes.retain(|change| {
+            let watchers = table.synced_watchers_of(&change.key, WATCHERS_ASKED_MAX);
+            watchers.take(WATCHERS_ASKED_MAX).any(|watcher| watcher.form.prev_kv)
+        });
+        drop(table);
+        previous::read(changes, &*self.shared.store.view(), self.shared.options.previous_bytes_max())
+    }
+
+    fn offer(&mut self, slice: &mut Slice, last: i64) -> Result<(), Fault> {
         let view = self.shared.store.view();
         let mut to_wake = Vec::new();
         let events = {
@@ -260,7 +316,6 @@ impl Dispatcher {
             events
         };
         self.dispatched = last;
-        slice.clear();
         queue::wake(&mut to_wake);
         self.shared.sent(events);
         Ok(())

@@ -47,6 +47,7 @@ enum Previous {
     None,
     At(Revision),
     Search,
+    Read(Bytes),
 }
 
 impl Change {
@@ -54,15 +55,38 @@ impl Change {
     pub(super) fn bytes(&self) -> usize {
         self.kv.len()
     }
+
+    /// True if the event with `prev_kv` needs a read of the store.
+    fn lacks_previous(&self) -> bool {
+        matches!(self.previous, Previous::At(_) | Previous::Search)
+    }
+
+    /// Reads the previous record, and keeps it. Returns its length.
+    pub(super) fn read_previous(&mut self, view: &dyn View) -> Result<usize, Fault> {
+        self.previous = self.previous(view)?.map_or(Previous::None, Previous::Read);
+        Ok(self.previous_bytes())
+    }
+
+    fn previous_bytes(&self) -> usize {
+        if let Previous::Read(record) = &self.previous { record.len() } else { 0 }
+    }
+
+    fn previous(&self, view: &dyn View) -> Result<Option<Bytes>, Fault> {
+        match self.previous {
+            Previous::None => Ok(None),
+            Previous::Read(ref record) => Ok(Some(record.clone())),
+            Previous::At(old) if mutants::on(Mutant::StalePrevious) => view.previous(&self.key, old.main),
+            Previous::At(old) => view.replaced_row(old, Revision { main: self.revision, sub: self.sub }),
+            // As in etcd, compacted records are not shown, even if the store still has them.
+            Previous::Search if self.revision <= view.compacted() => Ok(None),
+            Previous::Search => view.previous(&self.key, self.revision),
+        }
+    }
 }
 
 impl Slice {
     pub(super) fn len(&self) -> usize {
         self.changes.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.changes.is_empty()
     }
 
     /// The size of all keys and values, in bytes.
@@ -72,7 +96,8 @@ impl Slice {
 
     /// The memory of the slice without its encoded events, in bytes.
     pub(super) fn memory(&self) -> usize {
-        self.bytes + self.changes.capacity() * size_of::<Change>()
+        let previous: usize = self.changes.iter().map(Change::previous_bytes).sum();
+        self.bytes + previous + self.changes.capacity() * size_of::<Change>()
     }
 
     pub(super) fn clear(&mut self) {
@@ -82,6 +107,11 @@ impl Slice {
 
     pub(super) fn change(&self, at: usize) -> &Change {
         &self.changes[at]
+    }
+
+    /// The changes whose previous records are not read yet.
+    pub(super) fn lacking_previous(&mut self) -> impl Iterator<Item = &mut Change> {
+        self.changes.iter_mut().filter(|change| change.lacks_previous())
     }
 
     /// Adds the changes of a revision that was just applied.
@@ -131,18 +161,7 @@ impl Slice {
             return Ok(change.plain.get_or_insert_with(|| encode(change.delete, &change.kv, None)));
         }
         if change.full.is_none() {
-            let previous = match change.previous {
-                Previous::None => None,
-                Previous::At(revision) if mutants::on(Mutant::StalePrevious) => {
-                    view.previous(&change.key, revision.main)?
-                }
-                Previous::At(old) => {
-                    view.replaced_row(old, Revision { main: change.revision, sub: change.sub })?
-                }
-                // As in etcd, compacted records are not shown, even if the store still has them.
-                Previous::Search if change.revision <= view.compacted() => None,
-                Previous::Search => view.previous(&change.key, change.revision)?,
-            };
+            let previous = change.previous(view)?;
             let encoded = match (&previous, &change.plain) {
                 (None, Some(plain)) => plain.clone(),
                 _ => encode(change.delete, &change.kv, previous.as_ref()),

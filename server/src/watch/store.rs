@@ -15,7 +15,7 @@ pub trait Store: Send + Sync + 'static {
 }
 
 /// The store as of one revision.
-pub trait View: Send {
+pub trait View: Send + Sync {
     /// The revision of this view.
     fn revision(&self) -> i64;
 
@@ -33,6 +33,9 @@ pub trait View: Send {
     /// # Errors
     /// When the store cannot be read.
     fn replaced_row(&self, old: Revision, new: Revision) -> Result<Option<Bytes>, Fault>;
+
+    /// True if the record of this revision is in memory.
+    fn is_cached(&self, revision: Revision) -> bool;
 
     /// The encoded `mvccpb.KeyValue` that `key` had just before main revision `before`.
     ///
@@ -79,6 +82,10 @@ impl View for mvcc::View {
 
     fn replaced_row(&self, old: Revision, new: Revision) -> Result<Option<Bytes>, Fault> {
         self.replaced_row(old, new)
+    }
+
+    fn is_cached(&self, revision: Revision) -> bool {
+        self.is_cached(revision)
     }
 
     fn previous(&self, key: &[u8], before: i64) -> Result<Option<Bytes>, Fault> {

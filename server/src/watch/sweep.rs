@@ -15,6 +15,8 @@ use super::queue::Reserved;
 use super::slab::Key;
 use super::slice::{Slice, key_of};
 use super::store::{Record, View};
+use super::watcher::Watcher;
+use super::{Options, previous};
 
 // These limits are small in tests, so that short histories take many steps.
 
@@ -32,6 +34,8 @@ pub(super) struct Sweep {
     /// The newest revision that the headers of responses have shown so far.
     pub(super) head: i64,
     pub(super) watchers: Matcher,
+    /// True if a watcher has joined whose responses need previous records at once. A batch reads its own later.
+    needs_previous: bool,
 }
 
 /// The result of one step of a sweep.
@@ -63,11 +67,16 @@ pub(super) struct Rest {
 impl Sweep {
     /// A sweep without watchers.
     pub(super) fn new(position: i64) -> Self {
-        Self { position, head: position, watchers: Matcher::new() }
+        Self { position, head: position, watchers: Matcher::new(), needs_previous: false }
+    }
+
+    pub(super) fn add(&mut self, key: Key, watcher: &Watcher) {
+        self.watchers.join(&watcher.range, key);
+        self.needs_previous |= watcher.form.prev_kv && !watcher.fragment;
     }
 
     /// Reads the next part of the history, up to the limits of a step. None if the current position is compacted.
-    pub(super) fn read(&mut self, view: &dyn View) -> Result<Option<Found>, Fault> {
+    pub(super) fn read(&mut self, view: &dyn View, options: &Options) -> Result<Option<Found>, Fault> {
         if view.compacted() > self.position {
             return Ok(None);
         }
@@ -106,9 +115,11 @@ impl Sweep {
             ControlFlow::Continue(())
         };
         view.scan(Revision { main: self.position, sub: 0 }, &mut visit)?;
-        match fault {
-            Some(fault) => Err(fault),
-            None => Ok(Some(Found { slice, position: end })),
+        fault.map_or(Ok(()), Err)?;
+        if self.needs_previous {
+            let changes = slice.lacking_previous().take(previous::CHANGES_MAX).collect();
+            previous::read(changes, view, options.previous_bytes_max())?;
         }
+        Ok(Some(Found { slice, position: end }))
     }
 }

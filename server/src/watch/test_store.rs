@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use proto::mvccpb::{Event, KeyValue, event::EventType};
 use state::{Block, Fault, Revision};
@@ -25,6 +25,8 @@ pub(super) struct History {
     pub(super) changes: Vec<PastEvent>,
     /// The number of records that views have read.
     pub(super) reads: usize,
+    /// Runs before each read of a previous record.
+    pub(super) before_previous: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 #[derive(Clone)]
@@ -82,14 +84,16 @@ impl View for TestStoreView {
     }
 
     fn replaced_row(&self, revision: Revision, _: Revision) -> Result<Option<Bytes>, Fault> {
-        let mut history = self.store.0.lock();
-        history.reads += 1;
+        let history = self.store.read_previous();
         Ok(history.rows.get(&revision).map(|(_, kv)| kv.encode_to_vec().into()))
     }
 
+    fn is_cached(&self, revision: Revision) -> bool {
+        self.store.0.lock().rows.get(&revision).is_some_and(|(_, kv)| kv.key == "cached")
+    }
+
     fn previous(&self, key: &[u8], before: i64) -> Result<Option<Bytes>, Fault> {
-        let mut history = self.store.0.lock();
-        history.reads += 1;
+        let history = self.store.read_previous();
         let before = Revision { main: before, sub: 0 };
         let last = history.rows.range(..before).rev().find(|(_, (_, kv))| kv.key == key);
         Ok(last.filter(|(_, (tombstone, _))| !tombstone).map(|(_, (_, kv))| kv.encode_to_vec().into()))
@@ -99,6 +103,14 @@ impl View for TestStoreView {
 impl TestStore {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self(Mutex::new(History { revision: 1, compacted: -1, ..Default::default() })))
+    }
+
+    fn read_previous(&self) -> MutexGuard<'_, History> {
+        let before = self.0.lock().before_previous.clone();
+        before.inspect(|run| run());
+        let mut history = self.0.lock();
+        history.reads += 1;
+        history
     }
 
     /// Changes keys in one revision: puts those with a value, deletes those without.

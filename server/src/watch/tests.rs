@@ -2,6 +2,7 @@
 //! history.
 
 mod cost;
+mod previous;
 mod prompts;
 
 use std::collections::{HashMap, VecDeque};
@@ -463,6 +464,7 @@ fn a_quick_change_needs_no_dispatcher() {
     let single = |key: &'static str| watch(KeyRange::Single(key.into()), 0);
     client.create(single("plain"));
     client.create(Create { prev_kv: true, ..single("previous") });
+    client.create(Create { prev_kv: true, ..single("cached") });
     (0..=direct::EVENTS_MAX).for_each(|_| client.create(single("many")));
     let mut responses = || std::iter::from_fn(|| client.next()).count();
     responses();
@@ -472,6 +474,8 @@ fn a_quick_change_needs_no_dispatcher() {
         ("plain", 1, 0),
         ("previous", 1, 0),
         ("previous", 0, 1),
+        ("cached", 1, 0),
+        ("cached", 1, 0),
         ("plain", 1, 0),
         ("many", 0, direct::EVENTS_MAX + 1),
         ("plain", 1, 0),

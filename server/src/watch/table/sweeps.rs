@@ -32,7 +32,7 @@ impl Table {
         let positions: Vec<i64> = reached.map(|(position, _)| *position).collect();
         for key in positions.iter().flat_map(|position| self.waiting.remove(position)).flatten() {
             if let Some(watcher) = self.watchers.get(key) {
-                sweep.watchers.join(&watcher.range, key);
+                sweep.add(key, watcher);
             }
         }
     }
@@ -81,7 +81,7 @@ impl Table {
             for key in lagging {
                 let Some(watcher) = self.watchers.get_mut(key) else { continue };
                 watcher.state = State::CatchingUp;
-                sweep.watchers.join(&watcher.range, key);
+                sweep.add(key, watcher);
             }
             return Some(Box::new(OwnSweep { stream, sweep, rest: None, events: 0 }));
         }

@@ -147,6 +147,11 @@ impl View {
         )
     }
 
+    /// True if [`View::row`] would find this record in memory.
+    pub fn is_cached(&self, revision: Revision) -> bool {
+        self.shared.rows.get(revision).is_some()
+    }
+
     /// Like [`View::row`], for a watcher of a key that has changed at `new`. It will need that row at the next change.
     pub fn replaced_row(&self, old: Revision, new: Revision) -> Result<Option<Bytes>, Fault> {
         self.row(old).inspect(|_| self.shared.rows.follow(old, new))
