@@ -87,6 +87,18 @@ impl Drop for Proxy {
     }
 }
 
+/// Regression: the doctor took the proxy for a member of another cluster, and blamed its data directory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_recognizes_a_proxy() -> Result<()> {
+    let member = Member::start_with(tests::Options::new(program())).await?;
+    let proxy = Proxy::start(&program(), "grpc-proxy", &member.client_url(), &[]).await?;
+    let examination = crate::doctor::examine(&format!("127.0.0.1:{}", proxy.port), &[])?;
+    let report = format!("{:#}", examination.report);
+    ensure!(report.contains("is a proxy") && !report.contains("--data-dir"), "{report}");
+    ensure!(examination.troubles()?.iter().all(|trouble| !trouble.starts_with("fault")), "{report}");
+    Ok(())
+}
+
 /// The programs for a proxy and for the member behind it: ours, then each with one of etcd's, if there is one.
 fn pairs() -> Vec<(Program, Program)> {
     let ours = program();

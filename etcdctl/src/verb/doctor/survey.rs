@@ -140,6 +140,11 @@ async fn list(contacts: &mut [Contact], until: Instant) -> Option<pb::MemberList
     for contact in newest_first {
         let Some(client) = &contact.client else { continue };
         match client.member_list(Some(until), pb::MemberListRequest { linearizable: false }).await {
+            // `etcd grpc-proxy` lists itself.
+            Ok(reply) if reply.header.is_none() => contact.unknown.push(format!(
+                "the other members: {} is a proxy, so name the members in --endpoints",
+                contact.member.endpoint
+            )),
             Ok(reply) => return Some(reply).filter(|reply| !reply.members.is_empty()),
             Err(error) => failed.push((contact, error)),
         }

@@ -20,8 +20,8 @@ fn waiting(member: &Member) -> Option<Finding> {
         member.label(),
         time(seconds)
     );
-    let advice = "A client sends many large requests, or does not read its responses. The member's log names a client that \
-                  stalls, and --audit-log shows all requests. If the load is wanted, raise --request-memory.";
+    let advice = "A client sends many large requests, or does not read its responses. The member's log names a client when \
+                  it loses a stream, and --audit-log shows all requests. If the load is wanted, raise --request-memory.";
     Some(
         Finding::warning("request-memory", fact, advice)
             .of(member)
