@@ -1,12 +1,13 @@
 //! The thread `watch-catchup`: reads the history for the watchers that are behind.
 //!
 //! A shared sweep reads the store in order, from a start revision to the newest, for all watchers whose positions it
-//! reaches. There are at most two. One starts at the oldest position, the other at the newest. So a watcher that is
-//! slightly behind does not wait for one that is far behind. Their steps alternate with those of the streams' own sweeps.
+//! reaches. One starts at the oldest position, another at the newest. A watcher that is much nearer to the end than the
+//! sweep behind it gets a shortcut. So a watcher that is slightly behind does not wait for those that are far behind. Their steps alternate with those of the streams' own sweeps.
 //!
 //! The store is read, and keys are matched, without the mutex. The mutex is held only while the changes are put into
 //! queues.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
@@ -21,7 +22,12 @@ use crate::base::threads;
 
 /// About how many watchers become synced in one step, because the mutex is held meanwhile.
 const JOINS_PER_STEP: usize = if cfg!(test) { 2 } else { 4096 };
-const SHARED_SWEEPS_MAX: usize = 2;
+const FULL_SWEEPS_MAX: usize = 2;
+const SHORTCUTS_MAX: usize = 6;
+/// A shortcut is this many times shorter than the rest of the sweep behind it. So shortcuts add few reads.
+const SHORTCUT_FACTOR: i64 = 4;
+/// A sweep with fewer revisions left needs no shortcut.
+const SHORTCUT_FROM: i64 = 16;
 
 /// The worker behind the thread `watch-catchup`.
 pub(super) struct CatchUp {
@@ -32,8 +38,16 @@ pub(super) struct CatchUp {
 
 struct SharedSweep {
     sweep: Sweep,
-    /// It started at the oldest position, so it reaches all waiting watchers.
-    oldest: bool,
+    start: Start,
+}
+
+/// The watcher at whose position a shared sweep has started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    /// This sweep reaches all waiting watchers.
+    Oldest,
+    Newest,
+    Shortcut,
 }
 
 impl CatchUp {
@@ -122,19 +136,39 @@ impl CatchUp {
         self.shared.sent(events);
     }
 
-    /// Moves waiting watchers to the sweeps that are about to reach them. Starts another sweep for the remaining ones.
+    /// Moves waiting watchers to the nearest sweeps that are about to reach them. Starts sweeps for the remaining ones.
     fn add_waiting(&mut self) {
-        let mut table = self.shared.table.lock();
-        for shared in &mut self.sweeps {
-            table.add_waiting(&mut shared.sweep, REVISIONS_PER_STEP);
+        let head = self.shared.store.view().revision();
+        let (sweeps, mut table) = (&mut self.sweeps, self.shared.table.lock());
+        sweeps.sort_by_key(|shared| Reverse(shared.sweep.position));
+        sweeps.iter_mut().for_each(|shared| shared.add_waiting(&mut table, head));
+        let count = |start| sweeps.iter().filter(|shared| shared.start == start).count();
+        let [oldest, newest, shortcuts] = [Start::Oldest, Start::Newest, Start::Shortcut].map(count);
+        let full = table.waiting().filter(|_| oldest + newest < FULL_SWEEPS_MAX);
+        let full = full
+            .map(|(first, last)| if oldest == 0 { (first, Start::Oldest) } else { (last, Start::Newest) });
+        let near =
+            sweeps.last().filter(|_| shortcuts < SHORTCUTS_MAX).and_then(|far| far.shortcut_from(head));
+        let shortcut =
+            near.and_then(|near| table.waiting_from(near)).map(|position| (position, Start::Shortcut));
+        if let Some((position, start)) = shortcut.or(full) {
+            let mut shared = SharedSweep { sweep: Sweep::new(position), start };
+            shared.add_waiting(&mut table, head);
+            sweeps.push(shared);
         }
-        if self.sweeps.len() < SHARED_SWEEPS_MAX
-            && let Some((oldest, newest)) = table.waiting()
-        {
-            let is_oldest = !self.sweeps.iter().any(|shared| shared.oldest);
-            let mut sweep = Sweep::new(if is_oldest { oldest } else { newest });
-            table.add_waiting(&mut sweep, REVISIONS_PER_STEP);
-            self.sweeps.push(SharedSweep { sweep, oldest: is_oldest });
-        }
+    }
+}
+
+impl SharedSweep {
+    /// The revision from which a watcher should not wait for this sweep.
+    fn shortcut_from(&self, head: i64) -> Option<i64> {
+        let left = head - self.sweep.position;
+        (left >= SHORTCUT_FROM).then(|| head - left / SHORTCUT_FACTOR)
+    }
+
+    fn add_waiting(&mut self, table: &mut Table, head: i64) {
+        let near = self.shortcut_from(head).unwrap_or(i64::MAX);
+        let revisions = REVISIONS_PER_STEP.min(near - self.sweep.position);
+        table.add_waiting(&mut self.sweep, revisions);
     }
 }

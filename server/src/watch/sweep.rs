@@ -26,6 +26,8 @@ pub(super) const REVISIONS_PER_STEP: i64 = if cfg!(test) { 13 } else { 10_000 };
 const RECORDS_PER_STEP_MAX: usize = if cfg!(test) { 10 } else { 20_000 };
 pub(super) const REVISIONS_PER_RESPONSE_MAX: usize = if cfg!(test) { 7 } else { 1000 };
 const BYTES_PER_RESPONSE_MAX: usize = if cfg!(test) { 1500 } else { 256 << 10 };
+/// It also ends after this many bytes read, because the other sweeps wait meanwhile.
+const BYTES_PER_STEP_MAX: usize = if cfg!(test) { 4000 } else { 4 << 20 };
 
 /// The watchers of a sweep, and their position in the history.
 pub(super) struct Sweep {
@@ -82,7 +84,7 @@ impl Sweep {
         }
         let mut slice = Slice::default();
         let mut end = (self.position + REVISIONS_PER_STEP).min(view.revision() + 1).max(self.position);
-        let mut records = 0;
+        let (mut records, mut bytes) = (0, 0);
         let (mut current, mut last_found, mut revisions) = (0, 0, 0);
         let mut fault = None;
         let watchers = &mut self.watchers;
@@ -93,13 +95,14 @@ impl Sweep {
             }
             if revision != current {
                 let full = slice.bytes() >= BYTES_PER_RESPONSE_MAX || revisions >= REVISIONS_PER_RESPONSE_MAX;
-                if full || records >= RECORDS_PER_STEP_MAX {
+                if full || records >= RECORDS_PER_STEP_MAX || bytes >= BYTES_PER_STEP_MAX {
                     end = revision;
                     return ControlFlow::Break(());
                 }
                 current = revision;
             }
             records += 1;
+            bytes += record.kv.len();
             let key = match key_of(&record.kv) {
                 Ok(key) => key,
                 Err(corrupt) => {

@@ -26,6 +26,11 @@ impl Table {
         Some((*self.waiting.first_key_value()?.0, *self.waiting.last_key_value()?.0))
     }
 
+    /// The lowest position of a waiting watcher from `position` on.
+    pub(in crate::watch) fn waiting_from(&self, position: i64) -> Option<i64> {
+        self.waiting.range(position..).next().map(|(position, _)| *position)
+    }
+
     /// Moves the watchers that wait within the next `revisions` of a shared sweep to this sweep.
     pub(in crate::watch) fn add_waiting(&mut self, sweep: &mut Sweep, revisions: i64) {
         let reached = self.waiting.range(sweep.position..sweep.position + revisions);

@@ -275,3 +275,35 @@ fn overdrawn_queues_get_long_responses_only_as_batches() {
         assert_eq!(made, 4, "20,000 bytes are four responses");
     }
 }
+
+/// Regression: watches from the distant past took both sweeps, and a watch of the last revision waited for the whole history.
+#[test]
+fn a_watch_near_the_end_does_not_wait_for_those_far_behind() {
+    let mut bench = bench();
+    of_all_keys(Some(10)).chunks(1).for_each(|revision| bench.apply(revision));
+    bench.dispatcher.step().unwrap();
+    let mut far = Client::new(&bench.shared);
+    for _ in 0..2 {
+        far.create(watch(KeyRange::Single("missing".into()), 2));
+        bench.catch_up.step().unwrap();
+    }
+    let mut near = Client::new(&bench.shared);
+    near.create(watch(all(), KEYS as i64));
+    while events(&near) < 2 {
+        bench.catch_up.step().unwrap();
+        take_all(&bench, &mut near);
+    }
+    let reads = bench.store.0.lock().reads;
+    assert!(reads < KEYS / 4, "{reads} records were read");
+}
+
+/// Regression: one step read thousands of large records, and the other sweeps waited.
+#[test]
+fn a_step_reads_few_large_records() {
+    let mut bench = bench();
+    of_all_keys(Some(2_000))[..10].chunks(1).for_each(|revision| bench.apply(revision));
+    let mut client = Client::new(&bench.shared);
+    client.create(watch(KeyRange::Single("missing".into()), 2));
+    bench.catch_up.step().unwrap();
+    assert_eq!(bench.store.0.lock().reads, 3);
+}
