@@ -156,7 +156,7 @@ impl Disk {
         self.switches().waiting()
     }
 
-    /// The number of requests that failed because the disk was full or failing.
+    /// The number of requests that failed because the disk was full or failing, without RocksDB's diagnostics on a full disk.
     pub fn refused(&self) -> u64 {
         self.switches().refused()
     }

@@ -26,6 +26,8 @@ const PERMISSIONS: u32 = 0o7777;
 const BLOCK: u32 = 4096;
 /// The reported size of the disk, in blocks. It has no effect.
 const BLOCKS: u64 = 64 << 20;
+/// RocksDB writes its diagnostics to this file, also a second after a restart. It rightly ignores a full disk there.
+const DIAGNOSTICS: &str = "LOG";
 
 /// The file system of one mount.
 pub struct Served {
@@ -121,6 +123,7 @@ impl Shared {
         let taken = self.switches.take_space(bytes);
         if taken < bytes {
             self.switches.return_space(taken);
+            self.switches.refuse();
             return Err(Errno::ENOSPC);
         }
         Ok(())
@@ -344,6 +347,9 @@ impl Filesystem for Served {
             let (size, end) = (tree.content(ino.0)?.size(), offset + data.len() as u64);
             let growth = end.saturating_sub(size.max(offset));
             let missing = growth - shared.switches.take_space(growth);
+            if missing > 0 && !tree.has_name(ino.0, DIAGNOSTICS) {
+                shared.switches.refuse();
+            }
             // If the data does not fit, only its first part is written.
             let data = &data[..data.len() - missing as usize];
             if missing > 0 && data.is_empty() {

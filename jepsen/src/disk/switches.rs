@@ -46,9 +46,6 @@ impl Switches {
         }
         let taken = self.free_space().min(wanted);
         self.free_space.fetch_sub(taken, Ordering::Relaxed);
-        if taken < wanted {
-            self.refuse();
-        }
         taken
     }
 

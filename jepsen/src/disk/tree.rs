@@ -89,6 +89,12 @@ impl Tree {
         self.nodes.get_mut(&number).ok_or(Errno::ESTALE)
     }
 
+    pub fn has_name(&self, number: u64, name: &str) -> bool {
+        self.nodes.values().any(|node| {
+            matches!(&node.kind, Kind::Directory(directory) if directory.names.get(OsStr::new(name)) == Some(&number))
+        })
+    }
+
     pub fn directory(&self, number: u64) -> Result<&Directory> {
         match &self.node(number)?.kind {
             Kind::Directory(directory) => Ok(directory),

@@ -173,6 +173,8 @@ fn a_full_disk_accepts_no_new_data() -> Result<()> {
     );
     file.write_all_at(&[1; 4096], 0).context("existing data can be overwritten")?;
     file.sync_all()?;
+    // Regression: this counted, and a test then waited for a member to report it.
+    ensure!(full(fs::write(disk.path().join("LOG"), b"more")));
     ensure!(disk.refused() == 3, "{} refused", disk.refused());
     disk.set_full(false);
     file.write_all(b"more")?;
