@@ -2,7 +2,8 @@
 //!
 //! A shared sweep reads the store in order, from a start revision to the newest, for all watchers whose positions it
 //! reaches. One starts at the oldest position, another at the newest. A watcher that is much nearer to the end than the
-//! sweep behind it gets a shortcut. So a watcher that is slightly behind does not wait for those that are far behind. Their steps alternate with those of the streams' own sweeps.
+//! sweep behind it gets a shortcut. So a watcher that is slightly behind does not wait for those that are far behind.
+//! The steps of the shared sweeps alternate with those of the streams' own sweeps.
 //!
 //! The store is read, and keys are matched, without the mutex. The mutex is held only while the changes are put into
 //! queues.
@@ -22,6 +23,7 @@ use crate::base::threads;
 
 /// About how many watchers become synced in one step, because the mutex is held meanwhile.
 const JOINS_PER_STEP: usize = if cfg!(test) { 2 } else { 4096 };
+/// The shared sweeps that are no shortcuts.
 const FULL_SWEEPS_MAX: usize = 2;
 const SHORTCUTS_MAX: usize = 6;
 /// A shortcut is this many times shorter than the rest of the sweep behind it. So shortcuts add few reads.
