@@ -21,6 +21,8 @@ use crate::report::{Outcome, Turn, table};
 const IDLE_CORES: f64 = 0.04;
 /// The longest wait for that, in seconds.
 const SETTLING_MAX: usize = 60;
+/// The archive's folder in that of the cluster.
+const ARCHIVE: &str = "archive";
 
 /// The size of a run.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +41,8 @@ pub struct Plan {
     pub lists: bool,
     /// True if a client reads a snapshot in the last turn.
     pub snapshot: bool,
+    /// True if our members get an archive after the load. So its first upload runs beside the turns.
+    pub archive: bool,
     /// The learners that our cluster has in addition. If there are any, the API servers use only these.
     pub replicas: usize,
     /// True if each round also has a turn of the relay, which does only the unavoidable work.
@@ -76,6 +80,9 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
         let (all, log) = (side.cluster[0].data_dir(), side.cluster[0].data_dir().join("member/wal"));
         let (all, log) = (bytes_below(&all)? >> 20, bytes_below(&log)? >> 20);
         println!("{}: a member has {all} MiB on disk, of which {log} MiB are its log", side.name);
+        if let Ok(archived) = bytes_below(&side.cluster.dir().join(ARCHIVE)) {
+            println!("{}: the archive has {} MiB", side.name, archived >> 20);
+        }
         side.cluster.hide_logs();
     }
     if let [ours, etcd] = &sides[..] {
@@ -84,6 +91,18 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
             "\n{}",
             table(&[Outcome { case: format!("writes of {} nodes", plan.nodes), pairs }], "ours / etcd")
         );
+    }
+    Ok(())
+}
+
+/// Restarts the members with an archive in a directory.
+async fn start_archive(cluster: &mut Cluster) -> Result<()> {
+    let archive = cluster.dir().join(ARCHIVE);
+    std::fs::create_dir(&archive)?;
+    for at in 0..cluster.len() {
+        cluster[at].terminate().await?;
+        cluster[at].options_mut().args.push(format!("--archive=file://{}", archive.display()));
+        cluster[at].start_again().await?;
     }
     Ok(())
 }
@@ -104,7 +123,11 @@ impl Side {
             replicas.push(at);
         }
         let serving = if replicas.is_empty() { cluster.others(&[]) } else { replicas };
-        let mix = Mix::load(&cluster, &serving, plan.nodes, plan.scale, plan.prev_kv).await?;
+        let revisions = mix::load(&cluster[serving[0]], plan.nodes, plan.scale).await?;
+        if plan.archive && program.is_ours() {
+            start_archive(&mut cluster).await?;
+        }
+        let mix = Mix::connect(&cluster, &serving, plan.nodes, revisions, plan.prev_kv).await?;
         let side = Self { name, cluster, mix, turns: Vec::new() };
         println!("{name}: loaded with {:.1} s of CPU time", side.settled().await?.cpu_s);
         Ok(side)

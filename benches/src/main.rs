@@ -92,7 +92,8 @@ struct Args {
     /// `--only ours` or `--only etcd` selects one server.
     #[arg(long)]
     stress: Option<Scenario>,
-    /// Instead of the cases: puts on our server with and without an archive, and restores of the loaded data from it.
+    /// Instead of the cases: puts on our server with and without an archive, and restores of the loaded data from it. With
+    /// `--kubernetes`: our members get an archive after the load.
     #[arg(long)]
     archive: bool,
     /// Instead of the cases: runs each operation on our server at its usual size and at ten times that size. Reports
@@ -463,15 +464,26 @@ async fn main() -> Result<()> {
         return growths(&args).await;
     }
     let data = Data { keys: args.keys, value: args.value, shuffled: args.shuffled };
-    if args.archive {
+    if args.archive && args.kubernetes.is_none() {
         return archives(data, &args).await;
     }
     let etcd = Program::etcd().context("REAL_ETCD_BIN names no etcd to compare with")?;
     if let Some(nodes) = args.kubernetes {
-        let Args { scale, pairs, replicas, snapshot, relay, .. } = args;
+        let Args { scale, pairs, replicas, snapshot, archive, relay, .. } = args;
         let turn = std::time::Duration::from_secs(args.seconds);
         let (prev_kv, lists) = (!args.no_prev_kv, !args.no_lists);
-        let plan = Plan { nodes: nodes.get(), scale, turn, pairs, prev_kv, lists, snapshot, replicas, relay };
+        let plan = Plan {
+            nodes: nodes.get(),
+            scale,
+            turn,
+            pairs,
+            prev_kv,
+            lists,
+            snapshot,
+            archive,
+            replicas,
+            relay,
+        };
         return kubernetes::run(args.servers(etcd)?.map(|(name, program)| (name, args.shape(program))), plan)
             .await;
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use rand::seq::IndexedRandom;
-use tests::{Cluster, eventually};
+use tests::{Cluster, Member, eventually};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -61,12 +61,24 @@ pub fn sizes_of_write(number: usize) -> (usize, usize) {
     }
 }
 
+/// The revision of each stored object, by kind. 0: deleted.
+pub type Revisions = [Vec<Mutex<i64>>; 4];
+
+/// Creates `scale` times the objects of these nodes.
+pub async fn load(member: &Member, nodes: usize, scale: f64) -> Result<Revisions> {
+    let (server, mut revisions) = (ApiServer::connect(member).await?, Revisions::default());
+    for kind in Kind::CACHED {
+        let count = nodes.max(((nodes * STORED[kind as usize]) as f64 * scale) as usize);
+        revisions[kind as usize] = load_kind(&server, kind, count).await?;
+    }
+    Ok(revisions)
+}
+
 /// The API servers of one cluster, and their knowledge.
 pub struct Mix {
     nodes: usize,
     servers: Vec<ApiServer>,
-    /// The revision of each stored object, by kind. 0: deleted.
-    revisions: [Vec<Mutex<i64>>; 4],
+    revisions: Revisions,
     /// The number of calls so far, by [`Call`].
     begun: [AtomicUsize; 5],
     /// The number of events that each API server must get.
@@ -74,22 +86,17 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Loads `scale` times the objects of these nodes, and connects the API servers to these members in turn.
-    pub async fn load(
+    /// Connects the API servers to these members in turn.
+    pub async fn connect(
         cluster: &Cluster,
         members: &[usize],
         nodes: usize,
-        scale: f64,
+        revisions: Revisions,
         prev_kv: bool,
     ) -> Result<Arc<Self>> {
         let mut servers = Vec::new();
         for at in members.iter().cycle().take(API_SERVERS) {
             servers.push(ApiServer::connect(&cluster[*at]).await?);
-        }
-        let mut revisions = Kind::ALL.map(|_| Vec::new());
-        for kind in Kind::CACHED {
-            let count = nodes.max(((nodes * STORED[kind as usize]) as f64 * scale) as usize);
-            revisions[kind as usize] = load_kind(&servers[0], kind, count).await?;
         }
         for server in &mut servers {
             server.watch(prev_kv).await?;
