@@ -260,8 +260,10 @@ impl Settings {
         shape.mixed.clone_from(&self.mixed);
         // Watchers that ask for progress then get enough notifications to check.
         shape.args.push("--watch-progress-notify-interval=1s".to_owned());
-        // A variable, because releases without this flag ignore it.
+        // Variables, because releases without these flags ignore them.
         shape.env.push(("ETCD_REPLICATION_THREADS".to_owned(), (shape.seed % 2).to_string()));
+        let interval = if shape.seed % 8 < 2 { "2ms" } else { "0s" };
+        shape.env.push(("ETCD_GROUP_COMMIT_INTERVAL".to_owned(), interval.to_owned()));
         shape.args.extend(self.flags.iter().cloned());
         shape.env.extend(self.mutant.map(|mutant| (VARIABLE.to_owned(), mutant.name().to_owned())));
         shape

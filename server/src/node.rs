@@ -46,7 +46,6 @@ use std::time::Duration;
 
 use proto::etcdserverpb as pb;
 use state::compressed;
-use state::log_version::WITH_COMPRESSION;
 use state::{Fault, Reader, Reply, Response};
 use tokio::time::timeout;
 
@@ -332,7 +331,7 @@ impl Node {
         }
         let compresses = self.settings().compresses_writes
             && compressed::LENGTHS.contains(&command.len())
-            && self.all_members_know(WITH_COMPRESSION);
+            && self.may_compress();
         let command = if compresses { compressed::compress(command) } else { command };
         self.applied(ask(raft, || raft.propose(command.clone()))).await
     }

@@ -91,6 +91,9 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         data_dir = %config.data_dir.display(),
         snapshot_catchup_entries = config.flags.snapshot_catchup_entries,
         leadership = %config.flags.leadership,
+        group_commit_interval = %config.flags.group_commit_interval,
+        compress_writes = config.flags.compress_writes,
+        replication_threads = config.flags.replication_threads,
         v2_deprecation = "write-only",
         "starting an etcd server"
     );

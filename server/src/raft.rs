@@ -32,6 +32,7 @@ mod fitness;
 mod forward;
 #[cfg(test)]
 mod fuzz;
+mod grouping;
 mod heartbeat_timing;
 mod heartbeats;
 mod incoming;
@@ -126,6 +127,8 @@ pub struct RaftConfig {
     pub preference: Preference,
     /// The number of threads that send entries and proposals. 0: the raft thread does.
     pub replication_threads: usize,
+    /// The least time between two groups of proposals on the leader.
+    pub group_interval: Duration,
     /// Opens the connections to peers.
     pub dialer: Dialer,
     /// For a member without a log that joins a running cluster: the ids and peer URLs of the cluster's members.

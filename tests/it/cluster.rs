@@ -8,6 +8,7 @@ mod discovery;
 mod disk_hang;
 mod divergence;
 mod failover;
+mod group_commit;
 mod leadership;
 mod load;
 mod membership;

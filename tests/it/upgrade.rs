@@ -230,6 +230,7 @@ async fn writes_are_compressed_only_after_the_upgrade_of_the_last_member() -> Re
     // This waits for the older member's answer.
     refuses_users(&cluster.client(0), &["m2"]).await?;
     ensure!(logged_for_a_put(&cluster).await? > value.len());
+    cluster[0].logs("--compress-writes waits for a member").await?;
     drop(older);
     cluster[2].start_again().await?;
     eventually("a put is compressed", || async {

@@ -259,6 +259,7 @@ impl Host {
             fsync: true,
             preference: common.plan.preference(self.id),
             replication_threads: 0,
+            group_interval: common.plan.group_interval(self.id),
             advance_first_election: true,
             slow_apply: Duration::ZERO,
             snapshot_count: common.plan.snapshot_count,

@@ -1,5 +1,7 @@
 //! The settings of a run, which follow from the seed and the command line.
 
+use std::time::Duration;
+
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -156,6 +158,11 @@ impl Plan {
     /// The preference of a member.
     pub fn preference(&self, id: Id) -> Preference {
         self.leadership[id as usize % self.leadership.len()].into()
+    }
+
+    /// `--group-commit-interval` of a member: a quarter of them have one.
+    pub fn group_interval(&self, id: Id) -> Duration {
+        Duration::from_millis(if self.wanted.seed.wrapping_add(id).is_multiple_of(4) { 10 } else { 0 })
     }
 
     /// True if `--leadership` may make this member hand over to one of the others.

@@ -174,7 +174,7 @@ flags! {
         /// 'new' to create a cluster, 'existing' to join one. Ignored if the member already has data.
         initial_cluster_state: ClusterState = "new",
         /// A member without data founds --initial-cluster if no member has data. Otherwise it joins, in place of any
-        /// member with its URL. With --initial-cluster-state=existing it only joins.
+        /// member with its URL. With --initial-cluster-state=existing it only joins. As a learner, it asks for its promotion.
         auto_membership: bool = "false",
         /// Serves all calls of clients also while this member is a learner.
         serve_as_learner: bool = "false",
@@ -383,6 +383,9 @@ flags! {
         /// Threads that send log entries to other members, at most 16 (0: the thread for Raft does). For thousands of writes
         /// per second, use one for each other member.
         replication_threads: u64 = "0",
+        /// The least time between two groups of writes on the leader, from 1ms to --heartbeat-interval. Only the leader's
+        /// value counts. Under steady load it saves CPU time and disk writes, and each write waits up to this long.
+        group_commit_interval: Period = "0s",
     }
     "Unsafe" {
         /// Continue with only this member and its data. All other members are removed.

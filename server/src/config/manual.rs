@@ -4,7 +4,7 @@ use super::flags::{ALIASES, Alias, FLAGS, Flag, IGNORED, find};
 use super::gates::Gate;
 
 /// The flags that etcd lacks. An integration test compares their section of the page with etcd's help.
-const OWN: [&str; 21] = [
+const OWN: [&str; 22] = [
     "adopt",
     "adopt-reversibly",
     "archive",
@@ -19,6 +19,7 @@ const OWN: [&str; 21] = [
     "data-check-rate",
     "db-marker",
     "enable-ui",
+    "group-commit-interval",
     "leadership",
     "long-write-rate",
     "memory-budget",

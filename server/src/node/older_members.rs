@@ -3,10 +3,14 @@
 //! A member stops at a command that it does not know. So this member does not propose a command while another member
 //! reports an older version of the log. Members report the version in their answers to probes.
 
+use std::time::Duration;
+
 use futures::future::join_all;
-use state::log_version::WITH_AUTH;
+use state::log_version::{WITH_AUTH, WITH_COMPRESSION};
+use tracing::warn;
 
 use super::{Failure, Node};
+use crate::observe::repeats::Repeats;
 use crate::raft::etcd::Unsupported;
 
 /// The name of a member that does not know a command, because it runs an older build.
@@ -44,7 +48,22 @@ impl Node {
     /// True if all other members reported at least this version of the log in their last answers. Does not wait for a
     /// member that has not answered yet.
     pub fn all_members_know(&self, version: u32) -> bool {
-        let mut others = self.reader().members().into_iter().filter(|member| member.id != self.member_id());
-        others.all(|member| self.raft().reported_log_version(member.id) >= Some(version))
+        self.member_without(version).is_none()
+    }
+
+    /// True if all other members can read compressed commands. Otherwise the log names one that may not.
+    pub(super) fn may_compress(&self) -> bool {
+        static WAITING: Repeats = Repeats::every(Duration::from_secs(600));
+        let member = self.member_without(WITH_COMPRESSION);
+        if let Some(member) = member.map(|id| format!("{id:x}")).filter(|member| WAITING.allow(member)) {
+            warn!(member, "--compress-writes waits for a member: start it, upgrade it, or remove it");
+        }
+        member.is_none()
+    }
+
+    fn member_without(&self, version: u32) -> Option<u64> {
+        let ids = self.reader().members().into_iter().map(|member| member.id);
+        ids.filter(|id| *id != self.member_id())
+            .find(|id| self.raft().reported_log_version(*id) < Some(version))
     }
 }

@@ -76,6 +76,7 @@ impl TestMember {
             advance_first_election: true,
             preference: Default::default(),
             replication_threads: 0,
+            group_interval: Duration::ZERO,
             dialer: crate::raft::peer::dial::Dialer::default(),
             known_peers: Vec::new(),
             receive_dir: dir.path().join("receive"),

@@ -97,6 +97,7 @@ pub(super) fn start_node(
             pre_vote: flags.pre_vote,
             preference: flags.leadership.into(),
             replication_threads: flags.replication_threads as usize,
+            group_interval: flags.group_commit_interval.get(),
             advance_first_election: flags.initial_election_tick_advance,
             dialer: dialer.clone(),
             known_peers: founding.peers.iter().map(|peer| (peer.id, peer.peer_urls.clone())).collect(),

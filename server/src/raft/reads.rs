@@ -14,7 +14,8 @@ use proto::peer as pb;
 use tokio::time::{sleep, timeout};
 
 use super::Context;
-use super::requests::{LINGER_MAX, Read, ReadRequest, Requests};
+use super::grouping::LINGER_MAX;
+use super::requests::{Read, ReadRequest, Requests};
 use super::to_leader::ToLeader;
 use super::types::{new_log_id, state_index};
 use crate::base::error::Unavailable;

@@ -5,7 +5,6 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mutants::Mutant;
@@ -18,8 +17,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
 use super::Context;
+use super::grouping::{Grouping, LINGER_MAX};
 use super::to_leader::ToLeader;
-use super::types::{Command, OpenraftLogId, Origin, ResultSender, Term, TypeConfig, state_index};
+use super::types::{Command, OpenraftLogId, Origin, ResultSender, Term, TypeConfig};
 use crate::base::error::Unavailable;
 
 /// Proposals that may wait in the queue. Further ones are refused.
@@ -31,12 +31,9 @@ const BYTES_MAX: usize = 512 << 20;
 const FORWARD_BYTES: usize = 1 << 20;
 /// … or once it has this many commands.
 const FORWARD_PROPOSALS: usize = 1024;
-/// If this many messages to the leader are without an answer, further proposals wait and share the next message …
+/// If this many messages to the leader are without an answer, further proposals wait up to [`LINGER_MAX`], and share the next
+/// message.
 const FORWARDS_IN_FLIGHT: usize = 2;
-/// … but they wait no longer than this. The wait only saves CPU time, and adds little to any round trip.
-pub(super) const LINGER_MAX: Duration = Duration::from_millis(3);
-/// With more entries under way, the leader lets proposals wait in the same way. So a few clients never wait.
-const BUSY_ENTRIES: usize = 4;
 
 pub(crate) type Written = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>>;
 pub(crate) type Read = Result<u64, Unavailable>;
@@ -261,15 +258,13 @@ impl Proposer {
 }
 
 /// Gives proposals to openraft, which appends all waiting ones at once, or sends them to the leader.
-pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
+pub(super) async fn propose_all(requests: Arc<Requests>, context: Context, mut grouping: Grouping) {
     let to_leader = Arc::new(ToLeader::for_proposals(context.peers.clone(), Arc::clone(&context.status)));
     let mut proposals = Vec::new();
     let window = Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT));
     while requests.proposals.drain(&mut proposals).await {
-        if let Some(last) = entry_to_wait_for(&context, proposals.len()) {
-            timeout(LINGER_MAX, context.status.wait_applied(last)).await.ok();
-            requests.proposals.drain_now(&mut proposals);
-        }
+        grouping.wait(&context, proposals.len()).await;
+        requests.proposals.drain_now(&mut proposals);
         let (leader, term) = context.status.leader();
         if leader != 0 && leader != context.peers.member_id() {
             // Proposals that arrive while messages are under way join the next message. The wait is short, because the
@@ -283,60 +278,41 @@ pub(super) async fn propose_all(requests: Arc<Requests>, context: Context) {
             });
             forward_all(&to_leader, leader, term, here, in_flight.ok().and_then(Result::ok));
         }
-        let has_leader = context.status.leader().0 != 0;
-        for Proposal { command: bytes, from, permit } in proposals.drain(..) {
-            // An error drops the answer's sender. So the client learns that the member stops.
-            let sent = match from {
+        let (leader, term) = context.status.leader();
+        for Proposal { command, from, permit } in proposals.drain(..) {
+            let (term, origin, answer) = match from {
                 // The client may have given up.
-                Proposer::Client(answer) | Proposer::Leader { answer, .. } if !has_leader => {
+                Proposer::Client(answer) | Proposer::Leader { answer, .. } if leader == 0 => {
                     drop(answer.send(Err(ClientWriteError::ForwardToLeader(ForwardToLeader::empty()))));
                     continue;
                 }
-                Proposer::Member { refused, .. } if !has_leader => {
+                Proposer::Member { refused, .. } if leader == 0 => {
                     refused(Unavailable::NoLeader);
                     continue;
                 }
-                Proposer::Client(answer) => {
-                    let command = Command::new(None, bytes);
-                    context
-                        .core()
-                        .client_write_ff(command, Some(ResultSender::ProposalChannel(answer, permit)))
-                        .await
-                }
+                // Any term would do. But openraft joins only proposals for the same term in one append.
+                Proposer::Client(answer) => (term, None, ResultSender::ProposalChannel(answer, permit)),
                 Proposer::Leader { term, answer } => {
-                    let command = Command::new(None, bytes);
-                    context
-                        .core()
-                        .write(command)
-                        .with_leader(Term::new(term))
-                        .responder(ResultSender::ProposalChannel(answer, permit))
-                        .await
+                    (term, None, ResultSender::ProposalChannel(answer, permit))
                 }
                 Proposer::Member { origin, term, refused } => {
-                    let command = Command::new(Some(origin), bytes);
-                    let answer = ResultSender::Callback(Box::new(|written: Written| {
+                    let answer = move |written: Written| {
                         drop(permit);
                         if let Err(error) = written {
                             refused(write_error(error));
                         }
-                    }));
-                    context.core().write(command).with_leader(Term::new(term)).responder(answer).await
+                    };
+                    (term, Some(origin), ResultSender::Callback(Box::new(answer)))
                 }
             };
-            if let Err(error) = sent {
+            let (core, command) = (context.core(), Command::new(origin, command));
+            // An error drops the answer's sender. So the client learns that the member stops.
+            if let Err(error) = core.write(command).with_leader(Term::new(term)).responder(answer).await {
                 tracing::debug!(%error, "a proposal was dropped, because the raft core has ended");
                 return;
             }
         }
     }
-}
-
-/// The last entry of a busy leader, unless the `waiting` proposals are a large group already. Each group costs a sync on each
-/// member, and a message to it.
-fn entry_to_wait_for(context: &Context, waiting: usize) -> Option<u64> {
-    let (status, last) = (context.status.status(), state_index(context.log.state().last?.index));
-    let is_busy = last > status.applied + waiting.max(BUSY_ENTRIES) as u64;
-    (status.leader == status.member_id && is_busy).then_some(last)
 }
 
 /// Sends proposals to the leader, in messages of moderate size. If no answer comes, the clients continue to wait,

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::apply::Applier;
 use super::apply_timing::Timing;
 use super::etcd::Etcd;
+use super::grouping::Grouping;
 use super::heartbeats::Heartbeats;
 use super::log_store::LogStore;
 use super::machine::Machine;
@@ -405,7 +406,8 @@ impl Member {
         machine: StateMachine,
         stopped: oneshot::Receiver<oneshot::Sender<()>>,
     ) -> Option<oneshot::Sender<()>> {
-        let proposer = tokio::spawn(requests::propose_all(self.requests.clone(), context.clone()));
+        let grouping = Grouping::new(self.config.group_interval);
+        let proposer = tokio::spawn(requests::propose_all(self.requests.clone(), context.clone(), grouping));
         let reader = tokio::spawn(reads::read_all(self.requests.clone(), context.clone()));
         let taking_part = async {
             match context.etcd() {

@@ -276,6 +276,7 @@ fn config(dir: &Path) -> RaftConfig {
         advance_first_election: true,
         preference: Default::default(),
         replication_threads: 0,
+        group_interval: Duration::ZERO,
         dialer: Dialer::default(),
         known_peers: Vec::new(),
         receive_dir: dir.join("receive"),

@@ -1,5 +1,7 @@
 //! Refuses flags that are invalid or do not fit together. The messages and their order are etcd's.
 
+use std::time::Duration;
+
 use datadir::url::Urls;
 use proto::peer::MESSAGE_BYTES_MAX;
 
@@ -48,6 +50,20 @@ pub(super) fn unsupported(flags: &Flags) -> Result<(), String> {
         return Err(format!(
             "--replication-threads must be at most {REPLICATION_THREADS_MAX}: use one for each other member"
         ));
+    }
+    let (interval, heartbeat) = (flags.group_commit_interval, flags.heartbeat_interval);
+    // Timers count in milliseconds.
+    let allowed = Duration::from_millis(1)..=Duration::from_millis(heartbeat);
+    if interval.nanoseconds() != 0 && !allowed.contains(&interval.get()) {
+        return Err(format!(
+            "--group-commit-interval[{interval}] must be 0, or from 1ms to --heartbeat-interval[{heartbeat}ms]: try 5ms"
+        ));
+    }
+    if flags.serve_as_learner && flags.auto_membership {
+        return Err(
+            "--auto-membership would promote a member with --serve-as-learner to a voter: remove one of them"
+                .into(),
+        );
     }
     if flags.max_request_bytes > REQUEST_BYTES_MAX {
         let given = flags.max_request_bytes;

@@ -138,6 +138,22 @@ fn refuses_with_etcds_texts() {
             "--replication-threads must be at most 16: use one for each other member",
         ),
         (
+            "--group-commit-interval=5s",
+            "--group-commit-interval[5s] must be 0, or from 1ms to --heartbeat-interval[100ms]: try 5ms",
+        ),
+        (
+            "--group-commit-interval=-5ms",
+            "--group-commit-interval[-5ms] must be 0, or from 1ms to --heartbeat-interval[100ms]: try 5ms",
+        ),
+        (
+            "--group-commit-interval=5ns",
+            "--group-commit-interval[5ns] must be 0, or from 1ms to --heartbeat-interval[100ms]: try 5ms",
+        ),
+        (
+            "--serve-as-learner --auto-membership --initial-cluster=default=http://localhost:2380",
+            "--auto-membership would promote a member with --serve-as-learner to a voter: remove one of them",
+        ),
+        (
             "--data-check-rate=0",
             "--data-check-rate must be greater than 0: --data-check-interval=0 turns the check off",
         ),
