@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::etcdserverpb as pb;
-use tests::{Client, Cluster, Member, Options, Program, Shape, eventually, http, skipped};
+use tests::{Client, Cluster, Member, Options, Program, Shape, eventually, free_port, http, skipped};
 
 use crate::doctor::examine;
 
@@ -60,6 +60,18 @@ async fn agrees(cluster: &Cluster, learner: usize) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+/// A member to which the leader could not connect followed the log, but never became ready, and proposed nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_proposes_although_the_leader_cannot_connect_to_it() -> Result<()> {
+    let Some(shape) = etcds(1) else { return Ok(()) };
+    let mut cluster = pair(shape, &[SERVES]).await?;
+    cluster[1].terminate().await?;
+    cluster[1].options_mut().args.push(format!("--listen-peer-urls=http://127.0.0.1:{}", free_port()));
+    cluster[1].start_again().await?;
+    agrees(&cluster, 1).await?;
+    cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -135,6 +135,7 @@ impl Etcd {
             if answer.is_err() || self.outbox.reaches(link.id) {
                 in_order = Instant::now();
             }
+            self.outbox.set_one_way(link.id, in_order.elapsed() > timeouts.election);
             self.peers.record_probe(link, url, answer);
             if in_order.elapsed() > timeouts.request() && LOGGED.allow(&link.name()) {
                 warn!(

@@ -25,7 +25,14 @@ const PULSE: Duration = Duration::from_secs(1);
 pub(super) struct Outbox {
     member_id: u64,
     streams: Mutex<HashMap<u64, Queues>>,
-    posts: Mutex<HashMap<u64, mpsc::Sender<Message>>>,
+    posts: Mutex<HashMap<u64, Posts>>,
+}
+
+struct Posts {
+    queue: mpsc::Sender<Message>,
+    /// True if the member runs, but opens no stream. Otherwise a proposal would probably be lost, while it could still go to the next
+    /// leader.
+    takes_proposals: bool,
 }
 
 struct Queues {
@@ -63,9 +70,16 @@ impl Outbox {
 
     /// The messages for a member while it has no stream.
     pub fn posts(&self, to: u64) -> mpsc::Receiver<Message> {
-        let (sender, posts) = mpsc::channel(POSTS_MAX);
-        self.posts.lock().insert(to, sender);
+        let (queue, posts) = mpsc::channel(POSTS_MAX);
+        self.posts.lock().insert(to, Posts { queue, takes_proposals: false });
         posts
+    }
+
+    /// Records whether a member answers calls, but cannot connect to this one.
+    pub fn set_one_way(&self, to: u64, is_one_way: bool) {
+        if let Some(posts) = self.posts.lock().get_mut(&to) {
+            posts.takes_proposals = is_one_way;
+        }
     }
 
     /// Ends the streams of all other members, after their waiting messages.
@@ -80,20 +94,23 @@ impl Outbox {
         match self.streams.lock().get(&to).filter(|queues| !queues.messages.is_closed()) {
             Some(queues) if kind == Kind::Append => queues.entries.try_send(frame(&message)).is_ok(),
             Some(queues) => queues.messages.try_send(frame(&message)).is_ok(),
-            None => self.posts.lock().get(&to).is_some_and(|posts| posts.try_send(message).is_ok()),
+            None => self.posts.lock().get(&to).is_some_and(|posts| posts.queue.try_send(message).is_ok()),
         }
     }
 
     /// Waits for room, and queues a proposal. Returns false if it has certainly not left this member.
     pub async fn propose(&self, to: u64, message: Message) -> bool {
-        let Some(queue) = self.streams.lock().get(&to).map(|queues| queues.entries.clone()) else {
-            return false;
-        };
-        queue
-            .reserve()
-            .await
-            .map(|room| room.send(frame(&self.addressed(Kind::Proposal, to, message))))
-            .is_ok()
+        let message = self.addressed(Kind::Proposal, to, message);
+        let stream = self.streams.lock().get(&to).map(|queues| queues.entries.clone());
+        if let Some(stream) = stream
+            && let Ok(room) = stream.reserve().await
+        {
+            room.send(frame(&message));
+            return true;
+        }
+        // Half of the queue stays free for the answers to the leader.
+        let has_room = |posts: &&Posts| posts.takes_proposals && posts.queue.capacity() > POSTS_MAX / 2;
+        self.posts.lock().get(&to).filter(has_room).is_some_and(|posts| posts.queue.try_send(message).is_ok())
     }
 
     fn addressed(&self, kind: Kind, to: u64, message: Message) -> Message {
