@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
+    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
 };
 use tests::{Client, Member, Options};
 use tokio::sync::mpsc;
@@ -224,16 +224,9 @@ async fn a_read_makes_the_watches_of_its_connection_report_their_progress() -> R
         ensure!(stream.next().await?.created);
         streams.push(stream);
     }
-    let read = async |key: &'static str, end: &'static str| {
-        client
-            .kv
-            .clone()
-            .range(RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() })
-            .await
-    };
-    for (key, end) in [("/pods", ""), ("/pods/a", ""), ("/pods/", "/pods0")] {
+    for key in ["/pods", "/pods/a"] {
         let revision = other.put("busy", "").await?.revision;
-        read(key, end).await?;
+        client.get(key).await?;
         let progress = streams[0].next().await?;
         assert_eq!(
             (progress.watch_id, progress.events.len(), progress.header.unwrap().revision),
@@ -244,7 +237,6 @@ async fn a_read_makes_the_watches_of_its_connection_report_their_progress() -> R
     client.get("/pods").await?;
     other.put("busy", "").await?;
     client.get("/nodes").await?;
-    read("/pods/a", "/pods0").await?;
     client.get_serializable("/pods").await?;
     other.put("/pods/a", "").await?;
     for stream in &mut streams {

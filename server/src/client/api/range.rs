@@ -45,15 +45,10 @@ pub async fn view_for(node: &Node, query: &Query, serializable: bool) -> Result<
     node.view(serializable, |users, caller| users.check_keys(caller, Access::Read, &query.range)).await
 }
 
-/// True for a span that is no prefix, as in the rest of a paged list. kube-apiserver expects that it leaves its cache as it is.
-fn is_later_page(range: &KeyRange) -> bool {
-    matches!(range, KeyRange::Span { start, .. } if *range != KeyRange::with_prefix(start))
-}
-
 /// Reads a range, and returns the response.
 pub async fn answer(node: &Node, mut query: Query, serializable: bool) -> Answer {
     let view = view_for(node, &query, serializable).await?;
-    if !serializable && query.revision <= 0 && !is_later_page(&query.range) {
+    if !serializable && query.revision <= 0 {
         node.hub().prompt(&node.connection().listeners, query.range.start(), view.revision());
     }
     let header = node.header(mutate(&mut query, serializable, view.revision()));
