@@ -10,6 +10,7 @@
 //!
 //! Numbers are little endian. The rules are those of bbolt 1.5.
 
+mod ahead;
 mod check;
 mod error;
 mod format;

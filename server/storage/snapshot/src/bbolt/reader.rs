@@ -2,9 +2,11 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
+use super::ahead::Ahead;
 use super::format::{BUCKET_LEN, HEADER_LEN, META_LEN, Meta, NO_FREELIST, u64_at};
 use super::node::{Content, Element, Node};
 use super::walk::{LEVELS_MAX, Leaf, PageSet, Walk};
@@ -24,6 +26,7 @@ pub struct Database {
     file: File,
     path: PathBuf,
     meta: Meta,
+    ahead: Mutex<Ahead>,
     /// The number of bytes read so far. Tests check that it has a bound.
     #[cfg(test)]
     pub(crate) bytes_read: std::sync::atomic::AtomicU64,
@@ -93,6 +96,7 @@ impl Database {
             file,
             path: path.into(),
             meta,
+            ahead: Mutex::default(),
             #[cfg(test)]
             bytes_read: 0.into(),
         })
@@ -163,6 +167,11 @@ impl Database {
 
     /// Reads bytes, which must be inside the image.
     pub(super) fn read(&self, offset: u64, len: u64) -> Result<Bytes, Error> {
+        let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        ahead.read(offset..offset + len, self.image_len(), |offset, len| self.read_file(offset, len))
+    }
+
+    fn read_file(&self, offset: u64, len: u64) -> Result<Bytes, Error> {
         #[cfg(test)]
         self.bytes_read.fetch_add(len, std::sync::atomic::Ordering::Relaxed);
         let mut bytes = vec![0; len as usize];
@@ -223,7 +232,7 @@ impl<'a> Bucket<'a> {
     /// Its rows, ascending by key.
     ///
     /// The iterator reads each page when it reaches it, and ends after an error. Memory: one bit for each page of the
-    /// image; for each level of the tree two keys and at most 64 KiB, or a page if it is larger; and one row.
+    /// image; for each level of the tree two keys and at most 128 KiB, or a page if it is larger; and one row.
     pub fn rows(&self) -> Rows<'a> {
         let entered = match self.root {
             Root::Page(_) => PageSet::of(self.database),
@@ -237,7 +246,7 @@ impl<'a> Bucket<'a> {
     /// Finds the value of a key.
     ///
     /// Reads one page of each level of the tree, so it does not notice all damage that [`rows`](Self::rows) notices.
-    /// Memory: at most 64 KiB, or a page if it is larger; and the value.
+    /// Memory: at most 128 KiB, or a page if it is larger; and the value.
     ///
     /// # Errors
     /// As [`rows`](Self::rows).
