@@ -53,4 +53,4 @@ pub(crate) use state_row::{FIRST_REVISION, Progress, applied, persisted_applied}
 pub use usage::Usage;
 pub use view::{View, Views};
 pub use writer::Mvcc;
-pub(crate) use writer::import::{IMPORTING, ImportedRecord, ImportedState};
+pub(crate) use writer::import::{IMPORTING, ImportedState, Run};

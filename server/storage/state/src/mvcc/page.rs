@@ -193,11 +193,13 @@ impl Page {
         if from == to {
             return page;
         }
-        let (first, last) = (self.key(from), self.key(to - 1));
-        let shared = shared(&first, &last);
-        page.prefix = first[..shared].to_vec();
-        for at in from..to {
-            page.push_suffix(&self.key(at)[shared..], self.entry(at));
+        let (first, last) = (self.record(from).0, self.record(to - 1).0);
+        let shared = shared(first, last);
+        page.prefix = [&self.prefix, &first[..shared]].concat();
+        page.starts.reserve_exact(to - from);
+        page.data.reserve_exact(self.start(to) - self.start(from) - shared * (to - from));
+        for (suffix, entry) in (from..to).map(|at| self.record(at)) {
+            page.push_suffix(&suffix[shared..], entry);
         }
         page
     }
@@ -243,7 +245,12 @@ impl Page {
             self.data[from..to].copy_from_slice(with);
             return;
         }
-        self.data.splice(from..to, with.iter().copied());
+        // `Vec::splice` would copy byte by byte.
+        let (len, end) = (self.data.len(), from + with.len());
+        self.data.resize(len.max(len - to + end), 0);
+        self.data.copy_within(to..len, end);
+        self.data.truncate(len - to + end);
+        self.data[from..end].copy_from_slice(with);
         for start in &mut self.starts[behind..] {
             start.at = (start.at as usize + with.len() + from - to) as u32;
         }

@@ -1,29 +1,23 @@
 //! Builds a new state from the rows of etcd's buckets.
 //!
-//! Records are copied unchanged, so all hashes over them stay the same. The index
-//! is built as if the records were written now. The first invalid row ends the
-//! restore, so a state that opens consists of checked rows only.
+//! The first invalid row ends the restore, so a state that opens consists of checked rows only.
+
+mod records;
 
 use std::collections::HashSet;
 
 use bytes::Bytes;
 use prost::Message;
 use proto::command::MemberAttributes;
-use proto::mvccpb::KeyValue;
 use snapshot::bbolt::Database;
 use snapshot::directory::Roster;
-use snapshot::schema::{self, Alarm, Bucket, Lease, Malformed, Meta, RevisionKey};
+use snapshot::schema::{self, Alarm, Bucket, Lease, Meta};
 
 use super::{ImportError, Problem, STORAGE_VERSION, version};
 use crate::directories::Directories;
-use crate::mvcc::{FIRST_REVISION, IMPORTING, ImportedRecord, ImportedState, Mvcc, applied};
-use crate::storage::{Bulk, Column, Read, Storage};
-use crate::{EntryHash, Fault, LogId, Node, Options, Revision, alarm, auth, lease, members, reader};
-
-/// A batch is written after this many records …
-const RECORDS_MAX: u64 = 20_000;
-/// … or after this many bytes. A larger batch outgrows the processor's cache.
-const BYTES_MAX: u64 = 768 << 10;
+use crate::mvcc::{FIRST_REVISION, IMPORTING, ImportedState, Mvcc, applied};
+use crate::storage::Storage;
+use crate::{EntryHash, Fault, LogId, Node, Options, alarm, auth, lease, members, reader};
 
 /// The parts of the new state that do not come from the snapshot.
 #[derive(Debug, Clone)]
@@ -147,7 +141,7 @@ fn build(
         })?;
     }
     let leases = import.leases(restore.is_none(), follows_etcd)?;
-    let (taken, already_written, latest) = import.records(progress)?;
+    let (taken, already_written, latest) = import.records(directories.options().memory_budget, progress)?;
     // etcd 3.7 ignores a compaction to revision 0 that has not finished.
     let counts = |revision: &i64| *revision > 0 || restore.is_none();
     let scheduled = meta.scheduled_compact_rev.filter(counts).unwrap_or(-1);
@@ -173,18 +167,6 @@ fn build(
     Ok(Restored { taken, already_written, revision, compacted, keys_without_lease, auth_enabled })
 }
 
-/// The reason why a row ended the restore.
-enum Stop {
-    Row(Problem),
-    Fault(Fault),
-}
-
-impl<P: Into<Problem>> From<P> for Stop {
-    fn from(problem: P) -> Self {
-        Self::Row(problem.into())
-    }
-}
-
 struct Import<'a> {
     image: &'a Database,
     storage: &'a Storage,
@@ -198,7 +180,7 @@ impl Import<'_> {
     fn for_each_row(
         &mut self,
         bucket: Bucket,
-        mut take: impl FnMut(&mut Self, &Bytes, Bytes) -> Result<(), Stop>,
+        mut take: impl FnMut(&mut Self, &Bytes, Bytes) -> Result<(), Problem>,
     ) -> Result<(), ImportError> {
         let Some(rows) = self.image.bucket(bucket.name().as_bytes())? else { return Ok(()) };
         self.crc = crc32c::crc32c_append(self.crc, bucket.name().as_bytes());
@@ -206,11 +188,11 @@ impl Import<'_> {
             let (key, value) = row?;
             self.crc = crc32c::crc32c_append(self.crc, &key);
             self.crc = crc32c::crc32c_append(self.crc, &value);
-            match take(self, &key, value) {
-                Ok(()) => {}
-                Err(Stop::Row(problem)) => return Err(ImportError::Row { bucket, key: key.into(), problem }),
-                Err(Stop::Fault(fault)) => return Err(fault.into()),
-            }
+            take(self, &key, value).map_err(|problem| ImportError::Row {
+                bucket,
+                key: key.into(),
+                problem,
+            })?;
         }
         Ok(())
     }
@@ -257,7 +239,7 @@ impl Import<'_> {
         self.for_each_row(Bucket::Alarm, |import, key, value| {
             let Alarm { member_id, alarm } = Alarm::parse(key)?;
             if !value.is_empty() {
-                return Err(Problem::AlarmValue(value.len()).into());
+                return Err(Problem::AlarmValue(value.len()));
             }
             let alarm = proto::etcdserverpb::AlarmMember { member_id, alarm };
             check_length(key, alarm.encoded_len())?;
@@ -273,7 +255,7 @@ impl Import<'_> {
             let id = schema::lease_id(key)?;
             let lease = Lease::parse(&value)?;
             if lease.id != id || id == 0 {
-                return Err(Problem::LeaseId(lease.id).into());
+                return Err(Problem::LeaseId(lease.id));
             }
             ids.insert(id);
             let record = if with_grants { value } else { lease.to_bytes().into() };
@@ -282,51 +264,6 @@ impl Import<'_> {
             Ok(())
         })?;
         Ok(ids)
-    }
-
-    /// Restores the records. Returns how many there are, how many of them were already written, and the main revision
-    /// of the last one; 0 if there is none.
-    fn records(&mut self, progress: &mut dyn FnMut(Progress)) -> Result<(Progress, u64, i64), ImportError> {
-        let bucket = Bucket::Key;
-        if self.image.bucket(bucket.name().as_bytes())?.is_none() {
-            return Err(ImportError::NoBucket { bucket });
-        }
-        let (mut taken, mut told, mut last) = (Progress::default(), Progress::default(), Revision::default());
-        let (written, mut already_written) = (last_written(self.storage)?, 0);
-        // The mark of an incomplete import must be on disk before the first row.
-        self.mvcc.write_imported()?;
-        self.storage.flush()?;
-        let (mut bulk, mut rows) = (Bulk::start(self.storage, Column::Rev)?, Vec::new());
-        self.for_each_row(bucket, |import, key, row| {
-            let record = record(key, row, last)?;
-            last = record.revision;
-            taken.records += 1;
-            taken.bytes += (key.len() + record.row.len()) as u64;
-            if last > written {
-                rows.push((key.clone(), record.row.clone()));
-            } else {
-                already_written += 1;
-            }
-            import.record(record).map_err(Stop::Fault)?;
-            if taken.records - told.records >= RECORDS_MAX || taken.bytes - told.bytes >= BYTES_MAX {
-                bulk.append(std::mem::take(&mut rows)).map_err(Stop::Fault)?;
-                import.mvcc.write_imported().map_err(Stop::Fault)?;
-                told = taken;
-                progress(taken);
-            }
-            Ok(())
-        })?;
-        bulk.append(rows)?;
-        bulk.finish()?;
-        Ok((taken, already_written, last.main))
-    }
-
-    fn record(&mut self, record: ImportedRecord) -> Result<(), Fault> {
-        let (key, lease) = (record.kv.key.clone(), record.kv.lease);
-        if let Some(before) = self.mvcc.import_record(record)? {
-            lease::attach(self.mvcc.batch(), &key, before, lease);
-        }
-        Ok(())
     }
 
     /// Sets the members of a new cluster. Returns the last entry that the state counts as applied.
@@ -365,54 +302,6 @@ impl Import<'_> {
         }
         Ok(applied)
     }
-}
-
-/// The last record that an interrupted restore wrote. All rows before it are there too. The index may end
-/// earlier or later.
-fn last_written(storage: &Storage) -> Result<Revision, ImportError> {
-    const END: [u8; 1] = [u8::MAX];
-    let mut records = storage.cursor(Column::Rev, &[], &END);
-    let Some((key, _)) = records.at_or_before(&END)? else { return Ok(Revision::default()) };
-    let RevisionKey { main, sub, .. } = RevisionKey::parse(key)
-        .map_err(|malformed| Fault::Corrupt { what: "revision key", detail: malformed.to_string() })?;
-    Ok(Revision { main, sub })
-}
-
-/// Decodes and checks a row of the bucket `key`. It must be newer than `last`.
-fn record(key: &[u8], row: Bytes, last: Revision) -> Result<ImportedRecord, Problem> {
-    let RevisionKey { main, sub, tombstone } = RevisionKey::parse(key)?;
-    let revision = Revision { main, sub };
-    if revision.to_key(tombstone).as_ref() != key {
-        return Err(Malformed::RevisionKey.into());
-    }
-    if main < 1 {
-        return Err(Problem::NoRevision(main));
-    }
-    if revision <= last {
-        return Err(Problem::Order(last));
-    }
-    let kv = KeyValue::decode(row.clone())
-        .map_err(|e| Malformed::Protobuf { message: "mvccpb.KeyValue", detail: e.to_string() })?;
-    let known = match tombstone {
-        true => KeyValue { key: kv.key.clone(), ..KeyValue::default() }.encoded_len(),
-        false => kv.encoded_len(),
-    };
-    if kv.key.is_empty() && (tombstone || !row.is_empty()) {
-        return Err(Problem::NoKey);
-    }
-    check_length(&row, known)?;
-    if !tombstone && !row.is_empty() {
-        if kv.mod_revision != main {
-            return Err(Problem::OtherRevision(kv.mod_revision));
-        }
-        if kv.create_revision < 1 || kv.create_revision > main {
-            return Err(Problem::Created(kv.create_revision));
-        }
-        if kv.version < 1 {
-            return Err(Problem::Version(kv.version));
-        }
-    }
-    Ok(ImportedRecord { revision, tombstone, kv, row })
 }
 
 /// A range computes the length of its answer from the index, before it reads rows. So a row must have the length that
