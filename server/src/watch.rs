@@ -12,6 +12,7 @@
 //!   history ─────────────────► watch-catchup ───┘      └─► queue ─► a gRPC stream
 //! ```
 
+mod asking;
 mod batch;
 mod catch_up;
 mod direct;
@@ -54,7 +55,8 @@ use dispatch::{Dispatcher, Inbox};
 pub use listeners::Listeners;
 pub use queue::Item;
 use queue::Total;
-use request::Request;
+use request::{Origin, Request};
+use slab::Key;
 use store::Store;
 pub use stream::Stream;
 pub use table::Counts;
@@ -158,9 +160,23 @@ impl Hub {
         Stream::new(self.shared.clone(), listeners)
     }
 
-    /// A connection has read a key at this revision. Its listeners of that key report their progress.
+    /// A connection has read a key at this revision. Its listeners of that key report their progress, unless their client
+    /// asks for it.
     pub fn prompt(&self, listeners: &Listeners, key: &[u8], revision: i64) {
-        self.shared.prompt(listeners, key, revision);
+        for (watcher, origin) in listeners.of(key) {
+            let read = Instant::now();
+            if !origin.asking.lock().is_expected(read) {
+                self.shared.prompt(watcher, &origin, revision);
+                continue;
+            }
+            let shared = Arc::clone(&self.shared);
+            tokio::spawn(async move {
+                tokio::time::sleep(asking::PATIENCE).await;
+                if origin.asking.lock().missed(read) {
+                    shared.prompt(watcher, &origin, revision);
+                }
+            });
+        }
     }
 
     /// Ends the threads. Streams end after they have sent the queued responses.
@@ -203,12 +219,10 @@ impl Shared {
         self.inbox.put(blocks, self.options.inbox_bytes_max);
     }
 
-    fn prompt(&self, listeners: &Listeners, key: &[u8], revision: i64) {
-        for (watcher, origin) in listeners.of(key) {
-            if origin.queue.accepts_requests() {
-                Request::Prompt(watcher, revision).send(&origin, self);
-                queue::wake(&mut vec![Arc::clone(&origin.queue)]);
-            }
+    fn prompt(&self, watcher: Key, origin: &Arc<Origin>, revision: i64) {
+        if origin.queue.accepts_requests() {
+            Request::Prompt(watcher, revision).send(origin, self);
+            queue::wake(&mut vec![Arc::clone(&origin.queue)]);
         }
     }
 

@@ -6,7 +6,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
 use super::Shared;
+use super::asking::Asking;
 use super::listeners::Listeners;
 use super::queue::{Item, Queue};
 use super::slab::Key;
@@ -21,6 +25,7 @@ pub(super) struct Origin {
     pub(super) queue: Arc<Queue>,
     /// The listeners of the stream's connection.
     pub(super) listeners: Arc<Listeners>,
+    pub(super) asking: Mutex<Asking>,
     /// Set when the first request is served.
     key: OnceLock<Key>,
 }
@@ -56,7 +61,8 @@ pub(super) struct Deferred {
 
 impl Origin {
     pub(super) fn new(queue: Queue, listeners: Arc<Listeners>) -> Arc<Self> {
-        Arc::new(Self { queue: Arc::new(queue), listeners, key: OnceLock::new() })
+        let asking = Mutex::new(Asking::Opened(Instant::now()));
+        Arc::new(Self { queue: Arc::new(queue), listeners, asking, key: OnceLock::new() })
     }
 }
 

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use tokio::time::Instant;
+
 use super::Shared;
+use super::asking::Asking;
 use super::batch::Batch;
 use super::listeners::Listeners;
 use super::queue::{Item, Popped, Queue};
@@ -45,6 +48,7 @@ impl Stream {
     /// Asks for the revision up to which all watches of the stream have their events. There is no response while one of
     /// them is behind.
     pub fn ask_progress(&self) {
+        *self.origin.asking.lock() = Asking::Asked(Instant::now());
         self.send(Request::Progress);
     }
 

@@ -297,7 +297,9 @@ fn random_history(seed: u64, steps: usize) {
             75..77 if !clients.is_empty() => clients[one].stream.cancel(rng.random_range(-1..8)),
             77..80 if !clients.is_empty() => clients[one].stream.ask_progress(),
             80..82 if !clients.is_empty() => clients[one].stream.tick(),
-            83..87 if !clients.is_empty() => shared.prompt(&clients[one].listeners, &key(&mut rng), now),
+            83..87 if !clients.is_empty() => {
+                prompts::prompt(&shared, &clients[one].listeners, &key(&mut rng), now)
+            }
             82 if rng.random_bool(0.5) => {
                 // The store is replaced by a newer one with the same history. The hub learns of it a little later.
                 for _ in 0..rng.random_range(0..40) {
