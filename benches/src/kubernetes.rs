@@ -14,6 +14,7 @@ use tests::{Cluster, Shape};
 use tokio::time::sleep;
 
 use self::mix::Mix;
+use crate::load::Seen;
 use crate::process::{Usage, bytes_below, pid, stolen_time, thread_costs, thread_times, usage};
 use crate::report::{Outcome, Turn, table};
 
@@ -71,9 +72,12 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
             sides[at].turn(plan).await.context(sides[at].name)?;
         }
         if plan.relay {
-            let relay::Cost { cpu_us, disk_bytes } =
+            let relay::Cost { cpu_us, disk_bytes, seen } =
                 relay::run(plan.nodes, plan.turn).await.context("relay")?;
-            println!("relay: {cpu_us:.0} µs of CPU time and {disk_bytes:.0} bytes written for each write");
+            let latencies = latencies(&seen);
+            println!(
+                "relay: {latencies}; {cpu_us:.0} µs of CPU time and {disk_bytes:.0} bytes written for each"
+            );
         }
     }
     for side in &mut sides {
@@ -93,6 +97,11 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
         );
     }
     Ok(())
+}
+
+fn latencies(seen: &Seen) -> String {
+    let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|share| seen.percentile(share) / 1e3);
+    format!("{:.0} writes a second; p50 {p50:.1} ms, p99 {p99:.1} ms, longest {longest:.0} ms", seen.rate())
 }
 
 /// Restarts the members with an archive in a directory.
@@ -141,12 +150,10 @@ impl Side {
         let snapshot = async { if saves { self.read_snapshot().await } else { Ok(()) } };
         let (seen, ()) = tokio::try_join!(self.mix.turn(plan.turn, plan.lists), snapshot)?;
         let turn = Turn { seen, before, after: self.settled().await? };
-        let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|share| turn.seen.percentile(share) / 1e3);
         println!(
-            "{}: {:.0} writes a second; p50 {p50:.1} ms, p99 {p99:.1} ms, longest {longest:.0} ms; {:.0} µs of CPU time and \
-             {:.0} bytes written for each; {:.0} MiB",
+            "{}: {}; {:.0} µs of CPU time and {:.0} bytes written for each; {:.0} MiB",
             self.name,
-            turn.seen.rate(),
+            latencies(&turn.seen),
             turn.cpu_us(),
             turn.disk_bytes(),
             turn.rss_mib(),

@@ -4,6 +4,7 @@
 //! answers with one write to each socket. Like the servers, they hold no message back to make larger groups.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::mix::{API_SERVERS, sizes_of_write, writes_per_second};
+use crate::load::Seen;
 use crate::process::{thread_times, usage};
 
 const MEMBERS: usize = 3;
@@ -49,6 +51,8 @@ static ZEROS: [u8; 64 << 10] = [0; _];
 pub struct Cost {
     pub cpu_us: f64,
     pub disk_bytes: f64,
+    /// The latencies of the writes.
+    pub seen: Seen,
 }
 
 /// Sends the writes of these nodes for this time.
@@ -82,35 +86,44 @@ async fn measure(runtimes: &[&Handle], nodes: usize, length: Duration) -> Result
         anyhow::Ok((cpu, usage(std::process::id())?.disk))
     };
     let before = used()?;
-    tokio::select! {
-        (ended, ..) = running => ended??,
-        sent = send(&mut servers, &writes, rate) => sent?,
-    }
+    let seen = tokio::select! {
+        (ended, ..) = running => match ended?? {},
+        seen = send(&mut servers, &writes, rate) => seen?,
+    };
     let (after, writes) = (used()?, writes.len() as f64);
     let cpu_us = (after.0 - before.0).as_secs_f64() * 1e6 / writes;
-    Ok(Cost { cpu_us, disk_bytes: (after.1 - before.1) as f64 / writes })
+    Ok(Cost { cpu_us, disk_bytes: (after.1 - before.1) as f64 / writes, seen })
 }
 
 /// Plays the API servers, until they have all responses and events.
-async fn send(servers: &mut [Link], writes: &[(usize, usize)], rate: f64) -> Result<()> {
+async fn send(servers: &mut [Link], writes: &[(usize, usize)], rate: f64) -> Result<Seen> {
     let events = writes.iter().filter(|(_, event)| *event > 0).count();
     let (began, mut sent, mut missing) = (Instant::now(), 0, writes.len() + API_SERVERS * events);
-    let mut due = began;
+    // The responses to one API server have the order of its writes.
+    let (mut due, mut open, mut latencies_us) = (began, vec![VecDeque::new(); API_SERVERS], Vec::new());
     while missing > 0 {
         tokio::select! {
             () = sleep_until(due), if sent < writes.len() => {
                 let ((value, event), server) = (writes[sent], rand::random_range(0..API_SERVERS));
                 servers[server].put(WRITE, &[&[server as u8], &(event as u32).to_be_bytes(), &ZEROS[..value]]);
                 servers[server].flush().await?;
+                open[server].push_back(due);
                 sent += 1;
                 due = began + Duration::from_secs_f64((sent as f64 + rand::random::<f64>()) / rate);
             }
             messages = receive(servers) => {
-                missing = missing.checked_sub(messages?.len()).context("too many messages")?;
+                for (server, kind, _) in messages? {
+                    missing = missing.checked_sub(1).context("too many messages")?;
+                    if kind == RESPONSE {
+                        let due = open[server].pop_front().context("a response without a write")?;
+                        latencies_us.push(due.elapsed().as_micros() as u32);
+                    }
+                }
             }
         }
     }
-    Ok(())
+    latencies_us.sort_unstable();
+    Ok(Seen { requests: sent as u64, wall: began.elapsed(), latencies_us })
 }
 
 /// Member 0 leads.
@@ -134,7 +147,7 @@ impl Member {
         Ok(Self { number, links: Vec::new(), log, log_end: 0, entries: VecDeque::new(), committed: 0 })
     }
 
-    async fn run(mut self) -> Result<()> {
+    async fn run(mut self) -> Result<Infallible> {
         let (leads, mut group) = (self.number == 0, Vec::new());
         let peers = if leads { MEMBERS - 1 } else { 1 };
         loop {
@@ -289,6 +302,8 @@ mod tests {
     #[tokio::test]
     async fn all_writes_are_answered() {
         let cost = tokio::time::timeout(Duration::from_secs(120), run(1_000, Duration::from_secs(1))).await;
-        assert!(cost.expect("no message is lost").expect("a run").cpu_us > 0.0);
+        let cost = cost.expect("no message is lost").expect("a run");
+        assert!(cost.cpu_us > 0.0);
+        assert_eq!(cost.seen.latencies_us.len() as u64, cost.seen.requests);
     }
 }
