@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use datadir::{DataDir, Founding};
+use tokio::runtime::{Handle, Runtime};
 use tracing::{info, warn};
 
 use crate::base::threads;
@@ -99,8 +100,10 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     );
     exit_on_early_signals()?;
     let runtime = threads::runtime("main-files", threads::BLOCKING_MAX).context("main runtime")?;
-    let end = runtime.block_on(run_member(config))?;
-    drop(runtime);
+    let upkeep = (!config.flags.archive.is_empty()).then(|| threads::runtime_for_upkeep("archive"));
+    let upkeep = upkeep.transpose().context("runtime of the archive")?;
+    let end = runtime.block_on(run_member(config, upkeep.as_ref().map(Runtime::handle)))?;
+    drop((runtime, upkeep));
     spans::flush();
     info!(%end, "stopped");
     if let End::Signal(signal) = end
@@ -130,9 +133,10 @@ impl std::fmt::Display for End {
     }
 }
 
-/// Starts the parts of the member from the bottom up, serves until its end, and stops them.
-async fn run_member(config: Config) -> anyhow::Result<End> {
-    let archive = parts::archive_settings(&config)?;
+/// Starts the parts of the member from the bottom up, serves until its end, and stops them. `upkeep` exists if there
+/// is an archive.
+async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<End> {
+    let archive = upkeep.map(|upkeep| parts::archive_settings(&config, upkeep.clone())).transpose()?;
     let mut dir = open_directory(&config)?;
     let dialer = Dialer::new(&config).context("peer certificates")?;
     let mut sockets = Sockets::bind(&config)?;
@@ -154,7 +158,7 @@ async fn run_member(config: Config) -> anyhow::Result<End> {
     let mut signals = Signals::new()?;
     health.set(node.clone());
     let cluster = PeerView::new(&node, founding);
-    peers.answer_for(&node, cluster.clone());
+    peers.answer_for(&config, &node, cluster.clone());
     bootstrap::check_name(&cluster.members(), node.member_id(), &config);
     let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
     if let Some(ui) = ui {

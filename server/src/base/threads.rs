@@ -30,6 +30,8 @@ const TIME_SLICE: Duration = Duration::from_micros(300);
 /// How much lower the priority of long work is. Such a thread gets two thirds of the processor time of other threads: a
 /// client waits for it, also on a busy host.
 const BACKGROUND_NICE: i32 = 2;
+/// The same for long work that no client waits for. It gets a tenth, which still ends it on a busy host.
+const UPKEEP_NICE: i32 = 10;
 /// The time slice of long work. It is longer than [`TIME_SLICE`], so the other threads interrupt long work when they wake
 /// up.
 const BACKGROUND_SLICE: Duration = Duration::from_micros(320);
@@ -98,17 +100,32 @@ pub fn runtime_with_background_work(name: &str, blocking_max: usize) -> io::Resu
     build(Builder::new_current_thread().on_thread_start(lower_priority), name, blocking_max)
 }
 
+/// Creates a runtime with a thread of its own, for long work that no client waits for. All its threads have a low priority.
+///
+/// # Errors
+/// Those of [`runtime`].
+pub fn runtime_for_upkeep(name: &str) -> io::Result<Runtime> {
+    // Its threads start each other, so their own priority is no basis.
+    let usual = scheduling().ok();
+    let lower = move || lower_from(usual, UPKEEP_NICE);
+    build(Builder::new_multi_thread().worker_threads(1).on_thread_start(lower), name, BLOCKING_MAX)
+}
+
 /// Lowers the priority of this thread, for long work that must not delay short requests. The thread interrupts no other
 /// thread when it wakes up, and its time slices end on time (`docs/decisions/0025-preemption-points.md`).
 pub fn lower_priority() {
-    let lowered = |current: libc::sched_attr| libc::sched_attr {
+    lower_from(scheduling().ok(), BACKGROUND_NICE);
+}
+
+fn lower_from(usual: Option<libc::sched_attr>, nice: i32) {
+    let lowered = usual.map(|usual| libc::sched_attr {
         sched_policy: libc::SCHED_BATCH.cast_unsigned(),
-        sched_nice: (current.sched_nice + BACKGROUND_NICE).min(19),
+        sched_nice: (usual.sched_nice + nice).min(19),
         sched_runtime: nanoseconds(BACKGROUND_SLICE),
-        ..current
-    };
+        ..usual
+    });
     // After an error, the thread keeps its priority.
-    scheduling().and_then(|current| set_scheduling(&lowered(current))).ok();
+    lowered.and_then(|lowered| set_scheduling(&lowered).ok());
     end_slices_on_time();
 }
 
@@ -296,7 +313,11 @@ mod simulated {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Barrier};
     use std::thread;
+
+    use futures::future::join_all;
+    use tokio::task::spawn_blocking;
 
     use super::*;
 
@@ -326,5 +347,15 @@ mod tests {
         if before.sched_runtime != 0 {
             assert_eq!(after.sched_runtime, nanoseconds(BACKGROUND_SLICE));
         }
+    }
+
+    #[test]
+    fn threads_for_upkeep_have_the_same_low_priority_whichever_thread_starts_them() {
+        let expected = (scheduling().expect("a usual policy").sched_nice + UPKEEP_NICE).min(19);
+        let (runtime, barrier) = (runtime_for_upkeep("upkeep").unwrap(), Arc::new(Barrier::new(3)));
+        let nice = move || (barrier.wait(), scheduling().unwrap().sched_nice).1;
+        let others = async move { join_all([(); 3].map(|()| spawn_blocking(nice.clone()))).await };
+        let found = runtime.block_on(runtime.spawn(others)).unwrap();
+        assert_eq!(Vec::from_iter(found.into_iter().flatten()), [expected; 3]);
     }
 }

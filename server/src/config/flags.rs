@@ -380,8 +380,8 @@ flags! {
         /// Compress writes of 2 to 256 KiB in the Raft log and between members, once all members can read them. Releases
         /// without this flag cannot read such a log, or its archive.
         compress_writes: bool = "false",
-        /// Threads that send log entries to other members, at most 16 (0: the thread for Raft does). For thousands of writes
-        /// per second, use one for each other member.
+        /// Threads that send to other members, at most 16; one more receives (0: the thread for Raft does both). For thousands
+        /// of writes per second, use one for each other member.
         replication_threads: u64 = "0",
         /// The least time between two groups of writes on the leader, from 1ms to --heartbeat-interval. Only the leader's
         /// value counts. Under steady load it saves CPU time and disk writes, and each write waits up to this long.

@@ -34,6 +34,7 @@ use objects::Store;
 use prost::Message;
 use proto::command::{Command, command::Op};
 use state::{Entry, EntryBody};
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
@@ -58,6 +59,8 @@ pub struct Settings {
     pub base_interval: Duration,
     /// Objects that only restores to an earlier time need are removed. Zero: none are removed.
     pub keep: Duration,
+    /// The runtime for work on a whole state: its upload, its check and its hash.
+    pub upkeep: Handle,
 }
 
 /// Archives the log until `stop` is true. At `finishing`, a leader uploads the last entries, and the archiver ends. Without

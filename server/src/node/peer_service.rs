@@ -8,6 +8,7 @@ use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{self as pb, MESSAGE_BYTES_MAX};
+use tokio::runtime::Handle;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
@@ -17,6 +18,7 @@ use super::{Node, calls};
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
 use crate::raft::peer::connection_errors::OTHER_CLUSTER;
+use crate::raft::peer::listen::ConnectionRuntime;
 use crate::raft::{CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
 
 /// The maximum number of unknown callers with their own metrics. Any caller can invent ids.
@@ -184,8 +186,10 @@ impl Peer for PeerService {
     }
 
     async fn lead(&self, request: Request<Streaming<pb::LeadRequest>>) -> Answer<Self::LeadStream> {
+        let reader = request.extensions().get().map(|ConnectionRuntime(runtime)| runtime.clone());
         let (from, requests) = self.accept(request).await?;
-        Ok(Response::new(Box::pin(self.node.raft().on_lead(from, requests))))
+        let answers = self.node.raft().on_lead(from, requests, reader.unwrap_or_else(Handle::current));
+        Ok(Response::new(Box::pin(answers)))
     }
 
     async fn call(&self, request: Request<pb::CallRequest>) -> Answer<pb::CallResponse> {

@@ -7,6 +7,7 @@ use anyhow::{Context, anyhow};
 use datadir::{DataDir, Founding, IF_DAMAGED};
 use objects::{Keys, Store};
 use proto::command::EtcdEntry;
+use tokio::runtime::Handle;
 use tracing::{info, warn};
 
 use crate::config::Config;
@@ -23,12 +24,9 @@ use crate::raft::peer::dial::Dialer;
 use crate::raft::{Raft, RaftConfig, Timeouts, etcd};
 use crate::watch::{self, Hub};
 
-/// The settings of the archive. `None`: there is none.
-pub(super) fn archive_settings(config: &Config) -> anyhow::Result<Option<archiver::Settings>> {
+/// The settings of the archive.
+pub(super) fn archive_settings(config: &Config, upkeep: Handle) -> anyhow::Result<archiver::Settings> {
     let flags = &config.flags;
-    if flags.archive.is_empty() {
-        return Ok(None);
-    }
     let keys = match flags.archive_key_file.as_str() {
         "" => None,
         path => Some(Keys::read(path.as_ref()).context("--archive-key-file")?),
@@ -37,12 +35,13 @@ pub(super) fn archive_settings(config: &Config) -> anyhow::Result<Option<archive
         let file = keys.file().display();
         warn!(%file, "check file permission: every user of this host can read the keys of the archive");
     }
-    Ok(Some(archiver::Settings {
+    Ok(archiver::Settings {
         store: Store::open(&flags.archive).context("--archive")?.with_keys(keys),
         interval: flags.archive_interval.get(),
         base_interval: flags.archive_base_interval.get(),
         keep: flags.archive_keep.0,
-    }))
+        upkeep,
+    })
 }
 
 /// Opens the state, starts Raft and the watches, and creates the node from them.

@@ -109,9 +109,11 @@ impl PeerPort {
     }
 
     /// From now on, the port answers calls for this node.
-    pub(super) fn answer_for(&self, node: &Node, cluster: PeerView) {
+    pub(super) fn answer_for(&self, config: &Config, node: &Node, cluster: PeerView) {
         self.grpc.set(PeerService::new(node.clone()));
-        self.raft_runtime.set(node.raft().runtime());
+        // etcd's peer protocol uses HTTP/1, whose requests run in the task of their connection.
+        let stays_on_port = config.flags.replication_threads > 0 && node.raft().etcd().is_none();
+        self.raft_runtime.set(node.raft().runtime(), stays_on_port);
         self.http.set(cluster);
     }
 

@@ -14,6 +14,7 @@ use prost::Message;
 use proto::peer as pb;
 use proto::peer::lead_request::Request;
 use proto::peer::lead_response::Response;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -160,15 +161,16 @@ impl Raft {
     }
 
     /// Another member sends requests for the leader. It asks for read indexes, and forwards the proposals of its
-    /// clients. Only refused proposals get a response.
+    /// clients. Only refused proposals get a response. The requests only enter queues, so any runtime can be their `reader`.
     pub fn on_lead(
         &self,
         from: u64,
         requests: impl Stream<Item = Result<pb::LeadRequest, Status>> + Send + 'static,
+        reader: Handle,
     ) -> impl Stream<Item = Result<pb::LeadResponse, Status>> + Send + 'static {
         let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
         let raft = self.clone();
-        tokio::spawn(async move {
+        reader.spawn(async move {
             let mut requests = pin!(requests);
             // After an error the connection has ended.
             while let Some(Ok(pb::LeadRequest { request: Some(request) })) = requests.next().await {

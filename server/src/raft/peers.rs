@@ -8,7 +8,7 @@
 //!
 //! There are three connections, so that a long message does not delay a short
 //! one. They run on the runtime of the raft thread, whichever thread uses them.
-//! Only the first may have [`Senders`].
+//! The first two may have [`Senders`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -214,7 +214,7 @@ impl Peers {
             return Ok(client.clone());
         }
         let position = self.shared.links.lock().range(..link.id).count();
-        let sender = self.shared.senders.runtime(position).filter(|_| kind == ConnectionKind::Append);
+        let sender = self.shared.senders.runtime(position).filter(|_| kind != ConnectionKind::State);
         // The connection's tasks must not run on the caller's thread.
         let _runtime = sender.unwrap_or(&self.shared.runtime).enter();
         let channel =

@@ -1,6 +1,6 @@
-//! Threads that encode, encrypt and send log entries and proposals (`--replication-threads`).
+//! Threads that encode, encrypt and send the messages to other members, except whole states (`--replication-threads`).
 //!
-//! They get finished messages. All decisions stay on the raft thread, and so do heartbeats and votes.
+//! They get finished messages. All decisions stay on the raft thread.
 
 use std::io;
 use std::pin::pin;

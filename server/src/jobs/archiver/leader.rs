@@ -149,7 +149,8 @@ impl<'a> Archiver<'a> {
             && place.is_state_due(time::now(), self.settings.base_interval)
         {
             let (store, branch, reader) = (store.clone(), place.branch(), reader.clone());
-            base.spawn(async move { save::base(&store, branch, reader, time::now).await });
+            let saving = async move { save::base(&store, branch, reader, time::now).await };
+            base.spawn_on(saving, &self.settings.upkeep);
         }
         if let Some(record) = place.record(now.time) {
             ledger::write(self.node, *term, place.branch(), record).await?;

@@ -94,12 +94,13 @@ impl Upkeep {
             self.read = Some((object, self.next_check.max(now + self.settings.base_interval)));
         }
         let store = self.settings.store.clone();
-        self.checking.spawn(async move {
+        let checking = async move {
             if reads_state && let Err(error) = inspect::state(&store, base).await {
                 return if error.is_damage() { Ok(Some(Damage::State(base, error))) } else { Err(error) };
             }
             Ok(inspect::entries(&store, place).await?.map(Damage::EntriesAfter))
-        });
+        };
+        self.checking.spawn_on(checking, &self.settings.upkeep);
     }
 
     /// Once for each state: compares the branch with the earlier ones, and removes old objects.
@@ -160,7 +161,7 @@ impl Upkeep {
         self.next_hash = Instant::now() + self.settings.interval.saturating_mul(HASH_INTERVALS);
         let (store, reader) = (self.settings.store.clone(), reader.clone());
         let (branch, index) = (place.branch(), place.archived().index);
-        self.hashing.spawn(async move {
+        let hashing = async move {
             let Moment { revision, time, .. } = now;
             let (found, took) = long_read::blocking(move || {
                 let began = Instant::now();
@@ -177,7 +178,8 @@ impl Upkeep {
                 .map_err(|error| failed("record a hash", &error.into()))
                 .ok()?;
             Some(took)
-        });
+        };
+        self.hashing.spawn_on(hashing, &self.settings.upkeep);
     }
 }
 

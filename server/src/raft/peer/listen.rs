@@ -2,7 +2,8 @@
 //!
 //! Once consensus runs, its runtime serves the connections: it answers the requests
 //! of peers without a switch between threads. Older connections are closed then, and
-//! the peers connect again.
+//! the peers connect again. With `--replication-threads`, the port's thread keeps the sockets, TLS and
+//! HTTP/2, and only the calls run on that runtime.
 //!
 //! The port answers as soon as the process runs. While the member starts, it refuses
 //! requests at once: a peer must not wait in a queue.
@@ -23,7 +24,7 @@ use http::header::CONTENT_TYPE;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
@@ -125,9 +126,31 @@ impl Service<Request<Incoming>> for DeferredService {
     }
 }
 
-/// The runtime of consensus. Once it is set, it serves the connections. Clones share it.
+/// The runtime of consensus. Once it is set, it answers the calls. Clones share it.
 #[derive(Clone)]
-pub struct RaftRuntime(Arc<watch::Sender<Option<Handle>>>);
+pub struct RaftRuntime(Arc<watch::Sender<Option<Runtimes>>>);
+
+/// Where a connection and its calls run.
+#[derive(Clone)]
+struct Runtimes {
+    calls: Handle,
+    /// False: the connection runs beside its calls.
+    stays_on_port: bool,
+}
+
+/// The runtime that reads the connection of a request. Each request has it as an extension.
+#[derive(Clone)]
+pub struct ConnectionRuntime(pub Handle);
+
+/// Starts the calls of HTTP/2 on a runtime.
+#[derive(Clone)]
+struct Calls(Handle);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Calls {
+    fn execute(&self, call: F) {
+        self.0.spawn(call);
+    }
+}
 
 impl Default for RaftRuntime {
     fn default() -> Self {
@@ -136,9 +159,10 @@ impl Default for RaftRuntime {
 }
 
 impl RaftRuntime {
-    /// Sets the runtime. Existing connections are closed, and the peers connect again.
-    pub fn set(&self, runtime: Handle) {
-        self.0.send_replace(Some(runtime));
+    /// Sets the runtime. Existing connections are closed, and the peers connect again. `stays_on_port`: the new
+    /// connections run on the port's thread.
+    pub fn set(&self, calls: Handle, stays_on_port: bool) {
+        self.0.send_replace(Some(Runtimes { calls, stays_on_port }));
     }
 }
 
@@ -168,6 +192,7 @@ pub fn serve<G: Grpc>(
                     grpc: grpc.clone(),
                     http: http.clone(),
                     raft_runtime: raft_runtime.clone(),
+                    calls: Handle::current(),
                     limits,
                     stop: stop.clone(),
                 };
@@ -193,7 +218,8 @@ struct Port<G> {
     tls: Option<Acceptor>,
     grpc: G,
     http: PeerHttp,
-    raft_runtime: watch::Receiver<Option<Handle>>,
+    raft_runtime: watch::Receiver<Option<Runtimes>>,
+    calls: Handle,
     limits: Limits,
     stop: watch::Receiver<bool>,
 }
@@ -208,8 +234,9 @@ async fn accept<G: Grpc>(listener: Listener, port: Port<G>) -> io::Result<()> {
                 let runtime = port.raft_runtime.borrow().clone();
                 match runtime {
                     None => connections.spawn(port.clone().serve(accepted)),
-                    Some(runtime) => {
-                        connections.spawn_on(port.clone().on_raft_runtime().serve(accepted), &runtime)
+                    Some(Runtimes { calls, stays_on_port }) => {
+                        let place = if stays_on_port { Handle::current() } else { calls.clone() };
+                        connections.spawn_on(port.clone().on_raft_runtime(calls).serve(accepted), &place)
                     }
                 };
             }
@@ -232,8 +259,9 @@ async fn accept<G: Grpc>(listener: Listener, port: Port<G>) -> io::Result<()> {
 }
 
 impl<G: Grpc> Port<G> {
-    /// The same port for a connection that starts on the runtime of consensus, and so stays there.
-    fn on_raft_runtime(mut self) -> Self {
+    /// The same port for a connection whose calls start on the runtime of consensus, and so stay there.
+    fn on_raft_runtime(mut self, calls: Handle) -> Self {
+        self.calls = calls;
         // Without a sender, the connection waits for no other runtime.
         self.raft_runtime = watch::Sender::new(None).subscribe();
         self
@@ -268,7 +296,7 @@ impl<G: Grpc> Port<G> {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let mut builder = auto::Builder::new(TokioExecutor::new());
+        let mut builder = auto::Builder::new(Calls(self.calls.clone()));
         builder
             .http2()
             .timer(TokioTimer::new())
@@ -290,8 +318,9 @@ impl<G: Grpc> Port<G> {
             .max_buf_size(HEAD_BYTES_MAX);
         let (grpc, http) = (self.grpc.clone(), self.http.clone());
         let stream = OpeningTimeout::new(stream, first_request.clone());
-        let answering = service_fn(move |request| {
+        let answering = service_fn(move |mut request: Request<Incoming>| {
             first_request.arrived();
+            request.extensions_mut().insert(ConnectionRuntime(Handle::current()));
             answer(request, grpc.clone(), http.clone())
         });
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), answering));
@@ -326,7 +355,8 @@ pub async fn serve_connection<G: Grpc>(
 ) {
     let (_stops, stop) = watch::channel(false);
     let raft_runtime = watch::Sender::new(None).subscribe();
-    let port = Port { tls: None, grpc, http, raft_runtime, stop, limits: Limits::defaults() };
+    let (calls, limits) = (Handle::current(), Limits::defaults());
+    let port = Port { tls: None, grpc, http, raft_runtime, calls, stop, limits };
     port.serve_stream(stream, FirstRequest::default(), None).await;
 }
 
