@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest};
-use tests::{Cluster, eventually};
+use tests::{Cluster, Shape, eventually};
 use tonic::{Code, Request};
 
 use super::load::Load;
@@ -16,7 +16,16 @@ const MARGIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_killed() -> Result<()> {
-    let mut cluster = Cluster::start(shape(3)).await?;
+    kill_leaders(shape(3)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_acknowledged_is_lost_with_replication_threads() -> Result<()> {
+    kill_leaders(shape(3).arg("--replication-threads=2")).await
+}
+
+async fn kill_leaders(shape: Shape) -> Result<()> {
+    let mut cluster = Cluster::start(shape).await?;
     let load = Load::start(cluster.clients(), "load/");
     // One watcher that can use all members, and one watcher for each member.
     let roaming = Watcher::start(cluster.clients(), "load/").await?;

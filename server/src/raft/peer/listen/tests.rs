@@ -34,6 +34,26 @@ impl Service<Request<Incoming>> for Unimplemented {
     }
 }
 
+/// Refuses every call. The message says whether the call and its connection run on this runtime.
+#[derive(Clone)]
+struct RunsOn(Handle);
+
+impl Service<Request<Incoming>> for RunsOn {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = std::future::Ready<Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+        let ConnectionRuntime(connection) = request.extensions().get().unwrap();
+        let places = [Handle::current().id(), connection.id()].map(|id| id == self.0.id());
+        std::future::ready(Ok(Status::unimplemented(format!("{places:?}")).into_http()))
+    }
+}
+
 struct NoMembers;
 
 impl Cluster for NoMembers {
@@ -64,6 +84,7 @@ struct Served {
     url: String,
     grpc: DeferredService,
     http: PeerHttp,
+    raft_runtime: RaftRuntime,
     stop: watch::Sender<bool>,
     thread: JoinHandle<()>,
 }
@@ -77,17 +98,9 @@ fn served(scheme: &str, flags: &str) -> Served {
     let (grpc, http) = (DeferredService::default(), PeerHttp::default());
     let (stop, stopping) = watch::channel(false);
     let sockets = vec![(Listener::Tcp(socket), Url::parse(&url).unwrap())];
-    let thread = serve(
-        sockets,
-        tls,
-        grpc.clone(),
-        http.clone(),
-        &RaftRuntime::default(),
-        Limits::new(&config),
-        stopping,
-    )
-    .unwrap();
-    Served { url, grpc, http, stop, thread }
+    let (raft_runtime, limits) = (RaftRuntime::default(), Limits::new(&config));
+    let thread = serve(sockets, tls, grpc.clone(), http.clone(), &raft_runtime, limits, stopping).unwrap();
+    Served { url, grpc, http, raft_runtime, stop, thread }
 }
 
 fn dialer(flags: &str) -> Dialer {
@@ -103,6 +116,17 @@ async fn probe(dialer: &Dialer, url: &str) -> Status {
 /// after its own handshake that the server refuses it.
 async fn answers(dialer: &Dialer, url: &str) -> bool {
     probe(dialer, url).await.code() == Code::Unimplemented
+}
+
+/// The handlers rely on running beside consensus, wherever their connection is read.
+#[tokio::test]
+async fn calls_run_on_the_runtime_of_consensus() {
+    for (stays_on_port, expected) in [(false, "[true, true]"), (true, "[true, false]")] {
+        let port = served("http", "");
+        port.grpc.set(RunsOn(Handle::current()));
+        port.raft_runtime.set(Handle::current(), stays_on_port);
+        assert_eq!(probe(&dialer(""), &port.url).await.message(), expected);
+    }
 }
 
 #[tokio::test]
