@@ -7,7 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp,
+    TxnRequest,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tests::{Member, Options, Program, eventually, skipped};
@@ -206,6 +210,40 @@ async fn a_full_disk_ends_a_restore_and_a_first_start() -> Result<()> {
     for at in 0..160 {
         let pair = client.get(format!("k/{at}").as_str()).await?;
         ensure!(pair.is_some_and(|pair| pair.value == value(at)), "{at}");
+    }
+    Ok(())
+}
+
+/// Regression: if the index waited for a flush that then found the disk full, the first start hung without a message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_ends_a_first_start_that_waits_for_a_flush() -> Result<()> {
+    let Some(disk) = Disk::mount(100)? else {
+        skipped("a full disk under a flush", "tmpfs cannot be mounted here");
+        return Ok(());
+    };
+    let source = Member::start(program()).await?;
+    let (mut client, mut rng) = (source.connect().await?, StdRng::seed_from_u64(0));
+    // With a lease, more columns are written. So the write buffers fill sooner.
+    let lease = client.lease.lease_grant(LeaseGrantRequest { ttl: 3_600, id: 0 }).await?.into_inner().id;
+    for _ in 0..500 {
+        let success = Vec::from_iter((0..128).map(|_| {
+            let key = rng.random::<[u8; 150]>().to_vec().into();
+            RequestOp { request: Some(Request::RequestPut(PutRequest { key, lease, ..Default::default() })) }
+        }));
+        client.kv.txn(TxnRequest { success, ..Default::default() }).await?;
+    }
+    let file = source.dir().join("file");
+    let mut save = Command::new(Program::etcdctl());
+    save.args(["--endpoints", &source.client_url(), "snapshot", "save"]).arg(&file);
+    ensure!(save.output()?.status.success(), "saved");
+    let mut options = Options::new(program()).arg("--memory-budget=16MiB");
+    options.data_dir = Some(disk.path());
+    let mut member = Member::prepare(options)?;
+    ensure!(member.restore(&Program::etcdutl(), &file).output()?.status.success(), "restored");
+    for free in [1, 3, 6] {
+        disk.grow((file.metadata()?.len() >> 20) as u32 + free)?;
+        let error = format!("{:#}", member.start_again().await.expect_err("there is no space for both"));
+        ensure!(error.contains("ended with") && error.to_lowercase().contains("no space left"), "{error}");
     }
     Ok(())
 }

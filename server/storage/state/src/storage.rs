@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily,
-    ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType, FlushOptions, MemtableFactory, WriteBatch,
-    WriteBufferManager, WriteOptions,
+    ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType, ErrorKind, FlushOptions, MemtableFactory,
+    WriteBatch, WriteBufferManager, WriteOptions,
     checkpoint::Checkpoint,
     properties::{self, PropName},
 };
@@ -33,6 +33,10 @@ const METADATA_BLOCK: usize = 4 << 10;
 const BATCH_RESERVED_MAX: usize = 1 << 20;
 /// The write buffers may use this many bytes, even if there is little data.
 const WRITE_BUFFERS_MIN: usize = 8 << 20;
+/// The largest write buffer of one column.
+const WRITE_BUFFER_BYTES: usize = 32 << 20;
+/// How often a write checks whether a flush has ended.
+const STALL_POLL: Duration = Duration::from_millis(1);
 /// How often the code checks whether a replaced database is still in use.
 const RETIRE_POLL: Duration = Duration::from_millis(50);
 
@@ -205,7 +209,33 @@ impl Storage {
         let recent = self.inner.batch_len.load(Ordering::Relaxed) / 8 * 7;
         let len = batch.writes.size_in_bytes().max(recent).min(BATCH_RESERVED_MAX);
         self.inner.batch_len.store(len, Ordering::Relaxed);
+        self.wait_for_write_buffer()?;
         self.db().write_opt(batch.writes, &self.inner.write_options).map_err(|e| self.fault(e))
+    }
+
+    /// Waits while all write buffers are full. A write would wait too, but for ever if their flush then finds the disk full.
+    fn wait_for_write_buffer(&self) -> Result<(), Fault> {
+        let is_full = |buffers: &WriteBufferManager| {
+            buffers.get_usage() >= buffers.get_buffer_size().min(WRITE_BUFFER_BYTES)
+        };
+        if !self.inner.memory.as_ref().is_some_and(|memory| is_full(&memory.buffers)) {
+            return Ok(());
+        }
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        options.set_no_slowdown(true);
+        // Like any write, an empty one begins the flush that is due, and reports a failed one.
+        while let Err(error) = self.db().write_opt(WriteBatch::default(), &options) {
+            if error.kind() != ErrorKind::Incomplete {
+                return Err(self.fault(error));
+            }
+            // RocksDB also refuses it while it only slows writes down.
+            if self.number(Column::Rev, properties::IS_WRITE_STOPPED)? == 0 {
+                break;
+            }
+            std::thread::sleep(STALL_POLL);
+        }
+        Ok(())
     }
 
     /// Limits the write buffers to a quarter of `data_bytes`, but to at least [`WRITE_BUFFERS_MIN`]. So a small
@@ -321,7 +351,7 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
         // Each new key writes a row here, and only a start reads them. So the rows are sorted only for a flush.
         options.set_memtable_factory(MemtableFactory::Vector);
     }
-    options.set_write_buffer_size(32 << 20);
+    options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(3);
     options.set_level_compaction_dynamic_level_bytes(true);
     // A compaction deletes a few records in each old file of `rev`. With this option, RocksDB would then rewrite all of them.
