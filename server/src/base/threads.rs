@@ -95,7 +95,7 @@ pub fn runtime(name: &str, blocking_max: usize) -> io::Result<Runtime> {
 /// Like [`runtime`], but the threads for blocking work have a lower priority than the other threads of the member.
 ///
 /// # Errors
-/// Those of [`runtime`].
+/// When the system provides no file descriptors.
 pub fn runtime_with_background_work(name: &str, blocking_max: usize) -> io::Result<Runtime> {
     build(Builder::new_current_thread().on_thread_start(lower_priority), name, blocking_max)
 }
@@ -103,9 +103,9 @@ pub fn runtime_with_background_work(name: &str, blocking_max: usize) -> io::Resu
 /// Creates a runtime with a thread of its own, for long work that no client waits for. All its threads have a low priority.
 ///
 /// # Errors
-/// Those of [`runtime`].
+/// When the system provides no file descriptors.
 pub fn runtime_for_upkeep(name: &str) -> io::Result<Runtime> {
-    // Its threads start each other, so their own priority is no basis.
+    // A new thread inherits a priority that may be lowered already. So all threads start from the caller's priority.
     let usual = scheduling().ok();
     let lower = move || lower_from(usual, UPKEEP_NICE);
     build(Builder::new_multi_thread().worker_threads(1).on_thread_start(lower), name, BLOCKING_MAX)

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// kube-apiserver's pause between two requests. It counts from an earlier moment than the member.
+/// A little less than kube-apiserver's pause between two requests, because its timer starts before the request arrives.
 const PAUSE: Duration = Duration::from_millis(90);
-/// How long a report waits for an expected request. On a longer link it is sent anyway.
+/// How long a report waits for an expected request. With a longer round trip, the report is only this much later.
 pub(super) const PATIENCE: Duration = Duration::from_millis(10);
 
 /// The progress requests of one stream.

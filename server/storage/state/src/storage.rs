@@ -35,7 +35,7 @@ const BATCH_RESERVED_MAX: usize = 1 << 20;
 const WRITE_BUFFERS_MIN: usize = 8 << 20;
 /// The largest write buffer of one column.
 const WRITE_BUFFER_BYTES: usize = 32 << 20;
-/// How often a write checks whether a flush has ended.
+/// How often a write checks whether a flush has ended. The wait itself has no limit.
 const STALL_POLL: Duration = Duration::from_millis(1);
 /// How often the code checks whether a replaced database is still in use.
 const RETIRE_POLL: Duration = Duration::from_millis(50);
@@ -215,10 +215,10 @@ impl Storage {
 
     /// Waits while all write buffers are full. A write would wait too, but for ever if their flush then finds the disk full.
     fn wait_for_write_buffer(&self) -> Result<(), Fault> {
-        let is_full = |buffers: &WriteBufferManager| {
+        let may_be_full = |buffers: &WriteBufferManager| {
             buffers.get_usage() >= buffers.get_buffer_size().min(WRITE_BUFFER_BYTES)
         };
-        if !self.inner.memory.as_ref().is_some_and(|memory| is_full(&memory.buffers)) {
+        if !self.inner.memory.as_ref().is_some_and(|memory| may_be_full(&memory.buffers)) {
             return Ok(());
         }
         let mut options = WriteOptions::default();

@@ -16,11 +16,11 @@ use crate::net::tls::tests::Pki;
 use crate::raft::peer::dial::Dialer;
 use crate::raft::peer::http::Cluster;
 
-/// Refuses every call as unimplemented, with the path as the message.
+/// Refuses every call as unimplemented. The function gives the message.
 #[derive(Clone)]
-struct Unimplemented;
+struct Refusing<F>(F);
 
-impl Service<Request<Incoming>> for Unimplemented {
+impl<F: Fn(&Request<Incoming>) -> String> Service<Request<Incoming>> for Refusing<F> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = std::future::Ready<Result<Response<Body>, Infallible>>;
@@ -30,28 +30,12 @@ impl Service<Request<Incoming>> for Unimplemented {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        std::future::ready(Ok(Status::unimplemented(request.uri().path().to_owned()).into_http()))
+        std::future::ready(Ok(Status::unimplemented(self.0(&request)).into_http()))
     }
 }
 
-/// Refuses every call. The message says whether the call and its connection run on this runtime.
-#[derive(Clone)]
-struct RunsOn(Handle);
-
-impl Service<Request<Incoming>> for RunsOn {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = std::future::Ready<Result<Response<Body>, Infallible>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        let ConnectionRuntime(connection) = request.extensions().get().unwrap();
-        let places = [Handle::current().id(), connection.id()].map(|id| id == self.0.id());
-        std::future::ready(Ok(Status::unimplemented(format!("{places:?}")).into_http()))
-    }
+fn path_of(request: &Request<Incoming>) -> String {
+    request.uri().path().to_owned()
 }
 
 struct NoMembers;
@@ -123,7 +107,12 @@ async fn answers(dialer: &Dialer, url: &str) -> bool {
 async fn calls_run_on_the_runtime_of_consensus() {
     for (stays_on_port, expected) in [(false, "[true, true]"), (true, "[true, false]")] {
         let port = served("http", "");
-        port.grpc.set(RunsOn(Handle::current()));
+        let consensus = Handle::current().id();
+        // The message says whether the call and its connection run on the runtime of consensus.
+        port.grpc.set(Refusing(move |request: &Request<Incoming>| {
+            let ConnectionRuntime(connection) = request.extensions().get().unwrap();
+            format!("{:?}", [Handle::current().id(), connection.id()].map(|id| id == consensus))
+        }));
         port.raft_runtime.set(Handle::current(), stays_on_port);
         assert_eq!(probe(&dialer(""), &port.url).await.message(), expected);
     }
@@ -137,7 +126,7 @@ async fn grpc_and_http_share_the_port_and_refuse_calls_during_the_start() {
     assert_eq!((early.code(), early.message()), (Code::Unavailable, "the member is starting"));
     assert_eq!(dialer.get(&port.url, "/members").await.unwrap().status, 503);
 
-    port.grpc.set(Unimplemented);
+    port.grpc.set(Refusing(path_of));
     port.http.set(NoMembers);
     let late = probe(&dialer, &port.url).await;
     assert_eq!((late.code(), late.message()), (Code::Unimplemented, "/peer.Peer/Probe"));
@@ -163,7 +152,7 @@ async fn a_channel_connects_again() {
     let socket = TcpListener::bind(address).unwrap();
     socket.set_nonblocking(true).unwrap();
     let grpc = DeferredService::default();
-    grpc.set(Unimplemented);
+    grpc.set(Refusing(path_of));
     let (_stop, stopping) = watch::channel(false);
     let sockets = vec![(Listener::Tcp(socket), Url::parse(&url).unwrap())];
     let _thread = serve(
@@ -198,7 +187,7 @@ async fn members_verify_each_others_certificates() {
         format!("{} --peer-trusted-ca-file={}", flags(from, name), ca.path("ca.pem"))
     };
     let port = served("https", &trusting(&pki, "a", &pki));
-    port.grpc.set(Unimplemented);
+    port.grpc.set(Refusing(path_of));
     port.http.set(NoMembers);
     let good = dialer(&trusting(&pki, "a", &pki));
     assert_eq!(probe(&good, &port.url).await.code(), Code::Unimplemented);
@@ -238,11 +227,11 @@ async fn names_of_peers_can_be_limited() {
         ("--peer-cert-allowed-cn=somebody", false),
     ] {
         let port = served("https", &flags(allowed));
-        port.grpc.set(Unimplemented);
+        port.grpc.set(Refusing(path_of));
         assert_eq!(answers(&dialer(&flags("")), &port.url).await, lets_in, "{allowed}");
         // The rule holds in both directions.
         let open = served("https", &flags(""));
-        open.grpc.set(Unimplemented);
+        open.grpc.set(Refusing(path_of));
         assert_eq!(answers(&dialer(&flags(allowed)), &open.url).await, lets_in, "{allowed}");
     }
 }
@@ -273,7 +262,7 @@ async fn new_connections_use_a_replaced_certificate() {
 async fn generated_certificates_are_not_verified() {
     let (a, b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let port = served("https", &format!("--peer-auto-tls --data-dir={}", a.path().display()));
-    port.grpc.set(Unimplemented);
+    port.grpc.set(Refusing(path_of));
     let dialer = dialer(&format!("--peer-auto-tls --data-dir={}", b.path().display()));
     assert_eq!(probe(&dialer, &port.url).await.code(), Code::Unimplemented);
     assert!(a.path().join("fixtures/peer/cert.pem").exists());
@@ -285,7 +274,7 @@ async fn a_peer_url_can_be_a_unix_socket() {
     let url = Url::parse(&format!("unix://{}", dir.path().join("peer").display())).unwrap();
     let listener = crate::net::listen::bind(&url, &config("").flags).unwrap();
     let grpc = DeferredService::default();
-    grpc.set(Unimplemented);
+    grpc.set(Refusing(path_of));
     let (_stop, stopping) = watch::channel(false);
     let _thread = serve(
         vec![(listener, url.clone())],
