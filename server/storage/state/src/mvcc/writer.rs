@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
-use self::staged::{Staged, StagedEntry};
+use self::staged::Staged;
 use super::cache::RowCache;
 use super::choice::{Choice, choose};
 use super::compaction::Compactor;
@@ -32,6 +32,9 @@ use super::view::{Shared, Snapshot, Views, check_revision};
 use crate::storage::{Batch, Column, Storage};
 use crate::{Block, EntryHash, Event, Fault, KeyRange, LogId, Options, Refusal, Revision};
 
+/// A group of commands reserves memory for as many keys as the last one had, but for no more than this.
+const RESERVED_MAX: usize = 1024;
+
 /// Write access to the key space.
 pub struct Mvcc {
     /// Must be dropped before `compactor`: it holds the lock for which the compaction worker may wait.
@@ -44,6 +47,8 @@ pub struct Mvcc {
     entry_hash: EntryHash,
     /// The changes of the current command.
     events: Vec<Event>,
+    /// The number of keys in the last commit, up to [`RESERVED_MAX`].
+    group_len: usize,
     pub(super) usages: Usages,
 }
 
@@ -88,7 +93,7 @@ impl Mvcc {
         });
         let compactor = Compactor::start(shared.clone(), options);
         let views = Views { shared: shared.clone() };
-        let (events, usages) = Default::default();
+        let (events, group_len, usages) = Default::default();
         let mvcc = Self {
             staged: None,
             compactor,
@@ -98,6 +103,7 @@ impl Mvcc {
             applied,
             entry_hash,
             events,
+            group_len,
             usages,
         };
         Ok((mvcc, views))
@@ -148,7 +154,7 @@ impl Mvcc {
     pub fn lookup(&mut self, key: &[u8]) -> Result<Option<Record>, Fault> {
         self.stage();
         let staged = self.staged.as_ref().expect("just staged");
-        if let Some(staged) = staged.entries.get(key) {
+        if let Some(staged) = staged.entry(key) {
             return Ok(staged.record());
         }
         let slot = staged.core.table.slot_of(key);
@@ -197,8 +203,7 @@ impl Mvcc {
 
     /// Writes a record. Returns the previous record of the key.
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<Option<Record>, Fault> {
-        let before = self.take_entry(&key)?;
-        let previous = before.record();
+        let (position, previous) = self.stage_key(&key)?;
         let modified = self.next_revision();
         let (created, version) = match previous {
             Some(record) => (record.created, record.version + 1),
@@ -216,22 +221,20 @@ impl Mvcc {
             lease,
         };
         let row: Bytes = kv.encode_to_vec().into();
-        self.write(key, before, entry, row.clone(), row);
+        self.write(key, position, entry, row.clone(), row);
         Ok(previous)
     }
 
     /// Deletes a key. `None`: the key did not exist, and nothing was changed.
     pub fn delete(&mut self, key: Bytes) -> Result<Option<Record>, Fault> {
-        // The lookup comes first, because an entry taken by `take_entry` must be written again.
-        let Some(previous) = self.lookup(&key)? else { return Ok(None) };
-        let before = self.take_entry(&key)?;
+        let (position, Some(previous)) = self.stage_key(&key)? else { return Ok(None) };
         let modified = self.next_revision();
         self.usages.change(&key, Some(previous.value_len), None);
         let entry = Entry { modified, tombstone: true, ..Entry::default() };
         let mut kv = KeyValue { key: key.clone(), ..KeyValue::default() };
         let row = kv.encode_to_vec().into();
         kv.mod_revision = modified.main;
-        self.write(key, before, entry, row, kv.encode_to_vec().into());
+        self.write(key, position, entry, row, kv.encode_to_vec().into());
         Ok(Some(previous))
     }
 
@@ -300,10 +303,16 @@ impl Mvcc {
     fn write_staged(&mut self, applied: LogId, entry_hash: EntryHash) -> Result<(), Fault> {
         (self.applied, self.entry_hash) = (applied, entry_hash);
         self.stage();
-        let Staged { mut core, mut batch, entries, rows, .. } = self.staged.take().expect("just staged");
+        let Staged { mut core, mut batch, positions, mut entries, rows, .. } =
+            self.staged.take().expect("just staged");
         let mut encoded = Vec::with_capacity(entries.len() * 24);
         let mut written = Vec::with_capacity(entries.len());
-        for (key, staged) in entries {
+        self.group_len = entries.len().min(RESERVED_MAX);
+        for (key, position) in positions {
+            let staged = &mut entries[position];
+            if staged.newest.is_none() {
+                continue;
+            }
             let (place, new, was_live) = (staged.place, staged.committed.is_none(), staged.was_live());
             let entry = staged.merge(&mut batch, &key)?;
             let from = encoded.len();
@@ -336,39 +345,37 @@ impl Mvcc {
     }
 
     fn stage(&mut self) -> &mut Staged {
-        let shared = &self.shared;
+        let (shared, group_len) = (&self.shared, self.group_len);
         self.staged.get_or_insert_with(|| {
             let mut core = shared.core.lock_arc();
             let batch = core.take_batch(&shared.storage);
-            Staged { core, batch, entries: BTreeMap::new(), rows: Vec::new(), leases: BTreeSet::new() }
+            let (entries, rows) = (Vec::with_capacity(group_len), Vec::with_capacity(group_len));
+            Staged { core, batch, positions: BTreeMap::new(), entries, rows, leases: BTreeSet::new() }
         })
     }
 
-    /// Takes the data about a key from the staged entries, or from the index. [`Mvcc::write`] must put it back.
-    fn take_entry(&mut self, key: &Bytes) -> Result<StagedEntry, Fault> {
+    /// Stages a key that may be changed. Returns its position among the staged entries, and its live record.
+    fn stage_key(&mut self, key: &Bytes) -> Result<(usize, Option<Record>), Fault> {
         self.stage();
         let staged = self.staged.as_mut().expect("just staged");
-        if let Some(entry) = staged.entries.remove(key) {
-            return Ok(entry);
-        }
-        let place = staged.core.table.locate(key);
-        let committed = self.shared.index.entry(staged.core.table.page(place).slot, key)?;
-        Ok(StagedEntry { place, committed, newest: None, superseded: Vec::new() })
+        let position = staged.position(&self.shared, key)?;
+        Ok((position, staged.entries[position].record()))
     }
 
-    /// Writes a record of a key, whose data [`Mvcc::take_entry`] returned.
-    fn write(&mut self, key: Bytes, known: StagedEntry, newest: Entry, row: Bytes, event: Bytes) {
+    /// Writes a record of the key that [`Mvcc::stage_key`] has staged at this position.
+    fn write(&mut self, key: Bytes, position: usize, newest: Entry, row: Bytes, event: Bytes) {
+        let staged = self.stage();
+        let known = &staged.entries[position];
         let (revision, delete) = (newest.modified, newest.tombstone);
         let previous = known.record().map(|record| record.modified);
         let before = known.newest.as_ref().or(known.committed.as_ref());
         let previous_len = before.map_or(0, |entry| entry.mark(key.len()).row_len);
-        let staged = self.stage();
         let lease_before = known.record().map_or(0, |record| record.lease);
         if lease_before != newest.lease {
             staged.leases.extend([lease_before, newest.lease]);
         }
         staged.batch.put(Column::Rev, revision.to_key(delete).as_ref(), &row);
-        staged.add(key.clone(), known, newest, row.len());
+        staged.add(&key, position, newest, row.len());
         if !delete {
             staged.rows.push((revision, row));
         }

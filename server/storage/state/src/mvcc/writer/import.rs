@@ -95,11 +95,12 @@ impl Mvcc {
                 self.write_imported()?;
             }
             let key = keys.slice(key);
-            let known = self.take_entry(&key)?;
+            let (position, previous) = self.stage_key(&key)?;
+            let indexed = self.stage().entries[position].committed.as_ref();
             // The interruption can lie within a run.
-            if known.committed.as_ref().is_none_or(|indexed| indexed.modified < entry.modified) {
-                attach(self.batch(), &key, known.record().map_or(0, |record| record.lease), entry.lease);
-                self.stage().add(key, known, entry, row_len);
+            if indexed.is_none_or(|indexed| indexed.modified < entry.modified) {
+                attach(self.batch(), &key, previous.map_or(0, |record| record.lease), entry.lease);
+                self.stage().add(&key, position, entry, row_len);
             }
         }
         // Only now does the index have all records below this main revision.

@@ -1,6 +1,6 @@
 //! The uncommitted changes of a group of commands, and the reads that see them on top of the last commit.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use bytes::Bytes;
 use parking_lot::{ArcMutexGuard, RawMutex};
@@ -20,20 +20,22 @@ use crate::{Fault, KeyRange, Revision};
 pub(super) struct Staged {
     pub core: ArcMutexGuard<RawMutex, Core>,
     pub batch: Batch,
-    pub entries: BTreeMap<Bytes, StagedEntry>,
+    /// The position of each key in `entries`. A tree of the entries themselves would move them at each insert.
+    pub positions: BTreeMap<Bytes, usize>,
+    pub entries: Vec<StagedEntry>,
     /// The records that the group has written, without deletes, in the order of their revisions.
     pub rows: Vec<(Revision, Bytes)>,
     /// The leases to which the group has attached keys, or from which it has detached keys.
     pub leases: BTreeSet<i64>,
 }
 
-/// A key that the current group of commands changes.
+/// A key that the current group of commands changes, or has tried to change.
 pub(super) struct StagedEntry {
     /// The page of the key. It does not change before the commit, because the group holds the lock.
     pub place: Place,
     /// The key's entry in the index. `None`: the key is not there.
     pub committed: Option<Entry>,
-    /// The newest record that the group wrote, without older ones.
+    /// The newest record that the group wrote, without older ones. `None`: the key is unchanged.
     pub newest: Option<Entry>,
     /// The other records that the group wrote, oldest first.
     pub superseded: Vec<Mark>,
@@ -60,16 +62,16 @@ impl StagedEntry {
     }
 
     /// The new index entry with all older records. Records that do not fit into it are written to the history column.
-    pub(super) fn merge(self, batch: &mut Batch, key: &[u8]) -> Result<Entry, Fault> {
+    pub(super) fn merge(&mut self, batch: &mut Batch, key: &[u8]) -> Result<Entry, Fault> {
         let Self { place: _, committed, newest, superseded } = self;
-        let mut entry = newest.expect("only keys that were changed are staged");
-        match committed {
+        let mut entry = newest.take().expect("only changed keys are merged");
+        match committed.take() {
             Some(mut committed) if superseded.is_empty() => {
                 committed.push(key.len(), entry);
                 entry = committed;
             }
             committed => {
-                let mut older: Vec<_> = superseded.into_iter().rev().collect();
+                let mut older: Vec<_> = superseded.drain(..).rev().collect();
                 if let Some(committed) = committed {
                     older.push(committed.mark(key.len()));
                     for mark in committed.older() {
@@ -86,15 +88,32 @@ impl StagedEntry {
 }
 
 impl Staged {
+    /// The entry of a key that is staged.
+    pub(super) fn entry(&self, key: &[u8]) -> Option<&StagedEntry> {
+        self.positions.get(key).map(|at| &self.entries[*at])
+    }
+
+    /// The position of a key's entry, which comes from the index if the key has none.
+    pub(super) fn position(&mut self, shared: &Shared, key: &Bytes) -> Result<usize, Fault> {
+        let position = match self.positions.entry(key.clone()) {
+            btree_map::Entry::Occupied(position) => return Ok(*position.get()),
+            btree_map::Entry::Vacant(position) => position,
+        };
+        let place = self.core.table.locate(key);
+        let committed = shared.index.entry(self.core.table.page(place).slot, key)?;
+        self.entries.push(StagedEntry { place, committed, newest: None, superseded: Vec::new() });
+        Ok(*position.insert(self.entries.len() - 1))
+    }
+
     /// Stages the index entry for the newest record of a key. The caller writes its row.
-    pub(super) fn add(&mut self, key: Bytes, mut known: StagedEntry, newest: Entry, row_len: usize) {
+    pub(super) fn add(&mut self, key: &[u8], position: usize, newest: Entry, row_len: usize) {
+        let known = &mut self.entries[position];
         self.core.in_use += (KEY_LEN + usize::from(newest.tombstone) + row_len) as i64;
         match known.newest.replace(newest) {
             Some(before) => known.superseded.push(before.mark(key.len())),
-            None if known.committed.is_none() => self.core.in_use += key_cost(&key),
+            None if known.committed.is_none() => self.core.in_use += key_cost(key),
             None => {}
         }
-        self.entries.insert(key, known);
     }
 
     /// A record that the group has written. `None`: another record, or a delete.
@@ -105,7 +124,9 @@ impl Staged {
 
     /// The keys of a range that the group has changed.
     fn changed(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, &StagedEntry)> {
-        self.entries.range(range.start().clone()..).take_while(|(key, _)| range.contains(key))
+        let changed =
+            self.positions.range(range.start().clone()..).take_while(|(key, _)| range.contains(key));
+        changed.map(|(key, at)| (key, &self.entries[*at]))
     }
 
     /// The record of a changed key that is live at a revision.
