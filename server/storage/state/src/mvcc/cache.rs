@@ -120,6 +120,11 @@ impl RowCache {
         }
     }
 
+    /// The bytes that read rows may use, but do not use now.
+    pub(super) fn unused_bytes(&self) -> usize {
+        self.read.capacity().saturating_sub(self.read.weight()) as usize
+    }
+
     /// Notes a long list. Returns true if its rows should be added: they fit, and the list is repeated.
     pub(super) fn admits_list(&self, start: &[u8], rows: usize, row_len: usize) -> bool {
         if rows as u64 * (row_len as u64 + OVERHEAD) > self.read.capacity() {

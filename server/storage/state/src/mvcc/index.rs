@@ -17,6 +17,9 @@ use super::table::{PageRef, Place, Table};
 use crate::Fault;
 use crate::storage::{Batch, Column, Read, Storage};
 
+/// A page stays in a full memory once long lists have loaded it this often.
+const PASSES_MAX: usize = 8;
+
 /// The keys from `first` up to, but not including, `end`.
 pub(super) struct Slot {
     /// The lower bound of the page.
@@ -177,6 +180,21 @@ impl Index {
     /// table.
     pub(super) fn page(&self, slot: &Arc<Slot>) -> Result<Arc<Page>, Fault> {
         self.page_by(slot, || slot.load(&self.storage))
+    }
+
+    /// Like [`Index::page`], for a long list. If the memory is full, it keeps few pages. Otherwise a list that does not fit would
+    /// evict all others, and each of its own before it reads that page again.
+    pub(super) fn page_in_passing(&self, slot: &Arc<Slot>) -> Result<Arc<Page>, Fault> {
+        let is_missed = {
+            let mut content = slot.content.lock();
+            content.misses += usize::from(content.page.is_none());
+            content.page.is_none() && !content.misses.is_multiple_of(PASSES_MAX)
+        };
+        if is_missed && !self.budget.has_space() {
+            slot.load(&self.storage).map(Arc::new)
+        } else {
+            self.page(slot)
+        }
     }
 
     fn page_by(&self, slot: &Arc<Slot>, load: impl Fn() -> Result<Page, Fault>) -> Result<Arc<Page>, Fault> {
@@ -381,10 +399,12 @@ fn put_counts(batch: &mut Batch, table: &Table, (place, keys, live): (Place, i64
 }
 
 fn write_counts(batch: &mut Batch, first: &[u8], live: i64, keys: i64) {
-    let mut counts = Vec::with_capacity(8);
-    encode_varint(live as u64, &mut counts);
-    encode_varint(keys as u64, &mut counts);
-    batch.put(Column::Pages, first, &counts);
+    let mut counts = [0; 20];
+    let mut rest = &mut counts[..];
+    encode_varint(live as u64, &mut rest);
+    encode_varint(keys as u64, &mut rest);
+    let unused = rest.len();
+    batch.put(Column::Pages, first, &counts[..counts.len() - unused]);
 }
 
 #[cfg(test)]
@@ -438,6 +458,25 @@ mod tests {
         for miss in 1..=KEYS_MAX {
             index.entry(cold, b"k").expect("read");
             assert_eq!(cold.content.lock().page.is_some(), miss == KEYS_MAX);
+        }
+    }
+
+    /// Regression: a list whose index did not fit evicted all pages, and loaded each of its own for each of its walks.
+    #[test]
+    fn a_long_list_leaves_the_pages_of_a_full_index() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let options = Options::new(dir.path().join("db"));
+        let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
+        let (index, _) = Index::open(&storage, 20 * Page::default().bytes(), 1).expect("open");
+        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None));
+        for pass in 1..=PASSES_MAX {
+            slots.iter().for_each(|slot| drop(index.page_in_passing(slot).expect("read")));
+            let loaded = slots.each_ref().map(|slot| slot.content.lock().page.is_some());
+            assert_eq!(
+                (loaded[..16] == [true; 16], loaded[29]),
+                (pass < PASSES_MAX, pass == PASSES_MAX),
+                "{pass}"
+            );
         }
     }
 

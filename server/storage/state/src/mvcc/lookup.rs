@@ -29,6 +29,8 @@ const PASSED_CREDIT: usize = 8;
 const SCANNED_AT_ONCE: usize = 1024;
 /// The number of rows in one call of RocksDB. It divides longer lists into parts of this size anyway.
 const LOOKUPS_AT_ONCE: usize = 32;
+/// A walk over more pages is a long list: see [`Index::page_in_passing`](super::index::Index::page_in_passing).
+const SHORT_WALK_PAGES: usize = 16;
 
 /// Gets the encoded rows of a read, each with its position in the request.
 pub(super) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
@@ -61,6 +63,10 @@ impl Lookup<'_> {
     /// The page of a slot. It may be newer than the table, but never older.
     pub(super) fn page(self, slot: &Arc<Slot>) -> Result<Arc<Page>, Fault> {
         self.epoch.read(|| self.shared.index.page(slot), |before| slot.load(before).map(Arc::new))
+    }
+
+    fn page_in_passing(self, slot: &Arc<Slot>) -> Result<Arc<Page>, Fault> {
+        self.epoch.read(|| self.shared.index.page_in_passing(slot), |before| slot.load(before).map(Arc::new))
     }
 
     /// The record of an entry that is live at a revision.
@@ -194,7 +200,7 @@ impl Lookup<'_> {
             }
             return Ok(());
         }
-        let mut place = Some(self.table.locate(range.start()));
+        let (mut place, mut pages) = (Some(self.table.locate(range.start())), 0);
         while let Some(at) = place {
             preemption::point();
             let page = self.table.page(at);
@@ -208,7 +214,8 @@ impl Lookup<'_> {
                 place = self.table.next(at);
                 continue;
             }
-            let page = self.page(slot)?;
+            pages += 1;
+            let page = if pages > SHORT_WALK_PAGES { self.page_in_passing(slot) } else { self.page(slot) }?;
             for at in positions(&page, range) {
                 let entry = Entry::decode(page.entry(at))?;
                 if let Some(mark) = self.at_revision(&entry, revision, || page.key(at))?
@@ -277,11 +284,13 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
     let end = Revision { sub: last.sub + 1, ..*last }.to_key(false);
     let mut cursor = from.cursor_once(Column::Rev, first.as_ref(), end.as_ref());
     let mut found = cursor.at_or_after(first.as_ref())?;
+    let mut wanted = first;
     while let Some((key, row)) = found {
-        let (revision, at) = missing[read];
-        if key == revision.to_key(false).as_ref() {
-            visit(at, row);
+        if key == wanted.as_ref() {
+            visit(missing[read].1, row);
             read += 1;
+            let Some((next, _)) = missing.get(read) else { break };
+            wanted = next.to_key(false);
         } else {
             passed += 1;
             passed_bytes += row.len();
@@ -289,7 +298,7 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
         // A row that does not exist is not reported here: the lookups that follow do that.
         let far = passed > PASSED_MAX * (read + PASSED_CREDIT)
             || passed_bytes > PASSED_BYTES_MAX * (read + PASSED_CREDIT);
-        if read == missing.len() || far {
+        if far {
             break;
         }
         found = cursor.next()?;

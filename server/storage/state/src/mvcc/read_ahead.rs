@@ -3,6 +3,8 @@
 //! Rows lie in the order of their revisions, and a list wants them in the order of their keys. Piece by piece, it would read
 //! and decompress a block for each row. The rows of a large window share their blocks.
 //!
+//! Each window costs a pass over the records. So it also uses the memory that the row cache does not use at the moment.
+//!
 //! One list at a time has a window. The others read piece by piece, so none waits.
 //!
 //! A repeated list that fits into the row cache goes there, and then needs no window.
@@ -10,11 +12,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::lookup::{Lookup, Visit};
 use super::query::Query;
-use super::rows::{Hit, revisions};
+use super::rows::{Hit, put_field_head, revisions};
+use super::view::decode_row;
 use crate::wanted::is_wanted;
 use crate::{Fault, Revision};
 
@@ -26,6 +29,8 @@ const NEAR: u64 = 32;
 const SMALL_ROW: usize = 3 << 10;
 /// One in this many rows shows whether the cache has most of a piece.
 const SAMPLED: usize = 16;
+/// The tag and the length before a row.
+const FIELD_HEAD_MAX: usize = 6;
 
 /// The memory for the one window of a state.
 pub(super) struct Room {
@@ -99,14 +104,48 @@ impl ReadAhead {
             }
             return lookup.visit_once(&revisions(hits), visit);
         };
-        for (at, hit) in hits.iter().enumerate() {
-            let row = window.take();
+        for at in 0..hits.len() {
+            let (revision, row) = window.take();
             visit(at, row);
             if caches {
-                cache.insert(hit.revision, Bytes::copy_from_slice(row));
+                cache.insert(revision, Bytes::copy_from_slice(row));
             }
         }
         Ok(())
+    }
+
+    /// Appends the next rows of the window as fields, if the list continues at the key `start`. That needs no index.
+    /// Returns their number, at most `rows_max`, and the last key. `None`: the window has no such row.
+    pub(super) fn put(
+        &mut self,
+        lookup: Lookup<'_>,
+        start: &Bytes,
+        output: &mut BytesMut,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<Option<(usize, Bytes)>, Fault> {
+        let Some(window) = self.window.as_mut().filter(|_| self.query.range.start() == start) else {
+            return Ok(None);
+        };
+        let starts = &window.starts[window.taken..];
+        let ends = starts.partition_point(|end| end - starts[0] < bytes_max).max(1);
+        let rows = ends.min(rows_max).min(starts.len() - 1);
+        if rows == 0 {
+            return Ok(None);
+        }
+        output.reserve(starts[rows] - starts[0] + rows * FIELD_HEAD_MAX);
+        for _ in 0..rows {
+            let (revision, row) = window.take();
+            put_field_head(output, row.len());
+            output.extend_from_slice(row);
+            if self.caches == Some(true) {
+                lookup.shared.rows.insert(revision, Bytes::copy_from_slice(row));
+            }
+        }
+        let last = decode_row(Bytes::copy_from_slice(window.row(window.taken - 1)))?.key;
+        self.left = self.left.saturating_sub(rows);
+        self.query.range.begin_after(&last);
+        Ok(Some((rows, last)))
     }
 
     /// Reads a window that begins with these rows, if that saves work.
@@ -120,7 +159,8 @@ impl ReadAhead {
         let Some(mut window) = self.window.take().or_else(|| Window::new(&lookup.shared.room)) else {
             return Ok(());
         };
-        window.select(lookup, &self.query, self.left)?;
+        let borrowed = if self.caches == Some(true) { 0 } else { lookup.shared.rows.unused_bytes() };
+        window.select(lookup, &self.query, self.left, window.room.bytes + borrowed)?;
         if window.revisions.len() > hits.len() && window.is_dense() && is_wanted() && window.read(lookup)? {
             self.window = Some(window);
         } else {
@@ -139,8 +179,14 @@ impl Window {
         })
     }
 
-    /// Selects the first rows of a query: as many as fit, up to `rows_max`.
-    fn select(&mut self, lookup: Lookup<'_>, query: &Query, rows_max: usize) -> Result<(), Fault> {
+    /// Selects the first rows of a query: as many as fit into `bytes_max`, up to `rows_max`.
+    fn select(
+        &mut self,
+        lookup: Lookup<'_>,
+        query: &Query,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<(), Fault> {
         self.revisions.clear();
         self.starts.clear();
         self.starts.push(0);
@@ -153,7 +199,7 @@ impl Window {
                 self.starts.push(end);
             }
             let rows = self.revisions.len();
-            Ok(end + rows * ROW_OVERHEAD < self.room.bytes && rows < rows_max && is_wanted())
+            Ok(end + rows * ROW_OVERHEAD < bytes_max && rows < rows_max && is_wanted())
         })
     }
 
@@ -167,7 +213,7 @@ impl Window {
     /// Reads the selected rows. False: one does not have the length that the index names. A read without a window reports that.
     fn read(&mut self, lookup: Lookup<'_>) -> Result<bool, Fault> {
         let len = self.starts[self.revisions.len()];
-        if self.bytes.len() < len {
+        if !(len..=2 * len).contains(&self.bytes.len()) {
             self.bytes = Vec::new();
             // The next window may be a little longer.
             self.bytes = vec![0; len + len / 64];
@@ -186,10 +232,14 @@ impl Window {
         self.revisions[self.taken..].iter().take(hits.len()).eq(hits.iter().map(|hit| &hit.revision))
     }
 
-    /// The next row.
-    fn take(&mut self) -> &[u8] {
+    /// The next row, with its revision.
+    fn take(&mut self) -> (Revision, &[u8]) {
         self.taken += 1;
-        &self.bytes[self.starts[self.taken - 1]..self.starts[self.taken]]
+        (self.revisions[self.taken - 1], self.row(self.taken - 1))
+    }
+
+    fn row(&self, at: usize) -> &[u8] {
+        &self.bytes[self.starts[at]..self.starts[at + 1]]
     }
 }
 
@@ -254,9 +304,22 @@ mod tests {
     }
 
     #[test]
+    fn a_window_borrows_only_the_unused_memory_of_the_row_cache() {
+        let rows_in_window = |view: &View| {
+            let mut rows = view.range(&Query::all(KeyRange::From("0".into()))).unwrap().unwrap();
+            rows.put_chunk(&mut BytesMut::new(), 5_000).expect("read");
+            rows.read_ahead.and_then(|ahead| ahead.window).expect("a window").revisions.len()
+        };
+        let (_dir, view) = shuffled(1 << 20);
+        let with_empty_cache = rows_in_window(&view);
+        (1..KEYS).for_each(|sub| view.lookup().shared.rows.insert(Revision { main: 0, sub }, Bytes::new()));
+        assert!(with_empty_cache > 2 * rows_in_window(&view));
+    }
+
+    #[test]
     fn a_list_has_the_same_rows_with_and_without_a_window() {
         // A list needs several windows.
-        let ((_dir, view), all) = (shuffled(2 << 20), Query::all(KeyRange::From("0".into())));
+        let ((_dir, view), all) = (shuffled(1 << 20), Query::all(KeyRange::From("0".into())));
         for query in [
             Query { revision: KEYS, ..all.clone() },
             Query { min_mod: 4_000, limit: 5_000, ..all.clone() },

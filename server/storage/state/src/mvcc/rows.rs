@@ -179,6 +179,14 @@ impl Rows {
     /// # Errors
     /// If RocksDB cannot read, or if a row does not have the length that the index names.
     pub fn put_chunk(&mut self, output: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
+        if let (Source::Walk { query, left, .. }, Some(ahead)) = (&mut self.source, &mut self.read_ahead)
+            && let Some((rows, last)) =
+                ahead.put(self.view.lookup(), query.range.start(), output, *left, bytes_max)?
+        {
+            query.range.begin_after(&last);
+            *left -= rows;
+            return Ok(Some(last));
+        }
         let hits = self.next_hits(bytes_max)?;
         let Some(last) = hits.last() else { return Ok(None) };
         let last = last.key.clone();
@@ -269,7 +277,7 @@ pub(super) fn revisions(hits: &[Hit]) -> Vec<Revision> {
 }
 
 /// Appends the tag and the length of a field `kvs`.
-fn put_field_head(output: &mut BytesMut, len: usize) {
+pub(super) fn put_field_head(output: &mut BytesMut, len: usize) {
     encode_key(KVS, WireType::LengthDelimited, output);
     encode_varint(len as u64, output);
 }
