@@ -93,6 +93,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         snapshot_catchup_entries = config.flags.snapshot_catchup_entries,
         leadership = %config.flags.leadership,
         group_commit_interval = %config.flags.group_commit_interval,
+        compress_state = config.flags.compress_state,
         compress_writes = config.flags.compress_writes,
         replication_threads = config.flags.replication_threads,
         v2_deprecation = "write-only",

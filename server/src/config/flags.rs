@@ -380,6 +380,9 @@ flags! {
         /// Compress writes of 2 to 256 KiB in the Raft log and between members, once all members can read them. Releases
         /// without this flag cannot read such a log, or its archive.
         compress_writes: bool = "false",
+        /// Store keys and values with Zstandard instead of LZ4. That needs less disk space and more CPU time. Releases without
+        /// this flag can then never again open the data directory, or get the state from this member.
+        compress_state: bool = "false",
         /// Threads that send to other members, at most 16; one more receives (0: the thread for Raft does both). For thousands
         /// of writes per second, use one for each other member.
         replication_threads: u64 = "0",

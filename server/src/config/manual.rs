@@ -4,7 +4,7 @@ use super::flags::{ALIASES, Alias, FLAGS, Flag, IGNORED, find};
 use super::gates::Gate;
 
 /// The flags that etcd lacks. An integration test compares their section of the page with etcd's help.
-const OWN: [&str; 22] = [
+const OWN: [&str; 23] = [
     "adopt",
     "adopt-reversibly",
     "archive",
@@ -14,6 +14,7 @@ const OWN: [&str; 22] = [
     "archive-key-file",
     "audit-log",
     "auto-membership",
+    "compress-state",
     "compress-writes",
     "data-check-interval",
     "data-check-rate",

@@ -1,5 +1,6 @@
 //! Builds the parts of a member from its configuration.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -156,6 +157,8 @@ fn open_state(config: &Config, dir: &DataDir) -> anyhow::Result<(state::State, s
     options.compaction_batch_limit = config.compaction_batch_limit;
     options.compaction_sleep = config.compaction_pause;
     options.open_files_max = descriptors::storage_files_max();
+    options.zstd = config.flags.compress_state;
+    options.format = Some(Arc::new(DirFormat(dir.format())));
     options.observer = Arc::new(CompactionObserver);
     let (state, reader) = state::State::open(options)
         .map_err(|fault| anyhow!("state in {}: {fault}; {IF_DAMAGED}", dir.state().display()))?;
@@ -163,6 +166,16 @@ fn open_state(config: &Config, dir: &DataDir) -> anyhow::Result<(state::State, s
     info!(revision, took_ms = started.elapsed().as_millis() as u64, "opened the state");
     cluster_version::check(&reader)?;
     Ok((state, reader))
+}
+
+/// Lets the state raise the format of the data directory.
+#[derive(Debug)]
+struct DirFormat(datadir::Format);
+
+impl state::zstd::Format for DirFormat {
+    fn raise_for_zstd(&self) -> io::Result<()> {
+        self.0.raise_for_zstd().map_err(|error| io::Error::other(format!("{error:#}")))
+    }
 }
 
 fn auth(config: &Config) -> anyhow::Result<Auth> {

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 use proto::peer as pb;
 use state::Checkpoint;
+use state::log_version::WITH_ZSTD;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
@@ -201,9 +202,14 @@ impl SendState {
         let stored = self.checkpoint(to, at_least).await?;
         if log_version < stored.checkpoint.log_version {
             self.offer_refused(to);
-            return Err(Status::failed_precondition(
-                "the member runs an older version that does not support authentication: upgrade it",
-            ));
+            let feature = if stored.checkpoint.log_version == WITH_ZSTD {
+                "--compress-state"
+            } else {
+                "authentication"
+            };
+            return Err(Status::failed_precondition(format!(
+                "the member runs an older version that does not support {feature}: upgrade it"
+            )));
         }
         let response = tokio::select! {
             response = self.send_checkpoint(peers, to, vote, &stored) => response,
@@ -482,20 +488,27 @@ mod tests {
     /// A member from before authentication would execute all writes, also those that the others refuse.
     #[tokio::test]
     async fn a_member_gets_no_state_that_its_version_does_not_know() {
+        refuses_older_members(1, "authentication").await;
+        refuses_older_members(WITH_ZSTD, "--compress-state").await;
+    }
+
+    async fn refuses_older_members(log_version: u32, feature: &str) {
         let dir = tempfile::tempdir().expect("a folder");
-        let checkpointer: Checkpointer = Box::new(|dir| {
+        let checkpointer: Checkpointer = Box::new(move |dir| {
             fs::create_dir(dir).map_err(|source| state::Fault::Io { path: dir.to_owned(), source })?;
-            Ok(Checkpoint { log_version: 1, ..Checkpoint::default() })
+            Ok(Checkpoint { log_version, ..Checkpoint::default() })
         });
         let send = Arc::new(SendState::new(checkpointer, dir.path().join("send")).expect("a folder"));
         let peers = Peers::new(9, 7, Dialer::default(), Default::default());
         let sent = async |log_version| {
             let sent = send.transfer(&peers, 8, Vote::new(1, 7), None, log_version).await;
-            sent.expect_err("there is no such peer").code()
+            sent.expect_err("there is no such peer")
         };
-        assert_eq!(sent(0).await, tonic::Code::FailedPrecondition);
+        let refusal = sent(log_version - 1).await;
+        assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
+        assert!(refusal.message().contains(feature), "{refusal}");
         assert!(!send.is_sending(), "the member needs no log");
-        assert_eq!(sent(1).await, tonic::Code::Unavailable);
+        assert_eq!(sent(log_version).await.code(), tonic::Code::Unavailable);
     }
 
     /// The peer reports how much it has, and may report any number.

@@ -141,6 +141,33 @@ async fn a_new_member_gets_a_snapshot() -> Result<()> {
     cluster.finish().await
 }
 
+/// Older releases cannot read such a state. So they must refuse the receiver's directory too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_the_flag_reads_a_compressed_state() -> Result<()> {
+    if !crate::program().is_ours() {
+        return Ok(());
+    }
+    let shape = shape(1).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200");
+    let mut cluster = Cluster::prepare(shape).await?;
+    cluster[0].options_mut().args.push("--compress-state".to_owned());
+    cluster[0].start_again().await?;
+    let (revision, _) = fill(&[cluster.client(0)], 0, ENTRIES, 200).await?.pop().context("a put")?;
+    let at = cluster.create_member().await?;
+    cluster.add(at, false, 0).await?;
+    ensure!(!cluster[at].options().args.iter().any(|flag| flag == "--compress-state"));
+    for _ in 0..2 {
+        cluster[at].start_again().await?;
+        let hash = async |at| anyhow::Ok(cluster.client(at).hash_kv(revision).await?.hash);
+        ensure!(eventually("a hash", || hash(at)).await? == hash(0).await?);
+        cluster[at].kill().await?;
+    }
+    for at in [0, at] {
+        let identity = std::fs::read_to_string(cluster[at].data_dir().join("member/quorate-format"))?;
+        ensure!(identity.starts_with("format 4\n"), "{identity}");
+    }
+    Ok(())
+}
+
 /// Regression test: a member that joined a large cluster under load got one snapshot after the other, because the
 /// leader purged its log while it sent one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,8 @@
 //! | `data.txt`, `members.txt` | the responses of that release about keys, history, leases and members |
 //!
 //! From format 2 on, the cluster also has a quota and users, so its log has version 3. In `log-5` it also has a limit
-//! for a prefix, and its log and its archive have a write that this limit refused.
+//! for a prefix, and its log and its archive have a write that this limit refused. In `format-4`, `m0` had
+//! `--compress-state`.
 
 use std::fmt::Write;
 use std::fs;
@@ -35,11 +36,13 @@ use crate::script::{grant, three_members};
 use crate::snapshot::{stream, watched};
 
 /// The names of the files, and the formats of their data directories. A file's number is its place here, from 1.
-const FILES: [(&str, u32); 3] = [("format-1", 1), ("format-2", 2), ("log-5", 2)];
+const FILES: [(&str, u32); 4] = [("format-1", 1), ("format-2", 2), ("log-5", 2), ("format-4", 4)];
 /// The first file with users, a quota of the cluster and the archive.
 const WITH_ARCHIVE: usize = 2;
 /// The first file with a limit for a prefix.
 const WITH_LIMIT: usize = 3;
+/// The first file with `--compress-state`.
+const WITH_ZSTD: usize = 4;
 const QUOTA: i64 = 3 << 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,6 +58,11 @@ async fn data_of_format_2_opens_whole() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_log_version_5_opens_whole() -> Result<()> {
     opens_whole(3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_format_4_opens_whole() -> Result<()> {
+    opens_whole(4).await
 }
 
 async fn opens_whole(number: usize) -> Result<()> {
@@ -135,6 +143,9 @@ async fn write_stored_data() -> Result<()> {
         fs::create_dir(&archive)?;
     }
     let mut cluster = prepare(Program::at(released.into(), true), number, dir).await?;
+    if number >= WITH_ZSTD {
+        cluster[0].options_mut().args.push("--compress-state".to_owned());
+    }
     start_all(&mut cluster).await?;
     move_leader(&mut cluster, 0).await?;
     let client = cluster.client(0);

@@ -22,6 +22,7 @@
 //! for the case that the process ends between its first start and its first log entry.
 
 mod access;
+mod format;
 mod founding;
 mod giving_back;
 pub mod ids;
@@ -46,6 +47,7 @@ use rustix::io::Errno;
 use snapshot::directory::is_database;
 use tracing::warn;
 
+pub use format::Format;
 pub use founding::{
     Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls, parse_initial_cluster,
 };
@@ -55,11 +57,6 @@ pub use restoring::{Restoring, is_free};
 #[cfg(any(test, feature = "killing"))]
 pub use steps::killed_after;
 pub use taking_over::{NewDirs, RestoredDir};
-
-/// The format that this release writes. It also reads older ones. In format 1 the state was in `snap/db`.
-const FORMAT: u32 = 2;
-/// The format of a member that follows etcd: format 2, with etcd's entries in the log and with `snap/state/etcd`.
-const FORMAT_BESIDE_ETCD: u32 = 3;
 
 /// Advice for a member that cannot read its own files. Error messages end with it.
 pub const IF_DAMAGED: &str = "if a file is damaged or lost, and the other members have a leader, remove this member from the cluster, rename its directory and add it as a new one; otherwise keep the directory, and see /usr/share/quorate/server/docs/emergencies.md#no-member-runs";
@@ -171,6 +168,11 @@ impl DataDir {
         self.member.join("snap").join(STATE).join("db")
     }
 
+    /// The format of the directory.
+    pub fn format(&self) -> Format {
+        Format { member: self.member.clone() }
+    }
+
     /// The directory for the files of a member that follows etcd.
     pub fn beside_etcd(&self) -> PathBuf {
         self.state().with_file_name("etcd")
@@ -268,7 +270,7 @@ pub fn write(member: &Path, name: &str, text: &str) -> anyhow::Result<()> {
 
 fn to_text(founding: &Founding) -> anyhow::Result<String> {
     let Identity { cluster_id, member_id } = founding.identity;
-    let format = if founding.follows_etcd { FORMAT_BESIDE_ETCD } else { FORMAT };
+    let format = if founding.follows_etcd { format::BESIDE_ETCD } else { format::USUAL };
     let mut text = format!("format {format}\ncluster {cluster_id:x}\nmember {member_id:x}\n");
     for (name, members) in [("founders", &founding.founders), ("peers", &founding.peers)] {
         let members = serde_json::to_string(members).context("list of members")?;
@@ -366,9 +368,10 @@ fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     };
     let format: u32 = field("format")?.parse().with_context(|| format!("{}: format", path.display()))?;
     ensure!(
-        format <= FORMAT_BESIDE_ETCD,
-        "{} was written by a newer release: its format is {format}, this one reads up to {FORMAT_BESIDE_ETCD}",
-        member.display()
+        format <= format::WITH_ZSTD,
+        "{} was written by a newer release: its format is {format}, this one reads up to {}",
+        member.display(),
+        format::WITH_ZSTD
     );
     let id = |name: &str| {
         u64::from_str_radix(field(name)?, 16).with_context(|| format!("{}: {name}", path.display()))
@@ -386,7 +389,7 @@ fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
         founders: members("founders")?,
         peers: members("peers")?,
         adopted,
-        follows_etcd: format == FORMAT_BESIDE_ETCD,
+        follows_etcd: format::follows_etcd(&text),
     }))
 }
 
@@ -494,7 +497,7 @@ mod tests {
     fn newer_formats_and_foreign_files_are_refused() {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path()).unwrap());
-        fs::write(root.path().join("member/quorate-format"), "format 4\ncluster 1\nmember 1\n").unwrap();
+        fs::write(root.path().join("member/quorate-format"), "format 5\ncluster 1\nmember 1\n").unwrap();
         assert!(open(root.path()).unwrap_err().to_string().contains("newer release"));
 
         for place in ["state/db/CURRENT", "db/CURRENT", "db.3/CURRENT", "db"] {

@@ -112,6 +112,7 @@ impl State {
 
     /// Loads the state from an open database.
     pub(crate) fn load(directories: Directories, storage: Storage) -> Result<Self, Fault> {
+        crate::zstd::prepare(&storage, directories.options())?;
         let (mut mvcc, views) = Mvcc::open(&storage, directories.options())?;
         let leases = lease::Table::load(&storage)?;
         let alarms = alarm::Table::load(&storage)?;

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::log_version::WITH_AUTH;
+use crate::log_version::{WITH_AUTH, WITH_ZSTD};
 use crate::storage::Storage;
-use crate::{EntryHash, Fault, LogId, auth, members, mvcc};
+use crate::{EntryHash, Fault, LogId, auth, members, mvcc, zstd};
 
 /// Describes the files of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Checkpoint {
     /// The last membership entry: its position in the log, and the membership as the consensus library encodes it.
     pub membership: Option<(LogId, Bytes)>,
     /// The lowest version of the log that a member must know to continue from this state. A member with a version below
-    /// [`WITH_AUTH`] would ignore authentication.
+    /// [`WITH_AUTH`] would ignore authentication, and one below [`WITH_ZSTD`] could not read compressed files.
     pub log_version: u32,
 }
 
@@ -41,7 +41,11 @@ impl Checkpoint {
     pub fn read(dir: &Path) -> Result<Self, Fault> {
         let storage = Storage::open_read_only(dir)?;
         let (applied, entry_hash) = mvcc::applied(&storage)?;
-        let log_version = if auth::is_enabled(&storage)? { WITH_AUTH } else { 0 };
+        let log_version = match (zstd::is_marked(&storage)?, auth::is_enabled(&storage)?) {
+            (true, _) => WITH_ZSTD,
+            (false, true) => WITH_AUTH,
+            (false, false) => 0,
+        };
         Ok(Self { applied, entry_hash, membership: members::membership(&storage)?, log_version })
     }
 }

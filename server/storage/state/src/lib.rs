@@ -50,6 +50,7 @@ mod storage;
 pub mod txn;
 pub mod validate;
 pub mod wanted;
+pub mod zstd;
 
 pub use apply::{Applied, Awaited, State};
 pub use checkpoint::Checkpoint;

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::zstd::Format;
+
 /// Receives events of the compaction thread, for metrics.
 pub trait Observer: std::fmt::Debug + Send + Sync {
     /// Runs on the compaction thread before its work.
@@ -43,6 +45,10 @@ pub struct Options {
     /// Whether RocksDB compacts its files in the background. A simulation turns this off, so that the files on disk do
     /// not depend on timing.
     pub rocksdb_compaction: bool,
+    /// Whether new files of records are compressed with [Zstandard](crate::zstd).
+    pub zstd: bool,
+    /// The format of the member's directory. `None`: no older release opens this state.
+    pub format: Option<Arc<dyn Format>>,
     /// Receives the durations of compactions.
     pub observer: Arc<dyn Observer>,
 }
@@ -58,6 +64,8 @@ impl Options {
             compaction_view_timeout: Duration::from_secs(1),
             open_files_max: 512,
             rocksdb_compaction: true,
+            zstd: false,
+            format: None,
             observer: Arc::new(NoObserver),
         }
     }

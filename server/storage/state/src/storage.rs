@@ -10,7 +10,7 @@ mod read;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rocksdb::{
@@ -83,6 +83,7 @@ struct Inner {
     memory: Option<Memory>,
     /// The size of the largest recent batch in bytes, up to [`BATCH_RESERVED_MAX`]. A batch that grows copies its rows.
     batch_len: AtomicUsize,
+    uses_zstd: AtomicBool,
 }
 
 /// One handle for each column, in the order of [`COLUMNS`].
@@ -168,7 +169,8 @@ impl Storage {
         let db = OpenDb::new(db, |db| {
             COLUMNS.map(|(_, name)| db.cf_handle(name).expect("opening creates every column"))
         });
-        Ok(Self { inner: Arc::new(Inner { db, dir, write_options, memory, batch_len: AtomicUsize::new(0) }) })
+        let (batch_len, uses_zstd) = Default::default();
+        Ok(Self { inner: Arc::new(Inner { db, dir, write_options, memory, batch_len, uses_zstd }) })
     }
 
     /// Closes the database and removes its files, once it is not in use any more.
@@ -246,6 +248,14 @@ impl Storage {
         }
     }
 
+    /// Compresses later files of records with Zstandard. Its level 3 would save a twentieth more, for a third more CPU time.
+    pub(crate) fn use_zstd(&self) -> Result<(), Fault> {
+        let options = [("compression", "kZSTD"), ("compression_opts", "{level=1}")];
+        self.db().set_options_cf(self.handle(Column::Rev), &options).map_err(|e| self.fault(e))?;
+        self.inner.uses_zstd.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Writes all changes in memory to disk, and returns when they are there.
     pub(crate) fn flush(&self) -> Result<(), Fault> {
         let mut options = FlushOptions::default();
@@ -259,11 +269,14 @@ impl Storage {
         for (column, _) in COLUMNS {
             self.db().compact_range_cf(self.handle(column), None::<&[u8]>, None::<&[u8]>);
         }
-        // That skips the files of the last level, which may have kept deleted records for a snapshot.
+        // That skips the files of the last level, which may have kept deleted records for a snapshot, or still have LZ4.
+        let rewrites_all = self.inner.uses_zstd.load(Ordering::Relaxed);
         let mut forced = CompactOptions::default();
         forced.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         for file in self.db().live_files().into_iter().flatten() {
-            if file.column_family_name == COLUMNS[Column::Rev as usize].1 && file.num_deletions > 0 {
+            if file.column_family_name == COLUMNS[Column::Rev as usize].1
+                && (rewrites_all || file.num_deletions > 0)
+            {
                 self.db().compact_range_cf_opt(
                     self.handle(Column::Rev),
                     file.start_key,
