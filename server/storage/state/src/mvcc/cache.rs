@@ -77,6 +77,8 @@ struct Written {
 }
 
 struct Commit {
+    /// The revision of the first row, so that a search need not read the rows of other commits.
+    first: Revision,
     /// In the order of their revisions, and never empty.
     rows: Vec<(Revision, Bytes)>,
     bytes: usize,
@@ -147,7 +149,7 @@ impl RowCache {
         let bytes = bytes + rows.iter().map(|(_, row)| row.len() + OVERHEAD as usize).sum::<usize>();
         let mut written = self.written.lock();
         written.bytes += bytes;
-        written.commits.push_back(Commit { rows, bytes });
+        written.commits.push_back(Commit { first: rows[0].0, rows, bytes });
         let mut removed = Vec::new();
         let bytes_max = (data_bytes / WRITTEN_PART_OF_DATA).max(WRITTEN_MIN).min(written.bytes_max);
         while written.bytes > bytes_max
@@ -156,7 +158,7 @@ impl RowCache {
             written.bytes -= commit.bytes;
             removed.push(commit);
         }
-        let oldest = written.commits.front().map_or(i64::MAX, |commit| commit.rows[0].0.main);
+        let oldest = written.commits.front().map_or(i64::MAX, |commit| commit.first.main);
         self.oldest_written.store(oldest, Ordering::Relaxed);
         // Frees the removed rows only after the lock.
         drop(written);
@@ -165,7 +167,7 @@ impl RowCache {
 
 impl Written {
     fn get(&self, revision: Revision) -> Option<Bytes> {
-        let until = self.commits.partition_point(|commit| commit.rows[0].0 <= revision);
+        let until = self.commits.partition_point(|commit| commit.first <= revision);
         let rows = &self.commits[until.checked_sub(1)?].rows;
         let at = rows.binary_search_by_key(&revision, |(revision, _)| *revision).ok()?;
         Some(rows[at].1.clone())

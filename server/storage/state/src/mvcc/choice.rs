@@ -93,6 +93,7 @@ mod tests {
             version: n % 100,
             lease: 0,
             value_len: 0,
+            row_len: 0,
         }
     }
 

@@ -120,7 +120,12 @@ impl Entry {
         out.extend_from_slice(&self.older);
     }
 
-    pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, Fault> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+        Self::decode_for(bytes, i64::MIN)
+    }
+
+    /// For a read at a main revision. Leaves `older` empty if that read sees the newest record.
+    pub(super) fn decode_for(mut bytes: &[u8], revision: i64) -> Result<Self, Fault> {
         let whole = bytes;
         let mut next = || decode_varint(&mut bytes).map_err(|_| corrupt(whole));
         let flags = next()?;
@@ -141,7 +146,9 @@ impl Entry {
             }
             entry.value_len = next()? as u32;
         }
-        entry.older = bytes.to_vec();
+        if main > revision {
+            entry.older = bytes.to_vec();
+        }
         Ok(entry)
     }
 }

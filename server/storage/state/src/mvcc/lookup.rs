@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::entry::{Entry, Mark};
+use super::entry::{Entry, Mark, kv_len};
 use super::epoch::Epoch;
 use super::history;
 use super::index::Slot;
 use super::page::Page;
-use super::rows::Hit;
+use super::rows::{Form, Hit};
 use super::table::{PageRef, Table};
 use super::view::{Shared, decode_row};
 use crate::storage::{Column, Read};
@@ -103,14 +103,7 @@ impl Lookup<'_> {
     /// The record's fields for a range answer: from the index if it is the newest record, else from its row.
     pub(super) fn hit(self, key: Bytes, entry: &Entry, mark: Mark) -> Result<Hit, Fault> {
         if mark.revision == entry.modified {
-            return Ok(Hit {
-                key,
-                revision: mark.revision,
-                created: entry.created,
-                version: entry.version,
-                lease: entry.lease,
-                value_len: entry.value_len as usize,
-            });
+            return Ok(Hit::newest(entry, key.len(), key));
         }
         let row = self.fetch(&[mark.revision])?.remove(0);
         Hit::from_row(key, mark.revision, row)
@@ -181,7 +174,7 @@ impl Lookup<'_> {
         let page = self.page(slot)?;
         let mut count = 0;
         for at in positions(&page, range) {
-            let entry = Entry::decode(page.entry(at))?;
+            let entry = Entry::decode_for(page.entry(at), revision)?;
             count += u64::from(self.at_revision(&entry, revision, || page.key(at))?.is_some());
         }
         Ok(count)
@@ -194,11 +187,21 @@ impl Lookup<'_> {
         revision: i64,
         visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
+        self.walk_for(Form::KeysOnly { with_lease: true }, range, revision, visit).map(drop)
+    }
+
+    /// Like [`Lookup::walk`], for a result of this form. Whole rows contain their keys, so their hits may lack them.
+    /// Returns the key at which `visit` has returned false.
+    pub(super) fn walk_for(
+        self,
+        form: Form,
+        range: &KeyRange,
+        revision: i64,
+        visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>,
+    ) -> Result<Option<Bytes>, Fault> {
         if let KeyRange::Single(key) = range {
-            if let Some(hit) = self.find(key, revision)? {
-                visit(hit)?;
-            }
-            return Ok(());
+            let goes_on = self.find(key, revision)?.map_or(Ok(true), visit)?;
+            return Ok((!goes_on).then(|| key.clone()));
         }
         let (mut place, mut pages) = (Some(self.table.locate(range.start())), 0);
         while let Some(at) = place {
@@ -206,7 +209,7 @@ impl Lookup<'_> {
             let page = self.table.page(at);
             let slot = page.slot;
             if range.is_before(&slot.first) {
-                return Ok(());
+                break;
             }
             // Deleted keys stay on their pages until the next compaction. Without this check, a million of them would
             // delay a list of ten keys.
@@ -217,16 +220,19 @@ impl Lookup<'_> {
             pages += 1;
             let page = if pages > SHORT_WALK_PAGES { self.page_in_passing(slot) } else { self.page(slot) }?;
             for at in positions(&page, range) {
-                let entry = Entry::decode(page.entry(at))?;
-                if let Some(mark) = self.at_revision(&entry, revision, || page.key(at))?
-                    && !visit(self.hit(page.key(at), &entry, mark)?)?
-                {
-                    return Ok(());
+                let entry = Entry::decode_for(page.entry(at), revision)?;
+                let Some(mark) = self.at_revision(&entry, revision, || page.key(at))? else { continue };
+                let hit = match form == Form::Full && mark.revision == entry.modified {
+                    true => Hit::newest(&entry, page.key_len(at), Bytes::new()),
+                    false => self.hit(page.key(at), &entry, mark)?,
+                };
+                if !visit(hit)? {
+                    return Ok(Some(page.key(at)));
                 }
             }
             place = self.table.next(at);
         }
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -334,11 +340,21 @@ fn read_by_lookups(from: &impl Read, missing: &[(Revision, usize)], visit: Visit
 }
 
 impl Hit {
+    /// The newest record of an entry.
+    fn newest(entry: &Entry, key_len: usize, key: Bytes) -> Self {
+        let &Entry { modified: revision, created, version, lease, .. } = entry;
+        let value_len = entry.value_len as usize;
+        let row_len = kv_len(key_len, created, revision.main, version, value_len, lease);
+        Self { key, revision, created, version, lease, value_len, row_len }
+    }
+
     /// A record as a range needs it, read from its row.
     pub(super) fn from_row(key: Bytes, revision: Revision, row: Bytes) -> Result<Self, Fault> {
         let kv = decode_row(row)?;
         let (created, version, lease) = (kv.create_revision, kv.version, kv.lease);
-        Ok(Self { key, revision, created, version, lease, value_len: kv.value.len() })
+        let value_len = kv.value.len();
+        let row_len = kv_len(key.len(), created, revision.main, version, value_len, lease);
+        Ok(Self { key, revision, created, version, lease, value_len, row_len })
     }
 }
 

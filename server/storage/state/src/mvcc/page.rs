@@ -71,6 +71,11 @@ impl Page {
         key.into()
     }
 
+    /// The length of the key at a position.
+    pub(super) fn key_len(&self, at: usize) -> usize {
+        self.prefix.len() + self.record(at).0.len()
+    }
+
     /// The entry at a position, encoded.
     pub(super) fn entry(&self, at: usize) -> &[u8] {
         self.record(at).1

@@ -16,8 +16,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::lookup::{Lookup, Visit};
 use super::query::Query;
-use super::rows::{Hit, put_field_head, revisions};
-use super::view::decode_row;
+use super::rows::{Form, Hit, key_of, put_field_head, revisions};
 use crate::wanted::is_wanted;
 use crate::{Fault, Revision};
 
@@ -73,7 +72,7 @@ impl ReadAhead {
         Box::new(Self { left: if query.is_sorted() { 0 } else { len }, query, window: None, caches: None })
     }
 
-    /// Visits the next rows of a list of `len` rows: at least one.
+    /// Visits the next rows of a list of `len` rows: at least one. [`ReadAhead::pass`] must follow.
     pub(super) fn visit(
         &mut self,
         lookup: Lookup<'_>,
@@ -92,10 +91,6 @@ impl ReadAhead {
                 self.fill(lookup, hits)?;
             }
             self.window.take_if(|window| !has_hits(window));
-        }
-        self.left = self.left.saturating_sub(hits.len());
-        if let Some(last) = hits.last() {
-            self.query.range.begin_after(&last.key);
         }
         let Some(window) = &mut self.window else {
             if caches {
@@ -142,10 +137,15 @@ impl ReadAhead {
                 lookup.shared.rows.insert(revision, Bytes::copy_from_slice(row));
             }
         }
-        let last = decode_row(Bytes::copy_from_slice(window.row(window.taken - 1)))?.key;
-        self.left = self.left.saturating_sub(rows);
-        self.query.range.begin_after(&last);
+        let last = key_of(window.row(window.taken - 1))?;
+        self.pass(rows, &last);
         Ok(Some((rows, last)))
+    }
+
+    /// Records that the list has taken these rows, up to the key `last`.
+    pub(super) fn pass(&mut self, rows: usize, last: &[u8]) {
+        self.left = self.left.saturating_sub(rows);
+        self.query.range.begin_after(last);
     }
 
     /// Reads a window that begins with these rows, if that saves work.
@@ -192,15 +192,16 @@ impl Window {
         self.starts.push(0);
         self.taken = 0;
         let mut end = 0;
-        lookup.walk(&query.range, query.revision, &mut |hit| {
+        lookup.walk_for(Form::Full, &query.range, query.revision, &mut |hit| {
             if query.matches(&hit) {
-                end += hit.row_len();
+                end += hit.row_len;
                 self.revisions.push(hit.revision);
                 self.starts.push(end);
             }
             let rows = self.revisions.len();
             Ok(end + rows * ROW_OVERHEAD < bytes_max && rows < rows_max && is_wanted())
-        })
+        })?;
+        Ok(())
     }
 
     /// True if most of the selected rows share a block with another one.
@@ -250,7 +251,7 @@ impl Drop for Window {
 }
 
 fn mean_row_len(hits: &[Hit]) -> usize {
-    hits.iter().map(Hit::row_len).sum::<usize>() / hits.len()
+    hits.iter().map(|hit| hit.row_len).sum::<usize>() / hits.len()
 }
 
 /// True if at least half of these revisions are near the one before.

@@ -33,19 +33,18 @@ const KVS: u32 = 2;
 /// A live record in a result.
 #[derive(Debug, Clone)]
 pub(super) struct Hit {
+    /// May be empty: see [`Lookup::walk_for`](super::lookup::Lookup::walk_for).
     pub key: Bytes,
     pub revision: Revision,
     pub created: i64,
     pub version: i64,
     pub lease: i64,
     pub value_len: usize,
+    /// The length of the encoded record.
+    pub row_len: usize,
 }
 
 impl Hit {
-    pub(super) fn row_len(&self) -> usize {
-        kv_len(self.key.len(), self.created, self.revision.main, self.version, self.value_len, self.lease)
-    }
-
     /// The encoded record without its value, for `keys_only`.
     pub(super) fn without_value(&self, with_lease: bool) -> Bytes {
         let kv = proto::mvccpb::KeyValue {
@@ -82,7 +81,7 @@ impl Form {
 
     fn len(self, hit: &Hit) -> usize {
         match self {
-            Self::Full => hit.row_len(),
+            Self::Full => hit.row_len,
             Self::KeysOnly { with_lease } => hit.len_without_value(with_lease),
         }
     }
@@ -189,7 +188,6 @@ impl Rows {
         }
         let hits = self.next_hits(bytes_max)?;
         let Some(last) = hits.last() else { return Ok(None) };
-        let last = last.key.clone();
         output.reserve(hits.iter().map(|hit| self.form.field_len(hit)).sum());
         if let Form::KeysOnly { with_lease } = self.form {
             for hit in &hits {
@@ -197,10 +195,10 @@ impl Rows {
                 put_field_head(output, row.len());
                 output.put_slice(&row);
             }
-            return Ok(Some(last));
+            return Ok(Some(last.key.clone()));
         }
         // The lengths are known. So each row has its place, and can be copied there in any order.
-        let places: Vec<_> = hits.iter().map(|hit| put_field(output, hit.row_len())).collect();
+        let places: Vec<_> = hits.iter().map(|hit| put_field(output, hit.row_len)).collect();
         let mut wrong = None;
         let mut put = |at: usize, row: &[u8]| match &mut output[places[at].clone()] {
             place if place.len() == row.len() => place.copy_from_slice(row),
@@ -216,7 +214,11 @@ impl Rows {
             lookup.fetch(&revisions)?.iter().enumerate().for_each(|(at, row)| put(at, row));
         }
         match wrong {
-            None => Ok(Some(last)),
+            None => {
+                let last = key_of(&output[output.len() - last.row_len..])?;
+                self.read_ahead.iter_mut().for_each(|ahead| ahead.pass(hits.len(), &last));
+                Ok(Some(last))
+            }
             Some((at, len)) => Err(Fault::Corrupt {
                 what: "index",
                 detail: format!(
@@ -250,15 +252,15 @@ impl Rows {
             Source::Walk { query, revision, left } => {
                 let mut hits = Vec::new();
                 let take = READ_AT_ONCE.min(*left);
-                self.view.lookup().walk(&query.range, *revision, &mut |hit| {
+                let end = self.view.lookup().walk_for(form, &query.range, *revision, &mut |hit| {
                     if query.matches(&hit) {
                         bytes += form.len(&hit);
                         hits.push(hit);
                     }
                     Ok(hits.len() < take && bytes < bytes_max && is_wanted())
                 })?;
-                match hits.last() {
-                    Some(last) => query.range.begin_after(&last.key),
+                match end {
+                    Some(last) => query.range.begin_after(&last),
                     None if !is_wanted() => {}
                     None => {
                         let detail = format!("{left} keys fewer than counted before");
@@ -274,6 +276,17 @@ impl Rows {
 
 pub(super) fn revisions(hits: &[Hit]) -> Vec<Revision> {
     hits.iter().map(|hit| hit.revision).collect()
+}
+
+/// The key of an encoded record. Does not copy its value.
+pub(super) fn key_of(row: &[u8]) -> Result<Bytes, Fault> {
+    #[derive(Message)]
+    struct OnlyKey {
+        #[prost(bytes = "bytes", tag = "1")]
+        key: Bytes,
+    }
+    let decoded = OnlyKey::decode(row).map(|row| row.key);
+    decoded.map_err(|error| Fault::Corrupt { what: "record", detail: error.to_string() })
 }
 
 /// Appends the tag and the length of a field `kvs`.
@@ -323,7 +336,7 @@ pub(super) fn select(view: &View, query: &Query, revision: i64, counted: Option<
     let limit = query.limit().unwrap_or(usize::MAX);
     let (mut hits, mut visited, mut len, mut bytes) = (VecDeque::new(), 0, 0, 0);
     let mut more = false;
-    view.lookup().walk(&query.range, revision, &mut |hit| {
+    view.lookup().walk_for(form, &query.range, revision, &mut |hit| {
         visited += 1;
         if !query.matches(&hit) {
             return Ok(is_wanted());

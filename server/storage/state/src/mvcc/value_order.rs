@@ -77,7 +77,7 @@ fn rank(part: &mut [(Rank, usize)], hits: &[Hit], pivot: &[u8], fetch: Fetch<'_>
         let (mut revisions, mut bytes) = (Vec::new(), 0);
         while let Some((_, at)) = rest.get(revisions.len()).filter(|_| bytes < READ_BYTES) {
             revisions.push(hits[*at].revision);
-            bytes += hits[*at].row_len();
+            bytes += hits[*at].row_len;
         }
         for ((rank, _), row) in rest.iter_mut().zip(fetch(&revisions)?) {
             *rank = Rank::of(&decode_row(row)?.value, pivot);

@@ -212,7 +212,7 @@ impl View {
     pub fn live_and_superseded_bytes(&self) -> Result<(i64, i64), Fault> {
         let mut live = 0;
         self.lookup().walk(&KeyRange::From(Bytes::new()), self.revision(), &mut |hit| {
-            live += (KEY_LEN + hit.row_len()) as i64 + key_cost(&hit.key);
+            live += (KEY_LEN + hit.row_len) as i64 + key_cost(&hit.key);
             Ok(is_wanted())
         })?;
         Ok((live, self.snapshot.in_use - live))
