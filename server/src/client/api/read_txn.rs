@@ -1,5 +1,6 @@
 //! Answers read-only transactions, which need no log entry. A long response is sent in pieces, like that of a range.
 
+use futures::future::Either;
 use proto::command::Caller;
 use proto::etcdserverpb::{self as pb};
 use state::auth::{Users, check_reads};
@@ -14,30 +15,30 @@ use super::range::{self, Frame};
 use super::status::check_answer_len;
 use crate::node::{Failure, Node, read_failure};
 
-/// A response is made as a whole if that needs at most this many bytes.
+/// The response to a quick transaction is made as a whole if that needs at most this many bytes.
 const WHOLE_MAX: usize = 4 * cost::PIECE_MAX;
 
 /// Runs a read-only transaction.
 pub async fn answer(node: &Node, request: pb::TxnRequest) -> Answer {
     let allowed = |users: &Users, caller: &Caller| check_reads(users, caller, &request);
     let view = node.view(txn::is_serializable(&request), allowed).await?;
-    let estimate = cost::of_txn(node, &request).await?;
-    if estimate > WHOLE_MAX {
-        return Box::pin(in_pieces(node, view, request)).await;
-    }
-    let memory = node.connection().take_for_response(estimate).await;
     let revision = view.revision();
-    let quick = ranges(&request.success)
+    let is_quick = ranges(&request.success)
         .chain(ranges(&request.failure))
         .all(|request| range::parse(request).is_ok_and(|query| range::is_surely_short(&query, revision)))
         && request.compare.iter().all(|compare| compare.range_end.is_empty());
-    let header = node.header(revision);
-    let read = move || select(header, &view, &request)?.whole().map_err(read_failure);
-    let message = if quick { read() } else { node.connection().blocking(read).await };
-    Ok(reply_with(message?, memory))
+    // For other transactions, an exact estimate would select all rows twice.
+    let estimate = if is_quick { cost::of_txn(node, &request).await? } else { usize::MAX };
+    if estimate > WHOLE_MAX {
+        return Box::pin(answer_long(node, view, request)).await;
+    }
+    let memory = node.connection().take_for_response(estimate).await;
+    let message = select(node.header(revision), &view, &request)?.whole().map_err(read_failure)?;
+    Ok(reply_with(message, memory))
 }
 
-async fn in_pieces(node: &Node, view: View, request: pb::TxnRequest) -> Answer {
+/// Reads on threads that may wait for the disk.
+async fn answer_long(node: &Node, view: View, request: pb::TxnRequest) -> Answer {
     let (header, connection) = (node.header(view.revision()), node.connection());
     let estimate = move || {
         let of_branch = |operations| cost::of_ranges(&view, ranges(operations));
@@ -46,8 +47,14 @@ async fn in_pieces(node: &Node, view: View, request: pb::TxnRequest) -> Answer {
     };
     let (estimate, view, request) = connection.blocking(estimate).await;
     let memory = connection.take_for_response(estimate?).await;
-    let parts = connection.blocking(move || select(header, &view, &request)).await?;
-    Ok(parts.respond(node, memory))
+    let read = move || match select(header, &view, &request)? {
+        parts if parts.encoded_len() > cost::PIECE_MAX => Ok::<_, Failure>(Either::Left(parts)),
+        parts => Ok(Either::Right(parts.whole().map_err(read_failure)?)),
+    };
+    Ok(match connection.blocking(read).await? {
+        Either::Left(parts) => parts.respond(node, memory),
+        Either::Right(message) => reply_with(message, memory),
+    })
 }
 
 /// Selects the rows, and returns the parts of the `TxnResponse`. The rows are copied as they are stored.
