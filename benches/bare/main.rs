@@ -90,9 +90,7 @@ async fn accept(server: &Rc<Server>, listener: TcpListener) -> Result<()> {
                 response
             };
             // A client may disconnect at any time.
-            http2::serve(socket, &SETTINGS, &Unlimited, std::future::pending(), |request| respond(request))
-                .await
-                .ok();
+            http2::serve(socket, &SETTINGS, &Unlimited, std::future::pending(), respond).await.ok();
         });
     }
 }

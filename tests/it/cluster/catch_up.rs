@@ -165,6 +165,7 @@ async fn a_member_without_the_flag_reads_a_compressed_state() -> Result<()> {
         let identity = std::fs::read_to_string(cluster[at].data_dir().join("member/quorate-format"))?;
         ensure!(identity.starts_with("format 4\n"), "{identity}");
     }
+    cluster[0].logs("the directory now has format 4").await?;
     Ok(())
 }
 

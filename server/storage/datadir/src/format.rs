@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use tracing::warn;
 
 use crate::{IDENTITY_FILE, write};
 
@@ -38,7 +39,12 @@ impl Format {
         raised.extend(
             others.chain(follows_etcd(&text).then_some(WAS_BESIDE_ETCD)).flat_map(|line| [line, "\n"]),
         );
-        write(&self.member, IDENTITY_FILE, &raised)
+        write(&self.member, IDENTITY_FILE, &raised)?;
+        warn!(
+            dir = %self.member.display(),
+            "the directory now has format {WITH_ZSTD}: releases without --compress-state cannot open it, or get its state"
+        );
+        Ok(())
     }
 }
 

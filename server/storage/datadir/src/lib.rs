@@ -369,7 +369,7 @@ fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     let format: u32 = field("format")?.parse().with_context(|| format!("{}: format", path.display()))?;
     ensure!(
         format <= format::WITH_ZSTD,
-        "{} was written by a newer release: its format is {format}, this one reads up to {}",
+        "{} was written by a newer release: its format is {format}, this one reads up to {}; start that release, or restore a snapshot from it",
         member.display(),
         format::WITH_ZSTD
     );
