@@ -214,6 +214,7 @@ impl Window {
     /// Reads the selected rows. False: one does not have the length that the index names. A read without a window reports that.
     fn read(&mut self, lookup: Lookup<'_>) -> Result<bool, Fault> {
         let len = self.starts[self.revisions.len()];
+        // A much shorter window returns the memory that an earlier one has borrowed.
         if !(len..=2 * len).contains(&self.bytes.len()) {
             self.bytes = Vec::new();
             // The next window may be a little longer.
