@@ -48,7 +48,7 @@ impl Format {
     }
 }
 
-/// Whether an identity file belongs to a member that began beside etcd.
+/// Returns true if the member first joined a cluster of etcd. `text` is the content of its file `quorate-format`.
 pub(crate) fn follows_etcd(text: &str) -> bool {
     has_format(text, BESIDE_ETCD) || text.lines().any(|line| line == WAS_BESIDE_ETCD)
 }

@@ -45,7 +45,7 @@ pub struct Options {
     /// Whether RocksDB compacts its files in the background. A simulation turns this off, so that the files on disk do
     /// not depend on timing.
     pub rocksdb_compaction: bool,
-    /// Whether new files of records are compressed with [Zstandard](crate::zstd).
+    /// True: RocksDB compresses new SST files of the column `rev` with [Zstandard](crate::zstd). False: it uses LZ4.
     pub zstd: bool,
     /// The format of the member's directory. `None`: no older release opens this state.
     pub format: Option<Arc<dyn Format>>,

@@ -40,7 +40,7 @@ struct Content {
     page: Option<Arc<Page>>,
     /// Counts the changes. A load uses it to notice a change that happened while it read the rows.
     version: u64,
-    /// Counts the lookups that found no page.
+    /// Counts the lookups and long lists that found no page.
     misses: usize,
 }
 

@@ -187,6 +187,7 @@ impl Lookup<'_> {
         revision: i64,
         visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
+        // With this form, each hit has its key.
         self.walk_for(Form::KeysOnly { with_lease: true }, range, revision, visit).map(drop)
     }
 

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
+use super::cache::RowCache;
 use super::lookup::{Lookup, Visit};
 use super::query::Query;
 use super::rows::{Form, Hit, key_of, put_field_head, revisions};
@@ -99,13 +100,7 @@ impl ReadAhead {
             }
             return lookup.visit_once(&revisions(hits), visit);
         };
-        for at in 0..hits.len() {
-            let (revision, row) = window.take();
-            visit(at, row);
-            if caches {
-                cache.insert(revision, Bytes::copy_from_slice(row));
-            }
-        }
+        (0..hits.len()).for_each(|at| visit(at, window.take(caches.then_some(cache))));
         Ok(())
     }
 
@@ -129,13 +124,11 @@ impl ReadAhead {
             return Ok(None);
         }
         output.reserve(starts[rows] - starts[0] + rows * FIELD_HEAD_MAX);
+        let cache = (self.caches == Some(true)).then_some(&lookup.shared.rows);
         for _ in 0..rows {
-            let (revision, row) = window.take();
+            let row = window.take(cache);
             put_field_head(output, row.len());
             output.extend_from_slice(row);
-            if self.caches == Some(true) {
-                lookup.shared.rows.insert(revision, Bytes::copy_from_slice(row));
-            }
         }
         let last = key_of(window.row(window.taken - 1))?;
         self.pass(rows, &last);
@@ -234,10 +227,14 @@ impl Window {
         self.revisions[self.taken..].iter().take(hits.len()).eq(hits.iter().map(|hit| &hit.revision))
     }
 
-    /// The next row, with its revision.
-    fn take(&mut self) -> (Revision, &[u8]) {
+    /// Returns the next row, and copies it into `cache`.
+    fn take(&mut self, cache: Option<&RowCache>) -> &[u8] {
+        let at = self.taken;
         self.taken += 1;
-        (self.revisions[self.taken - 1], self.row(self.taken - 1))
+        if let Some(cache) = cache {
+            cache.insert(self.revisions[at], Bytes::copy_from_slice(self.row(at)));
+        }
+        self.row(at)
     }
 
     fn row(&self, at: usize) -> &[u8] {

@@ -122,7 +122,7 @@ impl Staged {
         Some(self.rows[at].1.clone())
     }
 
-    /// The keys of a range that the group has changed.
+    /// The staged keys of a range. Some may be unchanged, such as a missing key that the group tried to delete.
     fn changed(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, &StagedEntry)> {
         let changed =
             self.positions.range(range.start().clone()..).take_while(|(key, _)| range.contains(key));
