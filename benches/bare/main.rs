@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use clap::Parser;
 use futures::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
@@ -20,6 +20,7 @@ use http_body_util::{BodyExt, StreamBody};
 use http2::{RequestBody, Settings, Unlimited};
 use prost::Message;
 use proto::etcdserverpb::{self as pb, request_op, response_op};
+use tests::unruly::framed;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::task::{LocalSet, spawn_local, yield_now};
@@ -152,13 +153,4 @@ impl Server {
         self.list.take();
         Some(pb::ResponseHeader { revision, ..Default::default() })
     }
-}
-
-fn framed(message: &impl Message) -> Bytes {
-    let len = message.encoded_len();
-    let mut bytes = BytesMut::with_capacity(PREFIX_LEN + len);
-    bytes.put_u8(0);
-    bytes.put_u32(len as u32);
-    message.encode_raw(&mut bytes);
-    bytes.freeze()
 }

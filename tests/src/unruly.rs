@@ -88,10 +88,11 @@ impl Crowd {
 
 /// A message with the prefix of gRPC.
 pub fn framed(message: &impl Message) -> Bytes {
-    let mut bytes = BytesMut::new();
+    let len = message.encoded_len();
+    let mut bytes = BytesMut::with_capacity(5 + len);
     bytes.put_u8(0);
-    bytes.put_u32(message.encoded_len() as u32);
-    bytes.put_slice(&message.encode_to_vec());
+    bytes.put_u32(len as u32);
+    message.encode_raw(&mut bytes);
     bytes.freeze()
 }
 
