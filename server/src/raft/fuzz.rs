@@ -20,7 +20,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::peer;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use state::validate;
+use state::{compressed, validate};
 
 use super::codec::{
     decode_entry, decode_membership, decode_vote, encode_entry, encode_membership, encode_vote,
@@ -33,11 +33,13 @@ use crate::node::{Encoded, Field};
 const SEEDS: u64 = 6000;
 /// The number of inputs that are applied, or written to files.
 const SEEDS_ON_DISK: u64 = 300;
+/// This seed damages a command so that it begins like a compressed one.
+const LOOKS_COMPRESSED: u64 = 250_592_226;
 
 /// Runs a case with new seeds. It returns whether its input was accepted. At least one input must be.
 fn run(name: &str, count: u64, case: impl Fn(&mut StdRng) -> bool) {
     let taken = Cell::new(0);
-    seeds::run(count, &[], |seed| {
+    seeds::run(count, &[LOOKS_COMPRESSED], |seed| {
         taken.set(taken.get() + u64::from(case(&mut StdRng::seed_from_u64(seed))));
     });
     eprintln!("{name}: {count} inputs, {} of them taken", taken.get());
@@ -309,7 +311,8 @@ fn damaged_requests_keep_their_kind() {
 }
 
 /// Whether a command could be in the log: the requests of clients are checked before.
-fn checked(command: &command::Command) -> bool {
+fn checked(command: Bytes) -> bool {
+    let Ok(Ok(command)) = compressed::expand(command).map(command::Command::decode) else { return false };
     match &command.op {
         None => false,
         Some(Op::Put(put)) => validate::put(put).is_ok(),
@@ -335,7 +338,7 @@ fn commands_that_pass_their_checks_can_be_applied() {
             let Ok(entry) = decode_entry(entry) else { continue };
             let state::Entry { body, .. } = codec::state_entry(entry);
             if let state::EntryBody::Command(bytes) = &body
-                && !command::Command::decode(bytes.clone()).is_ok_and(|command| checked(&command))
+                && !checked(bytes.clone())
             {
                 continue;
             }

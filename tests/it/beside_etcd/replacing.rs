@@ -151,10 +151,13 @@ async fn our_leader_sends_snapshots_and_changes_the_members() -> Result<()> {
         ensure!(promote(&cluster, 7).await.unwrap_err().message() == "etcdserver: member not found");
         cluster[new].start_again().await?;
         eventually("a promotion", || async { Ok(promote(&cluster, id).await?) }).await?;
-        ensure!(
-            promote(&cluster, id).await.unwrap_err().message()
-                == "etcdserver: can only promote a learner member"
-        );
+        // As in etcd, a voter that lags behind the writers is refused for its lag.
+        eventually("the refusal of a voter", || async {
+            let refusal = promote(&cluster, id).await.unwrap_err();
+            ensure!(refusal.message() == "etcdserver: can only promote a learner member", "{refusal}");
+            Ok(())
+        })
+        .await?;
         cluster[new].kill().await?;
         cluster[new].start_again().await?;
     }
