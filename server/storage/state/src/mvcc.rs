@@ -42,6 +42,7 @@ mod table;
 mod usage;
 mod value_order;
 mod view;
+mod window;
 mod writer;
 
 pub(crate) use forecast::Forecast;

@@ -23,6 +23,12 @@ pub fn check_every(interval: Duration, call: fn()) {
     CHECK.set(Some(Check { call, interval, last: Instant::now() }));
 }
 
+/// Returns a function that gives another thread the preemption points of this one.
+pub(crate) fn for_helper() -> impl FnOnce() + Send {
+    let check = CHECK.get();
+    move || CHECK.set(check)
+}
+
 /// A preemption point. Loops over many rows call this.
 pub(crate) fn point() {
     if let Some(Check { call, interval, last }) = CHECK.get()
@@ -55,6 +61,18 @@ mod tests {
             point();
             assert_eq!(CALLS.get(), expected);
         }
+    }
+
+    #[test]
+    fn a_helper_gets_the_points_of_its_thread() {
+        check_every(Duration::ZERO, || CALLS.set(CALLS.get() + 1));
+        let prepare = for_helper();
+        let helper = std::thread::spawn(|| {
+            prepare();
+            point();
+            CALLS.get()
+        });
+        assert_eq!(helper.join().expect("no panic"), 1);
     }
 
     /// Regression: snapshots and hashes had no preemption point.

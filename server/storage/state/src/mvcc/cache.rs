@@ -16,7 +16,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use crate::Revision;
 
 /// The memory that a cached row needs in addition to its own bytes.
-const OVERHEAD: u64 = 96;
+pub(super) const OVERHEAD: usize = 96;
 /// Written rows may use this part of the cache: one fourth.
 const WRITTEN_PART: usize = 4;
 /// They also use no more than this part of the size of all data …
@@ -33,7 +33,7 @@ struct ByBytes;
 
 impl Weighter<Revision, Bytes> for ByBytes {
     fn weight(&self, _: &Revision, row: &Bytes) -> u64 {
-        row.len() as u64 + OVERHEAD
+        (row.len() + OVERHEAD) as u64
     }
 }
 
@@ -127,11 +127,13 @@ impl RowCache {
         self.read.capacity().saturating_sub(self.read.weight()) as usize
     }
 
-    /// Notes a long list. Returns true if its rows should be added: they fit, and the list is repeated.
-    pub(super) fn admits_list(&self, start: &[u8], rows: usize, row_len: usize) -> bool {
-        if rows as u64 * (row_len as u64 + OVERHEAD) > self.read.capacity() {
-            return false;
-        }
+    /// The bytes that read rows may use.
+    pub(super) fn capacity(&self) -> usize {
+        self.read.capacity() as usize
+    }
+
+    /// Notes a long list by its first key. Returns true if one of the last lists had the same.
+    pub(super) fn is_repeated(&self, start: &[u8]) -> bool {
         let (list, mut lists) = (crc32c::crc32c(start), self.lists.lock());
         let is_repeated = lists.contains(&list);
         lists.push_front(list);
@@ -146,7 +148,7 @@ impl RowCache {
             return;
         }
         let bytes = rows.capacity() * size_of::<(Revision, Bytes)>();
-        let bytes = bytes + rows.iter().map(|(_, row)| row.len() + OVERHEAD as usize).sum::<usize>();
+        let bytes = bytes + rows.iter().map(|(_, row)| row.len() + OVERHEAD).sum::<usize>();
         let mut written = self.written.lock();
         written.bytes += bytes;
         written.commits.push_back(Commit { first: rows[0].0, rows, bytes });

@@ -26,7 +26,7 @@ const PASSED_BYTES_MAX: usize = 8 << 10;
 /// The gaps vary. So a scan begins with the allowance for this many rows.
 const PASSED_CREDIT: usize = 8;
 /// A new scan begins after this many rows, because one part of the history may be dense and the next one sparse.
-const SCANNED_AT_ONCE: usize = 1024;
+pub(super) const SCANNED_AT_ONCE: usize = 1024;
 /// The number of rows in one call of RocksDB. It divides longer lists into parts of this size anyway.
 const LOOKUPS_AT_ONCE: usize = 32;
 /// A walk over more pages is a long list: see [`Index::page_in_passing`](super::index::Index::page_in_passing).
@@ -34,6 +34,13 @@ const SHORT_WALK_PAGES: usize = 16;
 
 /// Gets the encoded rows of a read, each with its position in the request.
 pub(super) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
+
+/// What a long list adds to the row cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keep {
+    Nothing,
+    Rows,
+}
 
 /// Reads records, either as a view shows them or as the writer sees them between two commits.
 #[derive(Clone, Copy)]
@@ -119,18 +126,18 @@ impl Lookup<'_> {
     /// caches.
     pub(super) fn fetch_once(self, revisions: &[Revision]) -> Result<Vec<Bytes>, Fault> {
         let mut rows = vec![Bytes::new(); revisions.len()];
-        self.visit_once(revisions, &mut |at, row| rows[at] = Bytes::copy_from_slice(row))?;
+        self.visit(revisions, Keep::Nothing, &mut |at, row| rows[at] = Bytes::copy_from_slice(row))?;
         Ok(rows)
     }
 
-    /// Like [`Lookup::fetch_once`], but passes each row to `visit`, together with its position in `revisions`. The order
-    /// of the calls is undefined, and a position may be visited twice.
-    pub(super) fn visit_once(self, revisions: &[Revision], mut visit: Visit<'_>) -> Result<(), Fault> {
+    /// Passes each row of a long list to `visit`, together with its position in `revisions`. The order of the calls is
+    /// undefined, and a position may be visited twice.
+    pub(super) fn visit(self, revisions: &[Revision], keep: Keep, mut visit: Visit<'_>) -> Result<(), Fault> {
         let shared = self.shared;
         self.epoch.read_into(
             &mut visit,
-            |visit| shared.visit_once(&shared.storage, revisions, visit),
-            |visit, before| shared.visit_once(before, revisions, visit),
+            |visit| shared.visit(&shared.storage, revisions, keep, visit),
+            |visit, before| shared.visit(before, revisions, keep, visit),
         )
     }
 
@@ -249,9 +256,21 @@ impl Shared {
         Ok(rows)
     }
 
-    /// Like [`Shared::fetch`], but does not add the rows to the caches.
-    fn visit_once(&self, from: &impl Read, revisions: &[Revision], visit: Visit<'_>) -> Result<(), Fault> {
+    /// Like [`Shared::fetch`], for many rows.
+    fn visit(
+        &self,
+        from: &impl Read,
+        revisions: &[Revision],
+        keep: Keep,
+        visit: Visit<'_>,
+    ) -> Result<(), Fault> {
         let missing = self.visit_cached(revisions, |at, row| visit(at, &row));
+        let visit = &mut |at: usize, row: &[u8]| {
+            if keep == Keep::Rows {
+                self.rows.insert(revisions[at], Bytes::copy_from_slice(row));
+            }
+            visit(at, row);
+        };
         missing.chunks(SCANNED_AT_ONCE).try_for_each(|part| {
             let read = read_by_scan(from, part, visit)?;
             read_by_lookups(from, &part[read..], visit)
@@ -291,13 +310,11 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
     let end = Revision { sub: last.sub + 1, ..*last }.to_key(false);
     let mut cursor = from.cursor_once(Column::Rev, first.as_ref(), end.as_ref());
     let mut found = cursor.at_or_after(first.as_ref())?;
-    let mut wanted = first;
     while let Some((key, row)) = found {
-        if key == wanted.as_ref() {
+        // To encode the wanted key instead, the processor would wait until it has stored the last row.
+        if Revision::from_key(key)? == (missing[read].0, false) {
             visit(missing[read].1, row);
             read += 1;
-            let Some((next, _)) = missing.get(read) else { break };
-            wanted = next.to_key(false);
         } else {
             passed += 1;
             passed_bytes += row.len();
@@ -305,7 +322,7 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
         // A row that does not exist is not reported here: the lookups that follow do that.
         let far = passed > PASSED_MAX * (read + PASSED_CREDIT)
             || passed_bytes > PASSED_BYTES_MAX * (read + PASSED_CREDIT);
-        if far {
+        if far || read == missing.len() {
             break;
         }
         found = cursor.next()?;
@@ -344,8 +361,7 @@ impl Hit {
     /// The newest record of an entry.
     fn newest(entry: &Entry, key_len: usize, key: Bytes) -> Self {
         let &Entry { modified: revision, created, version, lease, .. } = entry;
-        let value_len = entry.value_len as usize;
-        let row_len = kv_len(key_len, created, revision.main, version, value_len, lease);
+        let (value_len, row_len) = (entry.value_len as usize, entry.row_len(key_len));
         Self { key, revision, created, version, lease, value_len, row_len }
     }
 

@@ -15,6 +15,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
 use super::choice::choose;
 use super::entry::kv_len;
+use super::lookup::Keep;
 use super::query::Query;
 use super::read_ahead::ReadAhead;
 use super::view::View;
@@ -179,8 +180,7 @@ impl Rows {
     /// If RocksDB cannot read, or if a row does not have the length that the index names.
     pub fn put_chunk(&mut self, output: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
         if let (Source::Walk { query, left, .. }, Some(ahead)) = (&mut self.source, &mut self.read_ahead)
-            && let Some((rows, last)) =
-                ahead.put(self.view.lookup(), query.range.start(), output, *left, bytes_max)?
+            && let Some((rows, last)) = ahead.put(query.range.start(), output, *left, bytes_max)?
         {
             query.range.begin_after(&last);
             *left -= rows;
@@ -208,7 +208,7 @@ impl Rows {
         if self.is_read_once() {
             match &mut self.read_ahead {
                 Some(ahead) => ahead.visit(lookup, &hits, self.list_len, &mut put)?,
-                None => lookup.visit_once(&revisions, &mut put)?,
+                None => lookup.visit(&revisions, Keep::Nothing, &mut put)?,
             }
         } else {
             lookup.fetch(&revisions)?.iter().enumerate().for_each(|(at, row)| put(at, row));
@@ -250,8 +250,8 @@ impl Rows {
             }
             Source::Walk { left: 0, .. } => Ok(Vec::new()),
             Source::Walk { query, revision, left } => {
-                let mut hits = Vec::new();
                 let take = READ_AT_ONCE.min(*left);
+                let mut hits = Vec::with_capacity(take);
                 let end = self.view.lookup().walk_for(form, &query.range, *revision, &mut |hit| {
                     if query.matches(&hit) {
                         bytes += form.len(&hit);

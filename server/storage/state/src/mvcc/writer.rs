@@ -23,12 +23,12 @@ use super::entry::Entry;
 use super::epoch::Epoch;
 use super::index::{Change, Index};
 use super::query::{Query, Selection};
-use super::read_ahead::Room;
 use super::record::Record;
 use super::rows::Hit;
 use super::state_row::{StateRow, finished};
 use super::usage::Usages;
 use super::view::{Shared, Snapshot, Views, check_revision};
+use super::window::Room;
 use crate::storage::{Batch, Column, Storage};
 use crate::{Block, EntryHash, Event, Fault, KeyRange, LogId, Options, Refusal, Revision};
 
@@ -212,16 +212,10 @@ impl Mvcc {
         let entry =
             Entry { modified, created, version, lease, value_len: value.len() as u32, ..Entry::default() };
         self.usages.change(&key, previous.map(|record| record.value_len), Some(entry.value_len));
-        let kv = KeyValue {
-            key: key.clone(),
-            create_revision: created,
-            mod_revision: modified.main,
-            version,
-            value,
-            lease,
-        };
+        let kv =
+            KeyValue { key, create_revision: created, mod_revision: modified.main, version, value, lease };
         let row: Bytes = kv.encode_to_vec().into();
-        self.write(key, position, entry, row.clone(), row);
+        self.write(kv.key, position, entry, row.clone(), row);
         Ok(previous)
     }
 
