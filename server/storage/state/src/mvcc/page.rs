@@ -5,8 +5,10 @@
 //! first bytes of the suffixes are also in a vector of their own, so that a
 //! search reads few records.
 
-use bytes::Bytes;
-use prost::encoding::{decode_varint, encode_varint};
+use std::ops::Range;
+
+use bytes::{BufMut, Bytes};
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::bounds::shared;
 use super::entry::{Entry, has_history, is_tombstone};
@@ -41,6 +43,12 @@ fn head(suffix: &[u8]) -> u32 {
     let len = suffix.len().min(4);
     bytes[..len].copy_from_slice(&suffix[..len]);
     u32::from_be_bytes(bytes)
+}
+
+fn put_record(output: &mut impl BufMut, suffix: &[u8], entry: &[u8]) {
+    encode_varint(suffix.len() as u64, output);
+    output.put_slice(suffix);
+    output.put_slice(entry);
 }
 
 impl Page {
@@ -129,7 +137,7 @@ impl Page {
         match self.search(key) {
             Ok(at) => {
                 let (_, to) = self.bounds(at);
-                self.splice(to - self.entry(at).len(), to, entry, at + 1);
+                self.splice(to - self.entry(at).len()..to, entry.len(), at + 1).copy_from_slice(entry);
                 false
             }
             Err(at) => {
@@ -137,13 +145,10 @@ impl Page {
                     self.prefix = key.to_vec();
                 }
                 let suffix = &key[self.prefix.len()..];
-                let mut record = Vec::with_capacity(suffix.len() + entry.len() + 2);
-                encode_varint(suffix.len() as u64, &mut record);
-                record.extend_from_slice(suffix);
-                record.extend_from_slice(entry);
+                let len = encoded_len_varint(suffix.len() as u64) + suffix.len() + entry.len();
                 let from = self.start(at);
                 self.starts.insert(at, Start { head: head(suffix), at: from as u32 });
-                self.splice(from, from, &record, at + 1);
+                put_record(&mut self.splice(from..from, len, at + 1), suffix, entry);
                 true
             }
         }
@@ -161,9 +166,7 @@ impl Page {
 
     fn push_suffix(&mut self, suffix: &[u8], entry: &[u8]) {
         self.starts.push(Start { head: head(suffix), at: self.data.len() as u32 });
-        encode_varint(suffix.len() as u64, &mut self.data);
-        self.data.extend_from_slice(suffix);
-        self.data.extend_from_slice(entry);
+        put_record(&mut self.data, suffix, entry);
     }
 
     /// Removes a key from the page. Returns true if the key was there.
@@ -171,7 +174,7 @@ impl Page {
         let Ok(at) = self.search(key) else { return false };
         let (from, to) = self.bounds(at);
         self.starts.remove(at);
-        self.splice(from, to, &[], at);
+        self.splice(from..to, 0, at);
         true
     }
 
@@ -244,21 +247,21 @@ impl Page {
         record.split_at(suffix)
     }
 
-    /// Replaces the bytes `from..to` and adjusts the starts of all records from position `behind` on.
-    fn splice(&mut self, from: usize, to: usize, with: &[u8], behind: usize) {
-        if to - from == with.len() {
-            self.data[from..to].copy_from_slice(with);
-            return;
+    /// Replaces the bytes `old` with `len` bytes, which the caller must fill. Adjusts the starts of all records from
+    /// position `behind` on.
+    fn splice(&mut self, old: Range<usize>, len: usize, behind: usize) -> &mut [u8] {
+        let new = old.start..old.start + len;
+        if new != old {
+            // `Vec::splice` would copy byte by byte.
+            let rest = old.end..self.data.len();
+            self.data.resize(rest.end.max(new.end + rest.len()), 0);
+            self.data.copy_within(rest.clone(), new.end);
+            self.data.truncate(new.end + rest.len());
+            for start in &mut self.starts[behind..] {
+                start.at = (start.at as usize + new.end - old.end) as u32;
+            }
         }
-        // `Vec::splice` would copy byte by byte.
-        let (len, end) = (self.data.len(), from + with.len());
-        self.data.resize(len.max(len - to + end), 0);
-        self.data.copy_within(to..len, end);
-        self.data.truncate(len - to + end);
-        self.data[from..end].copy_from_slice(with);
-        for start in &mut self.starts[behind..] {
-            start.at = (start.at as usize + with.len() + from - to) as u32;
-        }
+        &mut self.data[new]
     }
 }
 
