@@ -370,6 +370,8 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
     // A compaction deletes a few records in each old file of `rev`. With this option, RocksDB would then rewrite all of them.
     if column != Column::Rev {
         options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);
+        // Each flush covers all keys of these columns, so each compaction rewrites the next level.
+        options.set_level_zero_file_num_compaction_trigger(8);
     }
     options
 }
