@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use tokio::time::Instant;
 
 use crate::node::Invalid;
 
 /// The header.
-pub const GRPC_TIMEOUT: &str = "grpc-timeout";
+pub const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The longest value in gRPC: eight digits and the unit.
 const LEN_MAX: usize = 9;
 /// A longer time counts as no limit. tokio panics at deadlines near the end of `Instant`.

@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use parking_lot::RwLock;
 use prometheus::IntCounter;
 use prost::Message;
@@ -30,6 +30,9 @@ use crate::observe::metrics::grpc::Method as Series;
 
 /// How many client versions have their own counter. There must be a limit, because clients can send any text.
 const CLIENT_VERSIONS_MAX: usize = 32;
+
+const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// A call without its request message.
 pub struct Call<'a> {
@@ -99,8 +102,8 @@ impl<'a> Call<'a> {
             // This member has wrong data. An error is better than a wrong response.
             return Err(Refusal::Corrupt.into());
         }
-        requests.count(self.headers.get("client-api-version"))?;
-        let wants_leader = self.headers.get("hasleader").is_some_and(|value| value == "true");
+        requests.count(self.headers.get(CLIENT_VERSION))?;
+        let wants_leader = self.headers.get(HAS_LEADER).is_some_and(|value| value == "true");
         if wants_leader && status.leader == 0 {
             return Err(Unavailable::NoLeader.into());
         }

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use prost::Message;
 
 use super::{Intake, RequestBody};
@@ -21,21 +21,26 @@ pub const PREFIX_LEN: usize = 5;
 /// The only supported compression, as in etcd.
 pub const GZIP: &str = "gzip";
 /// The header with the compression.
-pub const GRPC_ENCODING: &str = "grpc-encoding";
+pub const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// gzip makes a message at most this many times shorter.
 const GZIP_RATIO_MAX: usize = 1032;
 
 /// A message with its prefix, in one piece.
 pub fn framed(message: &impl Message) -> Bytes {
-    let len = message.encoded_len();
-    let mut bytes = BytesMut::with_capacity(PREFIX_LEN + len);
+    framed_with_len(message, message.encoded_len())
+}
+
+/// Like [`framed`], for a message whose `encoded_len` is known.
+pub fn framed_with_len(message: &impl Message, len: usize) -> Bytes {
+    let mut bytes = Vec::with_capacity(PREFIX_LEN + len);
     put_prefix(&mut bytes, len);
-    message.encode(&mut bytes).expect("a growing buffer takes every message");
-    bytes.freeze()
+    // `encode` would compute the length again.
+    message.encode_raw(&mut bytes);
+    bytes.into()
 }
 
 /// Writes the prefix of a message of `len` bytes.
-pub fn put_prefix(bytes: &mut BytesMut, len: usize) {
+pub fn put_prefix(bytes: &mut impl BufMut, len: usize) {
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(len).expect("answers are bounded well below 4 GiB"));
 }

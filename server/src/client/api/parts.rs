@@ -24,8 +24,8 @@ use crate::node::admission::Connection;
 use crate::node::long_read::STALL_MAX;
 use crate::node::{Invalid, Node, Permit, read_failure};
 
-/// The size of a piece, in bytes. Together with its last row, it usually fits into one write of the connection.
-pub const CHUNK: usize = 232 << 10;
+/// The size of a piece, in bytes. Together with its last row, it usually fits into two writes of the connection.
+pub const CHUNK: usize = 464 << 10;
 
 /// The numbers of the fields that may be long.
 pub mod field {

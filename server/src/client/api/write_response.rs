@@ -10,7 +10,7 @@ use proto::etcdserverpb::{self as pb};
 use super::body::reply_with;
 use super::cost::PIECE_MAX;
 use super::interceptor::Answer;
-use super::message::framed;
+use super::message::framed_with_len;
 use super::parts::{Parts, field};
 use super::status::check_answer_len;
 use crate::node::{Node, Permit};
@@ -29,7 +29,7 @@ pub fn answer(node: &Node, response: impl Long, estimate: Option<Permit>) -> Ans
     let len = response.encoded_len();
     check_answer_len(len)?;
     if len <= WHOLE_MAX {
-        return Ok(reply_with(framed(&response), estimate));
+        return Ok(reply_with(framed_with_len(&response, len), estimate));
     }
     let parts = response.into_parts();
     let memory = node.connection().book_response(parts.kept_bytes() + PIECE_MAX);
@@ -84,6 +84,7 @@ mod tests {
     use proto::mvccpb::KeyValue;
 
     use super::*;
+    use crate::client::api::framed;
     use crate::node::test_member::TestMember;
 
     async fn pieces(node: &Node, response: impl Long) -> Vec<u8> {

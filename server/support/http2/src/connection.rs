@@ -33,7 +33,7 @@ use crate::{Error, Memory, PREFACE, Settings};
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How many bytes one read takes …
 const READ_BYTES: usize = 8 << 10;
-/// … and how many after a read that took all of them.
+/// … and how many after a read of at least this length.
 const LONG_READ_BYTES: usize = 64 << 10;
 /// If more bytes wait to be sent, the connection reads no frames, and takes no data from responses.
 const OUTPUT_MAX: usize = 256 << 10;
@@ -305,9 +305,8 @@ where
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.input.reserve(self.read_bytes);
-        let space = self.input.capacity() - self.input.len();
         let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(context))?;
-        self.read_bytes = if read == space { LONG_READ_BYTES } else { READ_BYTES };
+        self.read_bytes = if read >= READ_BYTES { LONG_READ_BYTES } else { READ_BYTES };
         self.alive.last_read = Instant::now();
         Poll::Ready(Ok(read))
     }
