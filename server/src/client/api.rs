@@ -27,6 +27,7 @@ mod quota;
 mod range;
 mod range_stream;
 mod read_txn;
+mod short_read;
 mod slow;
 mod snapshot;
 pub mod status;

@@ -106,6 +106,11 @@ impl Parts {
         self.kept_bytes
     }
 
+    /// Calls [`Rows::are_cached`] for all rows.
+    pub fn are_cached(&self) -> bool {
+        self.parts.iter().all(|part| !matches!(part, Part::Rows(rows) if !rows.are_cached()))
+    }
+
     /// The length of the message.
     pub fn encoded_len(&self) -> usize {
         self.len

@@ -22,6 +22,7 @@ use super::cost;
 use super::interceptor::Answer;
 use super::message::{PREFIX_LEN, put_prefix};
 use super::parts::{CHUNK, Parts};
+use super::short_read;
 use super::status::check_answer_len;
 use super::timing::READING;
 use crate::node::insight::INSIGHT;
@@ -29,8 +30,7 @@ use crate::node::{Failure, Invalid, Node, Permit, read_failure};
 use crate::observe::metrics::METRICS;
 use crate::observe::spans;
 
-/// Up to this many rows are read on the thread that serves connections. Longer reads may have to wait for the disk, and
-/// use another thread.
+/// Up to this many rows are a [`short_read`]. Longer reads always use another thread than the connection.
 const INLINE_ROWS: i64 = 128;
 
 // Fields of a RangeResponse.
@@ -205,7 +205,7 @@ impl Frame {
 async fn respond(
     node: &Node,
     frame: Frame,
-    mut rows: Rows,
+    rows: Rows,
     short: bool,
     memory: Option<Permit>,
 ) -> Result<Response<Body>, Failure> {
@@ -215,14 +215,17 @@ async fn respond(
         frame.add(&mut parts, rows);
         return Ok(parts.respond(node, memory));
     }
-    let mut build = move || -> Result<Bytes, Failure> {
+    let build = move |mut rows: Rows| -> Result<Bytes, Failure> {
         let mut bytes = BytesMut::with_capacity(PREFIX_LEN + len);
         put_prefix(&mut bytes, len);
         frame.fill(&mut bytes, &mut rows).map_err(read_failure)?;
         debug_assert_eq!(bytes.len(), PREFIX_LEN + len, "the rows have the announced length");
         Ok(bytes.freeze())
     };
-    let message = if short { build() } else { Box::pin(node.connection().blocking(build)).await }?;
+    let message = match short {
+        true => short_read::run(node.connection(), rows, Rows::are_cached, build).await?,
+        false => Box::pin(node.connection().blocking(move || build(rows))).await?,
+    };
     Ok(reply_with(message, memory))
 }
 

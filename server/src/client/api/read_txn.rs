@@ -12,6 +12,7 @@ use super::cost;
 use super::interceptor::Answer;
 use super::parts::{Parts, field};
 use super::range::{self, Frame};
+use super::short_read;
 use super::status::check_answer_len;
 use crate::node::{Failure, Node, read_failure};
 
@@ -33,8 +34,9 @@ pub async fn answer(node: &Node, request: pb::TxnRequest) -> Answer {
         return Box::pin(answer_long(node, view, request)).await;
     }
     let memory = node.connection().take_for_response(estimate).await;
-    let message = select(node.header(revision), &view, &request)?.whole().map_err(read_failure)?;
-    Ok(reply_with(message, memory))
+    let parts = select(node.header(revision), &view, &request)?;
+    let message = short_read::run(node.connection(), parts, Parts::are_cached, Parts::whole).await;
+    Ok(reply_with(message.map_err(read_failure)?, memory))
 }
 
 /// Reads on threads that may wait for the disk.

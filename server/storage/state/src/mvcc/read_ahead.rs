@@ -228,6 +228,20 @@ mod tests {
     }
 
     #[test]
+    fn rows_are_cached_after_their_first_read() {
+        let (_dir, view) = shuffled(1 << 20, |_| 0);
+        let first = Query { limit: 2, ..Query::all(KeyRange::From("0".into())) };
+        let rows = |query: &Query| view.range(query).unwrap().unwrap();
+        assert!(rows(&Query { keys_only: true, ..first.clone() }).are_cached());
+        let mut read = rows(&first);
+        for _ in 0..2 {
+            assert!(!rows(&first).are_cached());
+            read.next_chunk(1).expect("read");
+        }
+        assert!(rows(&first).are_cached());
+    }
+
+    #[test]
     fn a_list_whose_later_rows_do_not_fit_is_not_cached() {
         let (_dir, view) = shuffled(16 << 20, |key| if key < KEYS / 2 { 0 } else { 1_000 });
         let (bytes, cached) = list(&view);

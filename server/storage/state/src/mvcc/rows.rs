@@ -147,6 +147,12 @@ impl Rows {
         self.encoded_len
     }
 
+    /// True if the rows can be read from memory. Always false for a long list.
+    pub fn are_cached(&self) -> bool {
+        let Source::Hits(hits) = &self.source else { return false };
+        self.form != Form::Full || hits.iter().all(|hit| self.view.is_cached(hit.revision))
+    }
+
     /// Declares these rows to be a part of a list of `keys` rows.
     #[must_use]
     pub fn part_of(self, keys: i64) -> Self {
