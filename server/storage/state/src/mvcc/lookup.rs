@@ -311,7 +311,7 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
     let mut cursor = from.cursor_once(Column::Rev, first.as_ref(), end.as_ref());
     let mut found = cursor.at_or_after(first.as_ref())?;
     while let Some((key, row)) = found {
-        // To encode the wanted key instead, the processor would wait until it has stored the last row.
+        // Encoding the wanted key instead would stall the processor until it has stored the last row.
         if Revision::from_key(key)? == (missing[read].0, false) {
             visit(missing[read].1, row);
             read += 1;

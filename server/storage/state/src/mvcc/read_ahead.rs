@@ -7,7 +7,7 @@
 //!
 //! One list at a time has a window. The others read piece by piece, so none waits.
 //!
-//! A list that fits into the row cache is read into that instead, if it evicts nothing or is repeated.
+//! A list that fits into the row cache is read into that instead, if it is repeated or the cache has room.
 
 use bytes::{Bytes, BytesMut};
 
