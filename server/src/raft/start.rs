@@ -319,7 +319,10 @@ impl Member {
     async fn start_openraft(&self, applier: Applier) -> anyhow::Result<(Context, StateMachine)> {
         let config = &self.config;
         if let Some(vote) = self.log.vote() {
-            self.status.set_vote(codec::decode_vote(&vote)?, false);
+            let vote = codec::decode_vote(&vote)?;
+            self.status.set_vote(vote, false);
+            // Otherwise the status would have term 0 until the first regular check.
+            self.status.set_leader(0, vote.leader_id.term);
         }
         let behind_max = config.snapshot_count.saturating_mul(5);
         let mut machine =
