@@ -161,6 +161,7 @@ mod real {
     use std::thread::{self, Builder, JoinHandle};
 
     use parking_lot::Mutex;
+    pub use state::helpers::together;
     use tokio::task::JoinError;
     use tracing::warn;
 
@@ -198,23 +199,6 @@ mod real {
             warn!(thread = name, %error, "cannot start a thread, so its work runs on the caller's thread");
             run_once(&work);
         }
-    }
-
-    /// Runs the work on the caller's thread, and on as many of the further threads as the system gives.
-    ///
-    /// # Errors
-    /// One of the errors of the work.
-    pub fn together<E: Send>(
-        name: &str,
-        further: usize,
-        work: impl Fn() -> Result<(), E> + Sync,
-    ) -> Result<(), E> {
-        thread::scope(|scope| {
-            let start = |_| Builder::new().name(name.into()).spawn_scoped(scope, &work).ok();
-            let threads: Vec<_> = (0..further).map_while(start).collect();
-            work()?;
-            threads.into_iter().try_for_each(|thread| thread.join().expect("a panic ends the member"))
-        })
     }
 
     fn run_once(work: &Mutex<Option<impl FnOnce()>>) {

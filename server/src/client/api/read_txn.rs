@@ -100,19 +100,39 @@ mod tests {
         member.end().await;
     }
 
-    /// Regression: such a response was made as a whole, and took twice its length, whatever `--request-memory` was.
-    #[tokio::test]
-    async fn a_long_response_arrives_in_pieces_and_equals_the_whole_one() {
+    /// A leader with 30 keys of 100 KB. Only the last ones are still in its cache.
+    async fn with_large_values() -> TestMember {
         let member = TestMember::leading(|_| {}).await;
-        let node = &member.node;
         for at in 0..30_u8 {
             let put = pb::PutRequest {
                 key: vec![b'k', at].into(),
                 value: vec![at; 100_000].into(),
                 ..Default::default()
             };
-            node.propose(Encoded::new(Op::Put(put))).await.expect("applied");
+            member.node.propose(Encoded::new(Op::Put(put))).await.expect("applied");
         }
+        member
+    }
+
+    #[tokio::test]
+    async fn one_uncached_row_lets_a_transaction_move_to_another_thread() {
+        let member = with_large_values().await;
+        let are_cached = |keys: [u8; 2]| {
+            let gets = keys.map(|at| pb::RangeRequest { key: vec![b'k', at].into(), ..Default::default() });
+            let success =
+                gets.map(|get| pb::RequestOp { request: Some(Request::RequestRange(get)) }).to_vec();
+            let request = pb::TxnRequest { success, ..Default::default() };
+            select(member.node.header(31), &member.node.serializable_view(), &request).unwrap().are_cached()
+        };
+        assert_eq!([[28, 29], [0, 29], [29, 0]].map(are_cached), [true, false, false]);
+        member.end().await;
+    }
+
+    /// Regression: such a response was made as a whole, and took twice its length, whatever `--request-memory` was.
+    #[tokio::test]
+    async fn a_long_response_arrives_in_pieces_and_equals_the_whole_one() {
+        let member = with_large_values().await;
+        let node = &member.node;
         let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let operations = [
             all.clone(),

@@ -6,7 +6,7 @@
 //! replaces the state of another member by them.
 //!
 //! The crate has no async code. It starts threads for two jobs in the background: one deletes the records that
-//! compactions made unreachable, one removes a database that was replaced.
+//! compactions made unreachable, one removes a database that was replaced. A long list may have [`helpers`].
 //!
 //! ```text
 //!   entries ─► State::apply ─► one RocksDB batch ─► Applied { replies, blocks }
@@ -31,6 +31,7 @@ pub mod etcd_log;
 pub mod event;
 mod fingerprint;
 pub mod hash;
+pub mod helpers;
 mod install;
 pub mod key_range;
 pub mod lease;

@@ -35,7 +35,7 @@ const SHORT_WALK_PAGES: usize = 16;
 /// Gets the encoded rows of a read, each with its position in the request.
 pub(super) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
 
-/// What a long list adds to the row cache.
+/// Whether a long list adds its rows to the row cache.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keep {
     Nothing,

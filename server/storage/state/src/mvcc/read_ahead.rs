@@ -51,23 +51,16 @@ impl ReadAhead {
         len: usize,
         visit: Visit<'_>,
     ) -> Result<(), Fault> {
-        let cache = &lookup.shared.rows;
-        self.keep = self.keep.or_else(|| Some(self.choose(cache, hits, len)));
+        let mut keep = self.keep.unwrap_or_else(|| self.choose(&lookup.shared.rows, hits, len));
         let has_hits = |window: &Window| window.begins_with(hits);
         if !self.window.as_ref().is_some_and(has_hits) {
-            if self.left > hits.len() && are_scattered(hits) {
-                if self.keep == Some(Keep::Rows) && !are_cached(cache, hits) {
-                    self.fill_cache(lookup)?;
-                }
-                if self.keep == Some(Keep::Nothing) {
-                    self.fill_window(lookup, hits.len())?;
-                }
-            }
+            keep = self.fill(lookup, hits, keep)?;
             self.window.take_if(|window| !has_hits(window));
         }
+        self.keep = Some(keep);
         match &mut self.window {
             Some(window) => (0..hits.len()).for_each(|at| visit(at, window.take())),
-            None => lookup.visit(&revisions(hits), self.keep.unwrap_or(Keep::Nothing), visit)?,
+            None => lookup.visit(&revisions(hits), keep, visit)?,
         }
         Ok(())
     }
@@ -116,19 +109,30 @@ impl ReadAhead {
         if len * (mean_row_len(hits) + cache::OVERHEAD) <= bytes_max { Keep::Rows } else { Keep::Nothing }
     }
 
-    /// Reads the rest of the list into the cache, if that saves work. Later rows may be larger than the first ones: then
-    /// the list keeps no more rows.
-    fn fill_cache(&mut self, lookup: Lookup<'_>) -> Result<(), Fault> {
-        let Some(mut window) = Window::new(&lookup.shared.room) else { return Ok(()) };
+    /// Reads ahead from these rows on, if they are scattered. Returns the choice for the rest of the list.
+    fn fill(&mut self, lookup: Lookup<'_>, hits: &[Hit], keep: Keep) -> Result<Keep, Fault> {
+        if self.left <= hits.len() || !are_scattered(hits) {
+            return Ok(keep);
+        }
+        if keep == Keep::Rows && (are_cached(&lookup.shared.rows, hits) || self.fill_cache(lookup)?) {
+            return Ok(Keep::Rows);
+        }
+        self.fill_window(lookup, hits.len())?;
+        Ok(Keep::Nothing)
+    }
+
+    /// Reads the rest of the list into the cache, if that saves work. False: later rows are larger than the first ones, and do
+    /// not fit.
+    fn fill_cache(&mut self, lookup: Lookup<'_>) -> Result<bool, Fault> {
+        let Some(mut window) = Window::new(&lookup.shared.room) else { return Ok(true) };
         if !window.select(lookup, &self.query, self.left, lookup.shared.rows.capacity())? {
-            self.keep = Some(Keep::Nothing);
-            return Ok(());
+            return Ok(false);
         }
         self.left = 0;
         if window.is_dense() && is_wanted() {
             window.read_into_cache(lookup)?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Reads a window that begins with the next piece, if that saves work.

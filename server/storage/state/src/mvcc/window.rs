@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use parking_lot::Mutex;
 
 use super::lookup::{Keep, Lookup, SCANNED_AT_ONCE};
 use super::query::Query;
 use super::rows::{Form, Hit};
+use crate::helpers::together;
 use crate::wanted::is_wanted;
-use crate::{Fault, Revision, preemption};
+use crate::{Fault, Revision};
 
 /// The memory for a row beside its bytes, while the window is read.
 const ROW_OVERHEAD: usize = size_of::<Revision>() + size_of::<usize>() + size_of::<Place<'_>>();
@@ -95,25 +95,16 @@ impl Window {
 
     /// Reads the selected rows. False: one does not have the length that the index names. A read without a window reports that.
     pub(super) fn read(&mut self, lookup: Lookup<'_>) -> Result<bool, Fault> {
-        let needs_helper = self.revisions.len() > ALONE_MAX;
+        let helpers = usize::from(self.revisions.len() > ALONE_MAX);
         let mut places = self.places();
-        let parts = Mutex::new(places.chunks_mut(SCANNED_AT_ONCE));
-        let read = || {
-            let mut parts = std::iter::from_fn(|| parts.lock().next());
-            parts.try_fold(true, |fits, part| Ok::<_, Fault>(fits && copy_rows(lookup, part)?))
-        };
-        let prepare = preemption::for_helper();
-        let help = || {
-            prepare();
-            read()
-        };
-        thread::scope(|scope| {
-            // It inherits the priority of this thread. If it cannot start, this thread reads all parts.
-            let spawn = || thread::Builder::new().name("read-ahead".into()).spawn_scoped(scope, help).ok();
-            let helper = needs_helper.then(spawn).flatten();
-            let fits = read()?;
-            Ok(helper.map_or(Ok(true), |helper| helper.join().expect("a panic ends the process"))? && fits)
-        })
+        let (parts, fits) = (Mutex::new(places.chunks_mut(SCANNED_AT_ONCE)), AtomicBool::new(true));
+        together("read-ahead", helpers, || {
+            for part in std::iter::from_fn(|| parts.lock().next()) {
+                fits.fetch_and(copy_rows(lookup, part)?, Ordering::Relaxed);
+            }
+            Ok::<_, Fault>(())
+        })?;
+        Ok(fits.into_inner())
     }
 
     /// Reads the selected rows into the row cache instead of the window.
