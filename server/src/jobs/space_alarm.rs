@@ -63,6 +63,7 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
             if node.reader().compaction_finished() < view.compacted() {
                 continue;
             }
+            quota.read_limit();
             if quota.is_exceeded_by(quota.in_use()) && !node.has_space_alarm() && !node.raise_no_space().await
             {
                 continue;

@@ -30,11 +30,25 @@ impl Node {
         if cost > 0 && quota.is_disk_full() {
             return Err(Refusal::NoSpace.into());
         }
-        if quota.allows(cost) {
+        if quota.allows(cost) || Box::pin(self.check_again_or_raise(cost)).await {
             return Ok(());
         }
-        Box::pin(self.raise_no_space()).await;
         Err(Refusal::NoSpace.into())
+    }
+
+    /// Returns true if the newest quota of the cluster allows the cost. With an older one, this member would raise the alarm
+    /// that an operator has just disarmed.
+    async fn check_again_or_raise(&self, cost: usize) -> bool {
+        // Without a leader, no alarm can be raised either.
+        if self.linearizable_view().await.is_err() {
+            return false;
+        }
+        self.quota().read_limit();
+        let allows = self.quota().allows(cost);
+        if !allows {
+            self.raise_no_space().await;
+        }
+        allows
     }
 
     /// Sets the quota of all members, in bytes. 0: each member uses its own setting again. Negative: no limit.
@@ -47,7 +61,7 @@ impl Node {
         }
         self.propose(Encoded::new(Op::Quota(proto::command::Quota { bytes }))).await?;
         // The other members notice it at their next poll.
-        self.quota().sizes();
+        self.quota().read_limit();
         info!(quota = self.quota().bytes(), "the storage quota was changed");
         Ok(())
     }
@@ -111,6 +125,19 @@ mod tests {
         assert_eq!(quotas(-1).await, (-1, true));
         assert_eq!(node.set_quota(8).await, Err(Invalid::QuotaTooSmall.into()));
         assert_eq!(quotas(0).await, (1 << 20, false));
+        member.end().await;
+    }
+
+    /// Regression: until its next poll, a member refused writes with the old quota, and raised the alarm again.
+    #[tokio::test]
+    async fn a_quota_that_another_member_has_raised_counts_at_once() {
+        let member = TestMember::leading(|settings| settings.quota_bytes = 1 << 20).await;
+        let node = &member.node;
+        node.propose(Encoded::new(Op::Quota(proto::command::Quota { bytes: 4 << 20 })))
+            .await
+            .expect("applied");
+        assert_eq!((node.check_quota(2 << 20).await.is_ok(), node.has_space_alarm()), (true, false));
+        assert_eq!((node.check_quota(5 << 20).await.is_ok(), node.has_space_alarm()), (false, true));
         member.end().await;
     }
 }

@@ -49,11 +49,16 @@ impl Quota {
         self.disk_full.store(full, Ordering::Relaxed);
     }
 
-    /// Counts the current sizes, and reads the current limit of the cluster.
-    pub fn sizes(&self) -> Sizes {
+    /// Reads the current limit of the cluster.
+    pub fn read_limit(&self) {
         let limit = self.reader.quota().unwrap_or_else(|fault| fatal(&fault)).unwrap_or(self.configured);
         self.limit.store(limit, Ordering::Relaxed);
         METRICS.server.quota_backend_bytes.set(limit);
+    }
+
+    /// Counts the current sizes, and reads the current limit.
+    pub fn sizes(&self) -> Sizes {
+        self.read_limit();
         let sizes = self.reader.sizes().unwrap_or_else(|fault| fatal(&fault));
         self.metadata.store(sizes.metadata, Ordering::Relaxed);
         sizes
