@@ -90,6 +90,29 @@ async fn finds_a_member_that_has_founded_its_own_cluster() -> Result<()> {
     cluster.finish().await
 }
 
+/// Regression: the doctor took the replica's list of members, and advised to make a new cluster from the replica.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finds_a_replica_of_the_cluster_before_a_restore() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(program(), 1)).await?;
+    let replica = cluster.add_learner(program(), &["--serve-as-learner"]).await?;
+    cluster[replica].start_again().await?;
+    for _ in 0..20 {
+        cluster.client(replica).put("k", "v").await?;
+    }
+    // Like a restored member, it has its former ID and a short log.
+    cluster[0].terminate().await?;
+    cluster[0].wipe()?;
+    cluster[0].start_again().await?;
+    eventually("a finding about the replica", || async {
+        let examination = examine(&cluster.endpoints().join(","), &[])?;
+        ensure!(examination.troubles()? == ["warning stranger"], "{:#}", examination.report);
+        Ok(())
+    })
+    .await?;
+    cluster[replica].kill().await?;
+    cluster.finish().await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finds_a_full_quota() -> Result<()> {
     let member = Member::start_with(Options::new(program()).arg("--quota-backend-bytes=1048576")).await?;

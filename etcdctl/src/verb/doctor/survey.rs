@@ -43,8 +43,10 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
     }
     let budget = Budget::new(settings);
     let mut contacts = ask_given(settings, budget).await?;
-    let mut not_checked = Vec::new();
+    let (mut not_checked, mut strangers) = (Vec::new(), Vec::new());
     if let Some(listed) = list(&mut contacts, budget.others()).await {
+        let others = contacts.extract_if(.., |contact| is_stranger(&contact.member, &listed));
+        strangers.extend(others.map(|contact| contact.member.endpoint));
         contacts = ask_others(settings, contacts, &listed, budget.others(), &mut not_checked).await;
     }
     tokio::time::sleep_until(budget.others().min(Instant::now() + LAG_TIME)).await;
@@ -61,7 +63,7 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
         end,
     });
     let (alarms, certificates) = (alarms(&members), own.into_iter().collect());
-    let cluster = Cluster { members, alarms, certificates, unix_seconds: unix_time() as i64 };
+    let cluster = Cluster { members, strangers, alarms, certificates, unix_seconds: unix_time() as i64 };
     Ok(Survey { cluster, not_checked })
 }
 
@@ -130,12 +132,14 @@ where
     calls.join_all().await
 }
 
-/// The members of the cluster, as the contact with the newest state knows them. Needs no leader.
+/// The members of the cluster, as the contact with the newest state knows them. Needs no leader, but prefers a contact that has
+/// one: a server from before a restore has none, and a longer log.
 async fn list(contacts: &mut [Contact], until: Instant) -> Option<pb::MemberListResponse> {
-    let applied =
-        |contact: &Contact| contact.member.status.as_ref().map_or(0, |status| status.raft_applied_index);
+    let newness = |contact: &Contact| {
+        contact.member.status.as_ref().ok().map(|status| (status.leader != 0, status.raft_applied_index))
+    };
     let mut newest_first: Vec<&mut Contact> = contacts.iter_mut().collect();
-    newest_first.sort_by_key(|contact| std::cmp::Reverse(applied(contact)));
+    newest_first.sort_by_key(|contact| std::cmp::Reverse(newness(contact)));
     let mut failed = Vec::new();
     for contact in newest_first {
         let Some(client) = &contact.client else { continue };
@@ -195,10 +199,8 @@ async fn ask_others(
         contact.member.peer_urls.clone_from(&member.peer_ur_ls);
         contact.member.is_learner = member.is_learner;
     }
-    let urls = || listed.iter().flat_map(|member| &member.client_ur_ls);
-    let is_listed = |endpoint: &str| urls().any(|url| without_scheme(url) == without_scheme(endpoint));
     for Contact { member, client, .. } in &contacts {
-        if let (Err(reason), None, false) = (&member.status, client, is_listed(&member.endpoint)) {
+        if let (Err(reason), None, false) = (&member.status, client, has_url(listed, &member.endpoint)) {
             not_checked.push(format!(
                 "the endpoint {}, which is the address of no member: {reason}",
                 member.endpoint
@@ -206,6 +208,21 @@ async fn ask_others(
         }
     }
     known.into_iter().flatten().collect()
+}
+
+/// True if a server has answered that is not listed. At the URL of a member, [`mismatch`] reports that.
+fn is_stranger(answered: &Member, listed: &pb::MemberListResponse) -> bool {
+    let Some(header) = answered.status.as_ref().ok().and_then(|status| status.header) else { return false };
+    let is_member = header.cluster_id == listed.header.unwrap_or_default().cluster_id
+        && listed.members.iter().any(|member| member.id == header.member_id);
+    !is_member && !has_url(&listed.members, &answered.endpoint)
+}
+
+fn has_url(members: &[pb::Member], endpoint: &str) -> bool {
+    members
+        .iter()
+        .flat_map(|member| &member.client_ur_ls)
+        .any(|url| without_scheme(url) == without_scheme(endpoint))
 }
 
 /// The reason why the process that has answered is not the listed member.

@@ -182,7 +182,7 @@ async fn collect(node: &Node, prefixes: Option<Vec<Prefix>>, events: Vec<Event>)
     let rows = rows.collect();
     let alarms = node.reader().alarms();
     let unix_seconds = i64::try_from(now).unwrap_or(i64::MAX);
-    let cluster = Cluster { members, alarms, certificates: Vec::new(), unix_seconds };
+    let cluster = Cluster { members, alarms, unix_seconds, ..Cluster::default() };
     let view = node.serializable_view();
     Data {
         cluster: format!("{:x}", node.cluster_id()),

@@ -126,7 +126,8 @@ fn describe_refusal(status: &Status) -> String {
     let message = status.message();
     match status.code() {
         Code::FailedPrecondition if message == OTHER_CLUSTER => {
-            "it belongs to another cluster (cluster ID mismatch); compare --initial-cluster and --initial-cluster-token"
+            "it belongs to another cluster (cluster ID mismatch); compare --initial-cluster and --initial-cluster-token, \
+             and look for a data directory from before a restore"
                 .to_owned()
         }
         Code::FailedPrecondition => {

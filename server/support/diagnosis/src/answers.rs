@@ -14,6 +14,7 @@ pub const GONE_SECONDS: f64 = 3600.0;
 const DEAD_MEMBER: &str = "server/docs/emergencies.md#replace-a-dead-member";
 const NO_MAJORITY: &str = "server/docs/emergencies.md#the-majority-is-lost";
 const NO_MEMBER: &str = "server/docs/emergencies.md#no-member-runs";
+const RESTORE: &str = "server/docs/backups.md#restore";
 const SETTINGS: &str = "server/docs/emergencies.md#before-you-begin";
 const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
 pub(crate) const NEW_MEMBER: &str = "server/docs/three-hosts.md#one-more-member";
@@ -29,7 +30,22 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
         None => beside_a_leader(cluster, member),
     });
     let members: Vec<Finding> = members.collect();
-    outage.into_iter().chain(members).chain(unchecked(cluster)).collect()
+    let strangers = cluster.strangers.iter().map(|endpoint| stranger(endpoint, outage.is_some()));
+    let others: Vec<Finding> = strangers.chain(unchecked(cluster)).collect();
+    outage.into_iter().chain(members).chain(others).collect()
+}
+
+fn stranger(endpoint: &str, is_outage: bool) -> Finding {
+    let fact =
+        format!("The server at {endpoint} is no member of this cluster, and may serve other or older data");
+    let advice = match is_outage {
+        true => "Check the endpoint, and keep the data directory of that server.",
+        false => {
+            "Check the endpoint. If the server was a member or a replica before a restore, stop it. It can join again only \
+             without its old data directory."
+        }
+    };
+    Finding::warning("stranger", fact, advice).see(RESTORE)
 }
 
 /// The finding if the cluster has no leader.
@@ -146,7 +162,8 @@ fn not_running(cluster: &Cluster, member: &Member) -> Finding {
     }
     let advice = "Start it on its host, and read its log if it ends again. If its disk or its host is lost, \
                   replace it.";
-    Finding::fault("answer", no_answer(member), advice).run([START, LOG]).see(DEAD_MEMBER)
+    let vote = if member.is_learner { " It has no vote, so the other members do not need it." } else { "" };
+    Finding::fault("answer", no_answer(member), &format!("{advice}{vote}")).run([START, LOG]).see(DEAD_MEMBER)
 }
 
 fn not_reachable(member: &Member) -> Finding {

@@ -19,6 +19,8 @@ const CORRUPT: &str = "etcdserver: corrupt cluster";
 pub struct Cluster {
     /// All members.
     pub members: Vec<Member>,
+    /// The given endpoints at which a server answers that is none of the members.
+    pub strangers: Vec<String>,
     /// The active alarms.
     pub alarms: Vec<pb::AlarmMember>,
     /// The certificates of the observer itself.

@@ -22,6 +22,7 @@ const BACKUPS: &str = "server/docs/backups.md";
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut findings: Vec<Finding> = full(cluster).into_iter().chain(alarms(cluster)).collect();
     findings.extend(nearly_full(cluster));
+    findings.extend(lower_quota(cluster));
     findings.extend(cluster.members.iter().filter_map(unused));
     findings.extend(different_data(cluster));
     findings.extend(backup(cluster));
@@ -34,14 +35,14 @@ fn used(member: &Member, status: &StatusResponse) -> i64 {
     if member.needs_defrag { status.db_size } else { status.db_size_in_use }
 }
 
-/// The percentage of its quota that a member uses. `None`: unknown, or no quota of the member can stop the cluster.
+/// The quota of a member in bytes. `None`: unknown, or no quota of the member can stop the cluster.
+fn quota(member: &Member) -> Option<i64> {
+    Some(member.status.as_ref().ok()?.db_size_quota).filter(|bytes| *bytes > 0 && member.following.is_none())
+}
+
+/// The percentage of its [`quota`] that a member uses.
 fn percent(member: &Member) -> Option<i64> {
-    let status = member
-        .status
-        .as_ref()
-        .ok()
-        .filter(|status| status.db_size_quota > 0 && member.following.is_none())?;
-    Some(used(member, status).saturating_mul(100) / status.db_size_quota)
+    Some(used(member, member.status.as_ref().ok()?).saturating_mul(100) / quota(member)?)
 }
 
 fn statuses(cluster: &Cluster) -> impl Iterator<Item = &StatusResponse> {
@@ -159,6 +160,32 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
     let mut finding = Finding::warning("quota", fact, &advice).see(NO_SPACE);
     finding.commands = commands;
     finding.member = member;
+    Some(finding)
+}
+
+/// Members with a lower quota than others. Even a replica raises the alarm for the whole cluster.
+fn lower_quota(cluster: &Cluster) -> Option<Finding> {
+    let lowest = cluster.members.iter().filter_map(quota).min()?;
+    // 0: the member does not report its quota. Negative: it has none.
+    let has_more = |member: &Member| {
+        member.following.is_none()
+            && member.status.as_ref().is_ok_and(|status| !(0..=lowest).contains(&status.db_size_quota))
+    };
+    if !cluster.members.iter().any(has_more) {
+        return None;
+    }
+    let members = cluster.members.iter().filter(|member| quota(member) == Some(lowest));
+    let labels: Vec<String> = members.map(Member::label).collect();
+    let fact = format!(
+        "The quota of {} is {}, less than that of other members. When the data reaches it, all members refuse writes",
+        list(&labels),
+        size(lowest)
+    );
+    let advice = "Give all members and replicas the same --quota-backend-bytes.";
+    let mut finding = Finding::warning("quota", fact, advice).see(NO_SPACE);
+    if let [label] = &labels[..] {
+        finding.member.clone_from(label);
+    }
     Some(finding)
 }
 

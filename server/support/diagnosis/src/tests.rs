@@ -212,6 +212,9 @@ fn each_trouble_has_its_finding() {
             "",
             "The databases of n1, n2 and n3 have reached up to 87 % of their quota: 1.9 GB of 2.1 GB",
         ),
+        (|c| status(c, 2).db_size_quota = 1 << 30, Warning, "quota", "n3", "The quota of n3 is 1.1 GB, less"),
+        (|c| status(c, 2).db_size_quota = -1, Warning, "quota", "", "The quota of n1 and n2 is 2.1 GB, less"),
+        (|c| c.strangers.push("n4:2379".into()), Warning, "stranger", "", "at n4:2379 is no member"),
         (|c| status(c, 0).db_size = 1200 << 20, Note, "unused-space", "n1", "734 MB of the 1.3 GB"),
         (
             |c| c.members[1].hash.as_mut().unwrap().value = 8,
