@@ -29,7 +29,7 @@ struct Args {
     /// Turns of each case on each member.
     #[arg(long, default_value_t = 3)]
     pairs: usize,
-    /// Multiplies the number of requests in a turn.
+    /// Multiplies the number of requests in a turn; with --kubernetes, the number of objects.
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     /// Keys loaded for the cases that read.

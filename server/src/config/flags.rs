@@ -384,7 +384,7 @@ flags! {
         /// this flag can then never again open the data directory, or get the state from this member.
         compress_state: bool = "false",
         /// Threads that send to other members, at most 16; one more receives (0: the thread for Raft does both). For thousands
-        /// of writes per second, use one for each other member.
+        /// of writes per second, use one for each other member or replica.
         replication_threads: u64 = "0",
         /// The least time between two groups of writes on the leader, from 1ms to --heartbeat-interval. Only the leader's
         /// value counts. Under steady load it saves CPU time and disk writes, and each write waits up to this long.
