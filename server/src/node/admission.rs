@@ -126,14 +126,21 @@ pub struct Connection {
     unknown: Semaphore,
     /// Held by the one long write that waits in the queue of all connections. So the connections take turns.
     long_write: tokio::sync::Mutex<()>,
-    /// The threads for long reads of the thread that serves this connection.
-    readers: Arc<Pool>,
+    readers: Readers,
+}
+
+/// The threads for reads of the thread that serves a connection. Short reads have their own, so they wait for no list.
+#[derive(Clone)]
+struct Readers {
+    long: Arc<Pool>,
+    short: Arc<Pool>,
 }
 
 impl Connection {
     /// The first connection of a thread.
     pub(super) fn first(pools: Arc<Pools>) -> Arc<Self> {
-        Self::new(pools, Pool::of_threads(long_read::LISTS_MAX))
+        let [long, short] = [long_read::LISTS_MAX, long_read::SHORT_READS_MAX].map(Pool::of_threads);
+        Self::new(pools, Readers { long, short })
     }
 
     /// The only connection of a test.
@@ -144,10 +151,10 @@ impl Connection {
 
     /// Another connection of the same thread.
     pub(super) fn next(&self) -> Arc<Self> {
-        Self::new(Arc::clone(&self.pools), Arc::clone(&self.readers))
+        Self::new(Arc::clone(&self.pools), self.readers.clone())
     }
 
-    fn new(pools: Arc<Pools>, readers: Arc<Pool>) -> Arc<Self> {
+    fn new(pools: Arc<Pools>, readers: Readers) -> Arc<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let id = NEXT.fetch_add(1, Ordering::Relaxed);
         let streams = Mutex::new(pools.of(Class::Short).book(id, 0));
@@ -247,7 +254,20 @@ impl Connection {
     /// Like [`long_read::blocking`], but waits for its turn first. So the lists of one connection do not occupy all
     /// threads.
     pub async fn blocking<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = self.readers.take(self.id, 1).await;
+        self.in_turn(&self.readers.long, read).await
+    }
+
+    /// Like [`Connection::blocking`], for a read of a few rows.
+    pub async fn short_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
+        self.in_turn(&self.readers.short, read).await
+    }
+
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        threads: &Arc<Pool>,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let turn = threads.take(self.id, 1).await;
         long_read::blocking(move || {
             let _turn = turn;
             read()
@@ -409,6 +429,7 @@ mod tests {
                 assert!(list.now_or_never().is_none());
             }
             assert_eq!(modest.blocking(|| 7).await, 7);
+            assert_eq!(greedy.short_read(|| 7).await, 7, "its own gets wait for no list");
             drop(lists);
 
             let mut pieces: Vec<_> = (0..10).map(|_| Box::pin(greedy.piece(endless))).collect();

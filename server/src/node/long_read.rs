@@ -25,8 +25,10 @@ pub const STALL_MAX: Duration = Duration::from_secs(600);
 const WHOLE_READS_MAX: usize = 2;
 /// The number of lists that one worker reads at the same time. A single connection gets half of them.
 pub(crate) const LISTS_MAX: usize = 8;
-/// The threads of a worker for long reads: for lists, and for everything else.
-pub const THREADS: usize = LISTS_MAX + WHOLE_READS_MAX;
+/// The same for short reads that may wait for the disk.
+pub(crate) const SHORT_READS_MAX: usize = 8;
+/// The threads of a worker for reads: for lists, for short reads, and for everything else.
+pub const THREADS: usize = LISTS_MAX + SHORT_READS_MAX + WHOLE_READS_MAX;
 
 /// Runs a read on a thread that may wait for the disk. When the caller drops the future, the read ends early.
 pub async fn blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> T {

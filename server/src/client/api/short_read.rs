@@ -37,7 +37,7 @@ pub async fn run<R: Send + 'static, T: Send + 'static>(
     };
     let (done, has_waited) = if is_moved {
         TO_MOVE.set(TO_MOVE.get() - 1);
-        Box::pin(connection.blocking(read)).await
+        Box::pin(connection.short_read(read)).await
     } else {
         read()
     };
