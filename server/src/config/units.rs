@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::value::{GoDuration, Value, parse_integer};
 use super::yaml::Yaml;
 
-const DURATION_FORM: &str = "write a duration such as 90s, 12h or 7d, or 0";
+const DURATION_FORM: &str = "write a duration such as 5ms, 90s, 12h or 7d, or 0";
 
 /// A number of bytes, with or without a unit: `268435456`, `256MiB`, `1.5GB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
