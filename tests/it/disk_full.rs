@@ -166,6 +166,40 @@ async fn a_killed_member_starts_on_a_full_disk() -> Result<()> {
     Ok(())
 }
 
+/// Regression: the member accepted writes while RocksDB had no room to merge its files, until they hung without a message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Result<()> {
+    let Some(disk) = Disk::mount(400)? else {
+        skipped("a full disk under a merge", "tmpfs cannot be mounted here");
+        return Ok(());
+    };
+    let mut options = Options::new(program());
+    options.data_dir = Some(disk.path());
+    let member = Member::start_with(options).await?;
+    let (mut client, mut rng) = (member.connect().await?, StdRng::seed_from_u64(0));
+    for _ in 0..1_000 {
+        client.put(rng.random::<[u8; 4_000]>().to_vec(), "").await?;
+    }
+    client.maintenance.defragment(DefragmentRequest {}).await?;
+    member.logs("finished defragment").await?;
+    // The next merge rewrites 4 MB of keys for this one.
+    client.put("k", "1").await?;
+    let filler = disk.dir.path().join("filler");
+    fill(&filler)?;
+    File::options().write(true).open(&filler)?.set_len(filler.metadata()?.len() - (1 << 20))?;
+    client.maintenance.defragment(DefragmentRequest {}).await?;
+
+    member.logs("this member refuses writes").await?;
+    let refused = client.put("k", "2").await.expect_err("a put needs space");
+    ensure!(refused.message() == "etcdserver: mvcc: database space exceeded", "{refused}");
+    let delete = DeleteRangeRequest { key: "k".into(), ..Default::default() };
+    ensure!(client.kv.delete_range(delete).await?.into_inner().deleted == 1, "it deletes");
+    std::fs::remove_file(&filler)?;
+    member.logs("the disk has space again").await?;
+    client.put("k", "3").await?;
+    Ok(())
+}
+
 /// On a full disk, a restore and the first start after a restore fail with a clear error. Both succeed once the disk
 /// has space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -110,6 +110,11 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// True if RocksDB has found the disk full. Its error has no code for that.
+    pub(crate) fn is_full_disk(&self) -> bool {
+        matches!(self, Self::Storage { source, .. } if source.as_ref().contains("No space left on device"))
+    }
+
     /// True if the stored data is corrupt. Other faults can be temporary, such as a lack of file descriptors.
     pub(crate) fn is_damage(&self) -> bool {
         match self {

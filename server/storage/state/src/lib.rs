@@ -69,4 +69,5 @@ pub use options::{NoObserver, Observer, Options};
 pub use reader::{Activity, Reader, Sizes};
 pub use reply::{Reply, Response};
 pub use revision::Revision;
+pub use storage::Shortage;
 pub use validate::Invalid;

@@ -71,7 +71,7 @@ pub struct Activity {
     pub compactions: u64,
     /// The bytes that RocksDB must rewrite before its files have the intended sizes. An estimate.
     pub compaction_pending_bytes: u64,
-    /// True: RocksDB delays or stops writes, because flushes or compactions are behind.
+    /// True: writes wait, because RocksDB's flushes or compactions are behind.
     pub delays_writes: bool,
 }
 
@@ -199,6 +199,14 @@ impl Reader {
     /// If RocksDB cannot tell.
     pub fn activity(&self) -> Result<Activity, Fault> {
         self.source.load_full().storage.activity()
+    }
+
+    /// Tells whether RocksDB lacks disk space for its work in the background.
+    ///
+    /// # Errors
+    /// If that work has failed for another reason.
+    pub fn shortage(&self) -> Result<crate::Shortage, Fault> {
+        self.source.load_full().storage.shortage()
     }
 
     /// The bytes of the key space that are still needed, after the last commit. This reads one number from memory.

@@ -6,6 +6,7 @@
 //! some point, never a mixture.
 
 mod bulk;
+mod pace;
 mod read;
 
 use std::path::{Path, PathBuf};
@@ -15,13 +16,14 @@ use std::time::Duration;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily,
-    ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType, ErrorKind, FlushOptions, MemtableFactory,
-    WriteBatch, WriteBufferManager, WriteOptions,
+    ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType, FlushOptions, MemtableFactory, WriteBatch,
+    WriteBufferManager, WriteOptions,
     checkpoint::Checkpoint,
     properties::{self, PropName},
 };
 
 pub(crate) use self::bulk::Bulk;
+pub use self::pace::Shortage;
 pub(crate) use self::read::{Cursor, DbSnapshot, OwnedDbSnapshot, Read};
 use crate::fingerprint::row_hash;
 use crate::{Activity, Fault, Options, directories};
@@ -35,8 +37,6 @@ const BATCH_RESERVED_MAX: usize = 1 << 20;
 const WRITE_BUFFERS_MIN: usize = 8 << 20;
 /// The largest write buffer of one column.
 const WRITE_BUFFER_BYTES: usize = 32 << 20;
-/// How often a write checks whether a flush has ended. The wait itself has no limit.
-const STALL_POLL: Duration = Duration::from_millis(1);
 /// How often the code checks whether a replaced database is still in use.
 const RETIRE_POLL: Duration = Duration::from_millis(50);
 
@@ -83,6 +83,8 @@ struct Inner {
     memory: Option<Memory>,
     /// The size of the largest recent batch in bytes, up to [`BATCH_RESERVED_MAX`]. A batch that grows copies its rows.
     batch_len: AtomicUsize,
+    /// The bytes that were written since the merges were last known to keep up.
+    unpaced_bytes: AtomicUsize,
     uses_zstd: AtomicBool,
 }
 
@@ -169,8 +171,10 @@ impl Storage {
         let db = OpenDb::new(db, |db| {
             COLUMNS.map(|(_, name)| db.cf_handle(name).expect("opening creates every column"))
         });
-        let (batch_len, uses_zstd) = Default::default();
-        Ok(Self { inner: Arc::new(Inner { db, dir, write_options, memory, batch_len, uses_zstd }) })
+        let (batch_len, unpaced_bytes, uses_zstd) = Default::default();
+        Ok(Self {
+            inner: Arc::new(Inner { db, dir, write_options, memory, batch_len, unpaced_bytes, uses_zstd }),
+        })
     }
 
     /// Closes the database and removes its files, once it is not in use any more.
@@ -211,33 +215,8 @@ impl Storage {
         let recent = self.inner.batch_len.load(Ordering::Relaxed) / 8 * 7;
         let len = batch.writes.size_in_bytes().max(recent).min(BATCH_RESERVED_MAX);
         self.inner.batch_len.store(len, Ordering::Relaxed);
-        self.wait_for_write_buffer()?;
+        self.wait_to_write(batch.writes.size_in_bytes())?;
         self.db().write_opt(batch.writes, &self.inner.write_options).map_err(|e| self.fault(e))
-    }
-
-    /// Waits while all write buffers are full. A write would wait too, but for ever if their flush then finds the disk full.
-    fn wait_for_write_buffer(&self) -> Result<(), Fault> {
-        let may_be_full = |buffers: &WriteBufferManager| {
-            buffers.get_usage() >= buffers.get_buffer_size().min(WRITE_BUFFER_BYTES)
-        };
-        if !self.inner.memory.as_ref().is_some_and(|memory| may_be_full(&memory.buffers)) {
-            return Ok(());
-        }
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
-        options.set_no_slowdown(true);
-        // Like any write, an empty one begins the flush that is due, and reports a failed one.
-        while let Err(error) = self.db().write_opt(WriteBatch::default(), &options) {
-            if error.kind() != ErrorKind::Incomplete {
-                return Err(self.fault(error));
-            }
-            // RocksDB also refuses it while it only slows writes down.
-            if self.number(Column::Rev, properties::IS_WRITE_STOPPED)? == 0 {
-                break;
-            }
-            std::thread::sleep(STALL_POLL);
-        }
-        Ok(())
     }
 
     /// Limits the write buffers to a quarter of `data_bytes`, but to at least [`WRITE_BUFFERS_MIN`]. So a small
@@ -301,8 +280,7 @@ impl Storage {
             compaction_pending_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES)?,
             flushes: of_database(properties::NUM_RUNNING_FLUSHES)?,
             compactions: of_database(properties::NUM_RUNNING_COMPACTIONS)?,
-            delays_writes: of_database(properties::IS_WRITE_STOPPED)? > 0
-                || of_database(properties::ACTUAL_DELAYED_WRITE_RATE)? > 0,
+            delays_writes: of_database(properties::IS_WRITE_STOPPED)? > 0 || self.excess_files()? > 0,
         })
     }
 
@@ -367,6 +345,7 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(3);
     options.set_level_compaction_dynamic_level_bytes(true);
+    pace::turn_off_limits(&mut options);
     // A compaction deletes a few records in each old file of `rev`. With this option, RocksDB would then rewrite all of them.
     if column != Column::Rev {
         options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);
