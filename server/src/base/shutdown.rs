@@ -3,10 +3,8 @@
 use std::fmt::Display;
 
 use datadir::IF_DAMAGED;
+use state::error::is_full_disk;
 use tokio::sync::watch;
-
-/// The operating system's text for a full disk.
-const NO_SPACE: &str = "No space left on device";
 
 /// Returns once the member is told to stop.
 pub async fn stopped(stop: &mut watch::Receiver<bool>) {
@@ -17,7 +15,7 @@ pub async fn stopped(stop: &mut watch::Receiver<bool>) {
 
 /// Logs a fault and ends the process: from now on the member could give wrong responses, or lose writes.
 pub fn fatal(error: &dyn Display) -> ! {
-    let advice = match error.to_string().contains(NO_SPACE) {
+    let advice = match is_full_disk(error) {
         true => "free disk space, then start the member again",
         false => IF_DAMAGED,
     };

@@ -83,4 +83,8 @@ impl state::Observer for CompactionObserver {
         METRICS.storage.last_compaction.set(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         METRICS.storage.db_compaction_ms.observe(took.as_secs_f64() * 1000.0);
     }
+
+    fn compaction_failed(&self, fault: &state::Fault) -> ! {
+        crate::base::shutdown::fatal(&format_args!("compact the history: {fault}"))
+    }
 }

@@ -16,8 +16,6 @@ use crate::{requests, restored};
 
 /// The number of log lines that report the progress.
 const PROGRESS_LINES: u64 = 10;
-/// The system's error text for a full disk. After this error the next start can use the incomplete state.
-const NO_SPACE: &str = "No space left on device";
 
 /// The warning about keys of the v2 API.
 pub(super) const V2_KEYS: &str = "etcd has keys of the v2 API, which this server does not serve: they stay only in etcd's files. If a client needs them, copy them to the v3 API while etcd runs";
@@ -103,9 +101,10 @@ pub fn convert(
     options.open_files_max = storage_files_max();
     let continues = places.state.exists();
     let mut made = state::snapshot::restore(options.clone(), &image, &order, &mut progress(&image, report));
+    // After a full disk, the next start can use the incomplete state.
     if continues
         && let Err(ImportError::Fault(error)) = &made
-        && !error.to_string().contains(NO_SPACE)
+        && !state::error::is_full_disk(error)
     {
         warn!(%error, "cannot use the incomplete state of an earlier start: starting again");
         places = dir.recreate_dirs(left)?;

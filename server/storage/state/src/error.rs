@@ -1,9 +1,15 @@
 //! The errors of the state machine: refusals of commands, and faults of the
 //! member.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use crate::auth::AuthError;
+
+/// True if the error reports a full disk. RocksDB's errors have no code for that, only the operating system's text.
+pub fn is_full_disk(error: &dyn Display) -> bool {
+    error.to_string().contains("No space left on device")
+}
 
 /// The reason why a command was refused. It is part of the reply and the same on every member. `server::api::status`
 /// turns it into etcd's code and text.
@@ -110,11 +116,6 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// True if RocksDB has found the disk full. Its error has no code for that.
-    pub(crate) fn is_full_disk(&self) -> bool {
-        matches!(self, Self::Storage { source, .. } if source.as_ref().contains("No space left on device"))
-    }
-
     /// True if the stored data is corrupt. Other faults can be temporary, such as a lack of file descriptors.
     pub(crate) fn is_damage(&self) -> bool {
         match self {

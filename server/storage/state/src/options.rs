@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Fault;
 use crate::zstd::Format;
 
-/// Receives events of the compaction thread, for metrics.
+/// Receives events of the compaction thread.
 pub trait Observer: std::fmt::Debug + Send + Sync {
     /// Runs on the compaction thread before its work.
     fn compaction_thread_started(&self) {}
@@ -14,9 +15,14 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
     fn compaction_step(&self, records: usize, took: Duration);
     /// A compaction has deleted all records that it made unreachable. The time includes the pauses between its steps.
     fn compaction_finished(&self, took: Duration);
+    /// A compaction has failed. Ends the process, because the state in memory may now differ from the stored one.
+    fn compaction_failed(&self, fault: &Fault) -> ! {
+        tracing::error!(error = %fault, "a compaction has failed");
+        std::process::abort()
+    }
 }
 
-/// An [`Observer`] that ignores all events.
+/// An [`Observer`] that measures nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoObserver;
 

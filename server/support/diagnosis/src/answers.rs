@@ -30,9 +30,9 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
         None => beside_a_leader(cluster, member),
     });
     let members: Vec<Finding> = members.collect();
-    let strangers = cluster.strangers.iter().map(|endpoint| stranger(endpoint, outage.is_some()));
-    let others: Vec<Finding> = strangers.chain(unchecked(cluster)).collect();
-    outage.into_iter().chain(members).chain(others).collect()
+    let is_outage = outage.is_some();
+    let strangers = cluster.strangers.iter().map(|endpoint| stranger(endpoint, is_outage));
+    outage.into_iter().chain(members).chain(strangers).chain(unchecked(cluster)).collect()
 }
 
 fn stranger(endpoint: &str, is_outage: bool) -> Finding {

@@ -119,10 +119,7 @@ impl Worker {
         self.observer.compaction_thread_started();
         while self.wait() {
             if let Err(fault) = self.compact() {
-                let advice =
-                    if fault.is_full_disk() { "; free disk space, then start the member again" } else { "" };
-                tracing::error!(error = %fault, "compaction failed, the member stops{advice}");
-                std::process::abort();
+                self.observer.compaction_failed(&fault);
             }
         }
     }

@@ -35,7 +35,7 @@ const SHORT_WALK_PAGES: usize = 16;
 /// Gets the encoded rows of a read, each with its position in the request.
 pub(super) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
 
-/// Whether a long list adds its rows to the row cache.
+/// A long list either adds its rows to the row cache, or adds nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keep {
     Nothing,

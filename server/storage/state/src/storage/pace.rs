@@ -1,7 +1,7 @@
 //! Lets writes wait for RocksDB's flushes and merges.
 //!
 //! RocksDB would do that inside a write. But if a flush or a merge then finds the disk full, that write waits for minutes or
-//! for ever, without an error. So its limits for merges are off, and each wait here ends.
+//! for ever, without an error. So its limits for merges are off, and a wait here ends when a flush fails.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use rocksdb::{ErrorKind, WriteBatch, WriteOptions, properties};
 
 use super::{COLUMNS, Storage, WRITE_BUFFER_BYTES};
 use crate::Fault;
+use crate::error::is_full_disk;
 
 /// How often a write checks whether a flush has ended.
 const FLUSH_POLL: Duration = Duration::from_millis(1);
@@ -56,7 +57,7 @@ impl Storage {
         let failures = self.db().property_int_value(properties::BACKGROUND_ERRORS);
         let failures = failures.map_err(|e| self.fault(e))?.unwrap_or(0);
         match (failures > 0).then(|| self.is_writable()) {
-            Some(Err(fault)) if !fault.is_full_disk() => Err(fault),
+            Some(Err(fault)) if !is_full_disk(&fault) => Err(fault),
             writable => Ok(Shortage { failures, fails_writes: matches!(writable, Some(Err(_))) }),
         }
     }
