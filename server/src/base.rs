@@ -4,6 +4,7 @@ pub mod clock;
 pub mod error;
 #[cfg(test)]
 pub mod golden;
+pub mod rests;
 pub mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulation;

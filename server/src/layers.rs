@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// The floors of the server and their modules, from the lowest one. Each one uses only those before it. A module that is
 /// not listed has the place of its parent.
 const ORDER: [&str; 11] = [
-    "base::clock base::error base::simulation base::shutdown base::threads base",
+    "base::clock base::error base::simulation base::shutdown base::threads base::rests base",
     "config config::version",
     "observe::repeats observe::stages observe::metrics observe::profile observe::spans observe::logging observe",
     "net::descriptors net::forwarding net::tls net::listen net::http net",

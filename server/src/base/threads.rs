@@ -36,7 +36,7 @@ const UPKEEP_NICE: i32 = 10;
 /// up.
 const BACKGROUND_SLICE: Duration = Duration::from_micros(320);
 /// How often a long read asks Linux whether its time slice has ended.
-const SLICE_CHECK: Duration = Duration::from_micros(80);
+pub(super) const SLICE_CHECK: Duration = Duration::from_micros(80);
 
 /// Gives this thread, and all threads that it starts later, a shorter time slice.
 ///
@@ -51,7 +51,7 @@ pub fn shorten_time_slices() {
         .ok();
 }
 
-fn nanoseconds(time: Duration) -> u64 {
+pub(super) fn nanoseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -100,14 +100,18 @@ pub fn runtime_with_background_work(name: &str, blocking_max: usize) -> io::Resu
     build(Builder::new_current_thread().on_thread_start(lower_priority), name, blocking_max)
 }
 
-/// Creates a runtime with a thread of its own, for long work that no client waits for. All its threads have a low priority.
+/// Creates a runtime with a thread of its own, for long work that no client waits for. All its threads have a low priority,
+/// and begin with `prepare`.
 ///
 /// # Errors
 /// When the system provides no file descriptors.
-pub fn runtime_for_upkeep(name: &str) -> io::Result<Runtime> {
+pub fn runtime_for_upkeep(name: &str, prepare: fn()) -> io::Result<Runtime> {
     // A new thread inherits a priority that may be lowered already. So all threads start from the caller's priority.
     let usual = scheduling().ok();
-    let lower = move || lower_from(usual, UPKEEP_NICE);
+    let lower = move || {
+        lower_from(usual, UPKEEP_NICE);
+        prepare();
+    };
     build(Builder::new_multi_thread().worker_threads(1).on_thread_start(lower), name, BLOCKING_MAX)
 }
 
@@ -131,7 +135,7 @@ fn lower_from(usual: Option<libc::sched_attr>, nice: i32) {
 
 /// Makes the long reads of this thread give way when its time slice has ended.
 pub fn end_slices_on_time() {
-    state::preemption::check_every(SLICE_CHECK, check_time_slice);
+    state::preemption::check_every(SLICE_CHECK, |_| check_time_slice());
 }
 
 /// Lets a waiting thread run if the time slice of this thread has ended.
@@ -336,7 +340,7 @@ mod tests {
     #[test]
     fn threads_for_upkeep_have_the_same_low_priority_whichever_thread_starts_them() {
         let expected = (scheduling().expect("a usual policy").sched_nice + UPKEEP_NICE).min(19);
-        let (runtime, barrier) = (runtime_for_upkeep("upkeep").unwrap(), Arc::new(Barrier::new(3)));
+        let (runtime, barrier) = (runtime_for_upkeep("upkeep", || ()).unwrap(), Arc::new(Barrier::new(3)));
         let nice = move || (barrier.wait(), scheduling().unwrap().sched_nice).1;
         let others = async move { join_all([(); 3].map(|()| spawn_blocking(nice.clone()))).await };
         let found = runtime.block_on(runtime.spawn(others)).unwrap();

@@ -46,6 +46,8 @@ const CHUNKS_WAITING_MAX: usize = 32;
 const READERS_MAX: usize = 2;
 /// How often a waiting thread checks whether it should stop waiting.
 const POLL: Duration = Duration::from_millis(200);
+/// After this time, a thread rests while it competes with writes.
+const FULL_SPEED_MAX: Duration = Duration::from_secs(10);
 /// A transfer is logged as slow after this time, or after the time that it needs at [`SLOW_BYTES_PER_SECOND`] if that
 /// is longer.
 const SLOW_MIN: Duration = Duration::from_secs(30);
@@ -80,6 +82,7 @@ async fn start(node: Node) -> Result<ReceiverStream<Message>, Status> {
     let started = thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _thread = thread;
         crate::base::threads::lower_priority();
+        crate::base::rests::begin_after(FULL_SPEED_MAX);
         read(&reader, &sender);
     });
     started.map_err(|error| {
@@ -236,6 +239,7 @@ impl<'a> Sending<'a> {
         }
         let messages = self.messages;
         self.permit = Some(READ_PERMITS.acquire(&|| !messages.is_closed()).ok_or(ExportError::Unwanted)?);
+        state::preemption::resume();
         Ok(())
     }
 }

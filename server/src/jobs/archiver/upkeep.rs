@@ -114,7 +114,7 @@ impl Upkeep {
         self.next_hash = Instant::now();
         let (Settings { store, keep, .. }, findings) = (self.settings.clone(), self.findings.clone());
         let branch = place.branch();
-        self.tidying.spawn(async move {
+        let tidying = async move {
             let suspect = loop {
                 match catalog::suspect(&store, branch).await {
                     Ok(suspect) => break suspect,
@@ -137,7 +137,8 @@ impl Upkeep {
                     Err(error) => warn!(%error, "cannot remove old objects from the archive"),
                 }
             }
-        });
+        };
+        self.tidying.spawn_on(tidying, &self.settings.upkeep);
     }
 
     /// Begins to record a hash if one is due. The archive has all changes up to `now`. `compacted` was read before `now`.
@@ -164,6 +165,7 @@ impl Upkeep {
         let hashing = async move {
             let Moment { revision, time, .. } = now;
             let (found, took) = long_read::blocking(move || {
+                state::preemption::resume();
                 let began = Instant::now();
                 (reader.hash_kv(revision), began.elapsed())
             })

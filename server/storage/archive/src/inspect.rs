@@ -1,8 +1,11 @@
 //! Reads from the store what the decisions of a leader need, and checks that the newest second can be restored.
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use objects::{Seal, Store};
 use snapshot::file::{Checker, Verdict};
+use state::preemption;
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use crate::catalog::{self, Listed};
@@ -61,16 +64,23 @@ pub async fn access(store: &Store, bases: &[Base], logs: &[Log]) -> Result<Acces
 /// If it is damaged ([`Error::is_damage`]), or the store does not answer.
 pub async fn state(store: &Store, base: Base) -> Result<(), Error> {
     let name = base.to_string();
-    let (mut checker, (_, mut content)) = (Checker::default(), store.get(&name).await?);
-    while let Some(piece) = content.next().await {
-        let piece = piece?;
-        let update = move || {
+    let (_, mut content) = store.get(&name).await?;
+    let (sender, mut pieces) = mpsc::channel::<Bytes>(1);
+    let checking = spawn_blocking(move || {
+        let mut checker = Checker::default();
+        // The later waits count, because the store may be a folder on the member's disk.
+        preemption::resume();
+        while let Some(piece) = pieces.blocking_recv() {
             checker.update(&piece);
-            checker
-        };
-        checker = spawn_blocking(update).await?;
-    }
-    match checker.finish() {
+            preemption::point();
+        }
+        checker.finish()
+    });
+    while let Some(piece) = content.next().await
+        && sender.send(piece?).await.is_ok()
+    {}
+    drop(sender);
+    match checking.await? {
         Verdict::Intact(_) => Ok(()),
         _ => Err(Error::Damaged { url: store.url_of(&name), damage: Damage::Digest }),
     }

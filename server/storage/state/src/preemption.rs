@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy)]
 struct Check {
-    call: fn(),
+    call: fn(Duration),
     interval: Duration,
     last: Instant,
 }
@@ -18,24 +18,30 @@ thread_local! {
     static UNCHECKED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// From now on, reads of many rows on this thread run `call` after each `interval`.
-pub fn check_every(interval: Duration, call: fn()) {
+/// From now on, reads of many rows on this thread run `call` after each `interval`, with the time since the last call.
+pub fn check_every(interval: Duration, call: fn(Duration)) {
     CHECK.set(Some(Check { call, interval, last: Instant::now() }));
+}
+
+/// Begins a new interval. A read calls this after it has waited for its receiver, or at its start on a thread that was idle.
+pub fn resume() {
+    CHECK.set(CHECK.get().map(|check| Check { last: Instant::now(), ..check }));
 }
 
 /// Returns a function that gives another thread the preemption points of this one.
 pub(crate) fn for_helper() -> impl FnOnce() + Send {
     let check = CHECK.get();
-    move || CHECK.set(check)
+    move || check.into_iter().for_each(|check| check_every(check.interval, check.call))
 }
 
 /// A preemption point. Loops over many rows call this.
-pub(crate) fn point() {
+pub fn point() {
     if let Some(Check { call, interval, last }) = CHECK.get()
-        && last.elapsed() >= interval
+        && let took = last.elapsed()
+        && took >= interval
     {
-        call();
-        check_every(interval, call);
+        call(took);
+        resume();
     }
 }
 
@@ -56,7 +62,7 @@ mod tests {
     #[test]
     fn a_point_calls_only_after_the_interval() {
         for (interval, expected) in [(Duration::MAX, 0), (Duration::ZERO, 2)] {
-            check_every(interval, || CALLS.set(CALLS.get() + 1));
+            check_every(interval, |_| CALLS.set(CALLS.get() + 1));
             point();
             point();
             assert_eq!(CALLS.get(), expected);
@@ -64,8 +70,20 @@ mod tests {
     }
 
     #[test]
+    fn the_time_before_a_read_resumes_does_not_count() {
+        let hour = Duration::from_secs(3600);
+        let call = |_| CALLS.set(CALLS.get() + 1);
+        for (resumes, expected) in [(true, 0), (false, 1)] {
+            CHECK.set(Some(Check { call, interval: hour, last: Instant::now() - hour }));
+            resumes.then(resume);
+            point();
+            assert_eq!(CALLS.get(), expected);
+        }
+    }
+
+    #[test]
     fn a_helper_gets_the_points_of_its_thread() {
-        check_every(Duration::ZERO, || CALLS.set(CALLS.get() + 1));
+        check_every(Duration::ZERO, |_| CALLS.set(CALLS.get() + 1));
         let prepare = for_helper();
         let helper = std::thread::spawn(|| {
             prepare();
@@ -84,7 +102,7 @@ mod tests {
         let mut batch = storage.batch();
         (0..10).for_each(|key| batch.put(Column::Rev, &[key], &[0; 8 << 10]));
         storage.write(batch).expect("written");
-        check_every(Duration::ZERO, || CALLS.set(CALLS.get() + 1));
+        check_every(Duration::ZERO, |_| CALLS.set(CALLS.get() + 1));
         storage.snapshot().for_each_row::<crate::Fault>(Column::Rev, |_, _| Ok(())).expect("read");
         assert_eq!(CALLS.get(), 10);
     }
