@@ -4,6 +4,7 @@ mod api_server;
 mod mix;
 mod objects;
 mod relay;
+mod syncs;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,6 +56,8 @@ struct Side {
     cluster: Cluster,
     mix: Arc<Mix>,
     turns: Vec<Turn>,
+    /// The plain syncs beside each turn.
+    syncs: Vec<Seen>,
 }
 
 /// Runs the turns on one or two clusters in alternating order, and prints the figures.
@@ -81,6 +84,12 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
         }
     }
     for side in &mut sides {
+        println!(
+            "{}, all turns: {}",
+            side.name,
+            latencies(&joined(side.turns.iter().map(|turn| &turn.seen)))
+        );
+        println!("  plain syncs: {}", latencies(&joined(side.syncs.iter())));
         let (all, log) = (side.cluster[0].data_dir(), side.cluster[0].data_dir().join("member/wal"));
         let (all, log) = (bytes_below(&all)? >> 20, bytes_below(&log)? >> 20);
         println!("{}: a member has {all} MiB on disk, of which {log} MiB are its log", side.name);
@@ -102,6 +111,11 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
 fn latencies(seen: &Seen) -> String {
     let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|share| seen.percentile(share) / 1e3);
     format!("{:.0} writes a second; p50 {p50:.1} ms, p99 {p99:.1} ms, longest {longest:.0} ms", seen.rate())
+}
+
+fn joined<'a>(parts: impl Iterator<Item = &'a Seen> + Clone) -> Seen {
+    let wall = parts.clone().map(|part| part.wall).sum();
+    Seen::of(parts.flat_map(|part| &part.latencies_us).copied().collect(), wall)
 }
 
 /// Restarts the members with an archive in a directory.
@@ -137,7 +151,7 @@ impl Side {
             start_archive(&mut cluster).await?;
         }
         let mix = Mix::connect(&cluster, &serving, plan.nodes, revisions, plan.prev_kv).await?;
-        let side = Self { name, cluster, mix, turns: Vec::new() };
+        let side = Self { name, cluster, mix, turns: Vec::new(), syncs: Vec::new() };
         println!("{name}: loaded with {:.1} s of CPU time", side.settled().await?.cpu_s);
         Ok(side)
     }
@@ -148,8 +162,11 @@ impl Side {
         let (before, threads_before, stolen) = (self.usage()?, thread_times(leader)?, stolen_time());
         let saves = plan.snapshot && self.turns.len() + 1 == plan.pairs;
         let snapshot = async { if saves { self.read_snapshot().await } else { Ok(()) } };
-        let (seen, ()) = tokio::try_join!(self.mix.turn(plan.turn, plan.lists), snapshot)?;
-        let turn = Turn { seen, before, after: self.settled().await? };
+        let (seen, syncs, ()) =
+            tokio::try_join!(self.mix.turn(plan.turn, plan.lists), syncs::run(plan.turn), snapshot)?;
+        // The archive's work would go on unobserved between the turns.
+        let after = if plan.archive { self.usage()? } else { self.settled().await? };
+        let turn = Turn { seen, before, after };
         println!(
             "{}: {}; {:.0} µs of CPU time and {:.0} bytes written for each; {:.0} MiB",
             self.name,
@@ -163,7 +180,9 @@ impl Side {
             "  the leader's threads, µs for a write: {threads}; stolen CPU time: {:.1?}",
             stolen_time() - stolen
         );
+        println!("  plain syncs: {}", latencies(&syncs));
         self.turns.push(turn);
+        self.syncs.push(syncs);
         Ok(())
     }
 

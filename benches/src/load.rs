@@ -21,6 +21,12 @@ pub struct Seen {
 }
 
 impl Seen {
+    /// The requests with these latencies in microseconds, in any order.
+    pub fn of(mut latencies_us: Vec<u32>, wall: Duration) -> Self {
+        latencies_us.sort_unstable();
+        Self { requests: latencies_us.len() as u64, wall, latencies_us }
+    }
+
     /// Requests a second.
     pub fn rate(&self) -> f64 {
         self.requests as f64 / self.wall.as_secs_f64()

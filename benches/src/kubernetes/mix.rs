@@ -136,9 +136,7 @@ impl Mix {
             })
             .await?;
         }
-        let mut latencies_us = latencies[..Call::Read as usize].concat();
-        latencies_us.sort_unstable();
-        Ok(Seen { requests: latencies_us.len() as u64, wall, latencies_us })
+        Ok(Seen::of(latencies[..Call::Read as usize].concat(), wall))
     }
 
     async fn repeat(

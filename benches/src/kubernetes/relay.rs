@@ -122,8 +122,7 @@ async fn send(servers: &mut [Link], writes: &[(usize, usize)], rate: f64) -> Res
             }
         }
     }
-    latencies_us.sort_unstable();
-    Ok(Seen { requests: sent as u64, wall: began.elapsed(), latencies_us })
+    Ok(Seen::of(latencies_us, began.elapsed()))
 }
 
 /// Member 0 leads.
@@ -304,6 +303,6 @@ mod tests {
         let cost = tokio::time::timeout(Duration::from_secs(120), run(1_000, Duration::from_secs(1))).await;
         let cost = cost.expect("no message is lost").expect("a run");
         assert!(cost.cpu_us > 0.0);
-        assert_eq!(cost.seen.latencies_us.len() as u64, cost.seen.requests);
+        assert_eq!(cost.seen.requests, writes_per_second(1_000) as u64);
     }
 }
