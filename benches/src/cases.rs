@@ -274,7 +274,7 @@ async fn mixed(
         }
     })
     .await?;
-    Ok(seen(start, latencies.try_iter().collect()))
+    Ok(Seen::of(latencies.try_iter().collect(), start.elapsed()))
 }
 
 /// Reads of single keys that [`load`] wrote.
@@ -339,7 +339,7 @@ async fn keep_alive(channels: &[Channel], requests: u64) -> Result<Seen> {
             Ok::<_, anyhow::Error>(latencies)
         }
     });
-    Ok(seen(start, try_join_all(streams).await?.concat()))
+    Ok(Seen::of(try_join_all(streams).await?.concat(), start.elapsed()))
 }
 
 async fn watch_latency(channels: &[Channel], requests: u64) -> Result<Seen> {
@@ -355,7 +355,7 @@ async fn watch_latency(channels: &[Channel], requests: u64) -> Result<Seen> {
         event.context("the watch ended")??;
         latencies.push(micros(sent));
     }
-    Ok(seen(start, latencies))
+    Ok(Seen::of(latencies, start.elapsed()))
 }
 
 async fn watch_fan_out(channels: &[Channel], watchers: usize, requests: u64) -> Result<Seen> {
@@ -449,9 +449,4 @@ pub(crate) fn value(len: usize) -> bytes::Bytes {
 
 fn micros(since: Instant) -> u32 {
     u32::try_from(since.elapsed().as_micros()).unwrap_or(u32::MAX)
-}
-
-fn seen(start: Instant, mut latencies_us: Vec<u32>) -> Seen {
-    latencies_us.sort_unstable();
-    Seen { requests: latencies_us.len() as u64, wall: start.elapsed(), latencies_us }
 }

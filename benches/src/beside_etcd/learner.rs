@@ -81,10 +81,8 @@ async fn puts_during(client: &Client, phase: impl Future<Output = Result<()>>) -
         });
     }
     let (wall, puts) = (began.elapsed(), puts.join_all().await);
-    let mut latencies_us: Vec<u32> = puts.iter().map(|(_, latency)| *latency).collect();
-    latencies_us.sort_unstable();
     let failed = puts.iter().filter(|(is_done, _)| !is_done).count();
-    let seen = Seen { requests: puts.len() as u64, wall, latencies_us };
+    let seen = Seen::of(puts.iter().map(|(_, latency)| *latency).collect(), wall);
     let (p50, p99) = (seen.percentile(0.5) / 1e3, seen.percentile(0.99) / 1e3);
     Ok(format!("{wall:.1?}, put p50 {p50:.1} ms, p99 {p99:.1} ms, {failed} of {} failed", seen.requests))
 }
