@@ -27,7 +27,7 @@ thread_local! {
     static ACCOUNT: Cell<Account> = Cell::default();
 }
 
-/// The rest that one thread owes.
+/// The rests of one thread.
 #[derive(Clone, Copy, Default)]
 struct Account {
     /// Before this time of the monotonic clock, the thread does not rest.
@@ -35,6 +35,8 @@ struct Account {
     /// Its CPU time at the last preemption point.
     cpu_time: Duration,
     owed: Duration,
+    /// The sum of its rests.
+    rested: Duration,
 }
 
 impl Account {
@@ -44,7 +46,12 @@ impl Account {
         if competes {
             self.owed += waited * REST_PER_WAIT;
         }
-        if self.owed < REST_MIN { Duration::ZERO } else { std::mem::take(&mut self.owed).min(REST_MAX) }
+        if self.owed < REST_MIN {
+            return Duration::ZERO;
+        }
+        let rest = std::mem::take(&mut self.owed).min(REST_MAX);
+        self.rested += rest;
+        rest
     }
 }
 
@@ -58,6 +65,14 @@ pub fn set_writing(is_writing: bool) {
 pub fn begin_after(delay: Duration) {
     ACCOUNT.set(Account { opens: read(ClockId::Monotonic) + delay, ..Account::default() });
     state::preemption::check_every(SLICE_CHECK, |took| std::thread::sleep(due(took)));
+}
+
+/// Runs a read on a thread that was idle. Also returns the time that it took without its rests.
+pub fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    state::preemption::resume();
+    let awake = || read(ClockId::Monotonic).saturating_sub(ACCOUNT.get().rested);
+    let (began, done) = (awake(), work());
+    (done, awake().saturating_sub(began))
 }
 
 fn due(took: Duration) -> Duration {
@@ -89,5 +104,15 @@ mod tests {
         assert_eq!(rest(100, 10_400, true), 0);
         assert_eq!(rest(60_000_000, 10_500, true), 1_000_000);
         assert_eq!(rest(100, 10_600, true), 0);
+        assert_eq!(account.rested, us(1_002_400));
+    }
+
+    #[test]
+    fn the_time_of_a_read_has_no_rests() {
+        let rest = || {
+            std::thread::sleep(REST_MIN);
+            ACCOUNT.set(Account { rested: Duration::from_secs(3600), ..Account::default() });
+        };
+        assert_eq!(timed(rest).1, Duration::ZERO);
     }
 }
