@@ -20,6 +20,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"quorate.invalid/ports"
 )
 
 type holder struct {
@@ -117,7 +119,7 @@ func TestChainsHaveGosVerdict(t *testing.T) {
 	}
 	m := newMember(t)
 	m.url = fmt.Sprintf("https://127.0.0.1:%d", m.port)
-	m.launch(t, fmt.Sprintf("--listen-peer-urls=http://127.0.0.1:%d", freePort(t)),
+	m.launch(t, fmt.Sprintf("--listen-peer-urls=http://127.0.0.1:%d", ports.Free(t)),
 		file("--trusted-ca-file", "CERTIFICATE", root.certificate.Raw),
 		file("--cert-file", "CERTIFICATE", server.certificate.Raw),
 		file("--key-file", "PRIVATE KEY", key))

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -26,6 +24,8 @@ import (
 	"go.etcd.io/etcd/client/v3/namespace"
 	"go.etcd.io/etcd/client/v3/ordering"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"quorate.invalid/ports"
 )
 
 const patience = time.Minute
@@ -40,7 +40,7 @@ type member struct {
 func start(t *testing.T) *member {
 	t.Helper()
 	m := newMember(t)
-	m.run(t, fmt.Sprintf("http://127.0.0.1:%d", freePort(t)))
+	m.run(t, fmt.Sprintf("http://127.0.0.1:%d", ports.Free(t)))
 	return m
 }
 
@@ -50,7 +50,7 @@ func newMember(t *testing.T) *member {
 	if program == "" {
 		t.Skip("ETCD_BIN is not set")
 	}
-	port := freePort(t)
+	port := ports.Free(t)
 	return &member{program: program, dir: t.TempDir(), port: port, url: fmt.Sprintf("http://127.0.0.1:%d", port)}
 }
 
@@ -105,21 +105,6 @@ func (m *member) waitReady(t *testing.T) {
 			t.Fatalf("the member is not ready:\n%s", text)
 		}
 	}
-}
-
-// A port on which nothing listens. The kernel gives higher ports to outgoing connections, so one of these could take the
-// port before the member does.
-func freePort(t *testing.T) int {
-	t.Helper()
-	for range 100 {
-		port := 20_000 + rand.IntN(12_000)
-		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
-			listener.Close()
-			return port
-		}
-	}
-	t.Fatal("there is no free port")
-	return 0
 }
 
 func connect(t *testing.T) (*clientv3.Client, context.Context) {
@@ -309,7 +294,7 @@ func TestWatchContinuesAfterARestart(t *testing.T) {
 	equal(t, "before", string((<-watch).Events[0].Kv.Key), "r/1")
 	must(t, m.command.Process.Kill())
 	<-m.done
-	m.run(t, fmt.Sprintf("http://127.0.0.1:%d", freePort(t)))
+	m.run(t, fmt.Sprintf("http://127.0.0.1:%d", ports.Free(t)))
 	for {
 		if _, err = client.Put(ctx, "r/2", ""); err == nil {
 			break

@@ -11,12 +11,14 @@ import (
 	"github.com/summerwind/h2spec/hpack"
 	"github.com/summerwind/h2spec/http2"
 	"github.com/summerwind/h2spec/spec"
+
+	"quorate.invalid/ports"
 )
 
 // TestH2spec runs the conformance suite for HTTP/2 and HPACK.
 func TestH2spec(t *testing.T) {
 	m := newMember(t)
-	peer := fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+	peer := fmt.Sprintf("http://127.0.0.1:%d", ports.Free(t))
 	// The suite exceeds the limit for streams.
 	m.launch(t, "--listen-peer-urls="+peer, "--max-concurrent-streams=100")
 	m.waitReady(t)

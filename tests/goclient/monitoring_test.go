@@ -17,6 +17,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/client/v3"
+
+	"quorate.invalid/ports"
 )
 
 const (
@@ -226,7 +228,7 @@ func startCluster(t *testing.T, size int) []*member {
 	var peers, cluster []string
 	for at := range size {
 		members = append(members, newMember(t))
-		peers = append(peers, fmt.Sprintf("http://127.0.0.1:%d", freePort(t)))
+		peers = append(peers, fmt.Sprintf("http://127.0.0.1:%d", ports.Free(t)))
 		cluster = append(cluster, fmt.Sprintf("m%d=%s", at, peers[at]))
 	}
 	for at, m := range members {

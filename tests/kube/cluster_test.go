@@ -18,6 +18,8 @@ import (
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
+
+	"quorate.invalid/ports"
 )
 
 const (
@@ -114,9 +116,9 @@ func startMembersOf(t *testing.T, program string, flags ...string) *cluster {
 	var all []string
 	var listen []string
 	for at := range members {
-		port := freePort(t)
+		port := ports.Free(t)
 		listen = append(listen, fmt.Sprintf("https://127.0.0.1:%d", port))
-		c.urls = append(c.urls, fmt.Sprintf("https://127.0.0.1:%d", freePort(t)))
+		c.urls = append(c.urls, fmt.Sprintf("https://127.0.0.1:%d", ports.Free(t)))
 		c.peers = append(c.peers, fmt.Sprintf("https://127.0.0.1:%d", c.network.proxy(t, at, port)))
 		all = append(all, fmt.Sprintf("node%d=%s", at, c.peers[at]))
 	}

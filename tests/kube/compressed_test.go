@@ -10,7 +10,7 @@ import (
 	"k8s.io/client-go/kubernetes"
 )
 
-// TestCompressed decodes a value that an apiserver has compressed. It needs Kubernetes 1.38: see other-release.
+// TestCompressed decodes a value that an apiserver has compressed. It needs Kubernetes 1.38: `tests/run kube-next`.
 func TestCompressed(t *testing.T) {
 	if !bytes.Contains(run(t, binary(t, "APISERVER_BIN"), "--help"), []byte("--storage-compression-config")) {
 		t.Skip("this apiserver does not compress")

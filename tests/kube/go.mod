@@ -139,6 +139,7 @@ require (
 	k8s.io/pod-security-admission v0.0.0 // indirect
 	k8s.io/streaming v0.37.3 // indirect
 	k8s.io/utils v0.0.0-20260626114624-be93311217bd // indirect
+	quorate.invalid/ports v0.0.0
 	sigs.k8s.io/apiserver-network-proxy/konnectivity-client v0.36.0 // indirect
 	sigs.k8s.io/json v0.0.0-20250730193827-2d320260d730 // indirect
 	sigs.k8s.io/randfill v1.0.0 // indirect
@@ -181,3 +182,5 @@ replace (
 	k8s.io/sample-controller => k8s.io/sample-controller v0.37.3
 	k8s.io/streaming => k8s.io/streaming v0.37.3
 )
+
+replace quorate.invalid/ports => ../ports

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"quorate.invalid/ports"
 )
 
 // nameless is the certificate of the programs that log in with a password. The JSON gateway refuses one with a name.
@@ -138,4 +140,4 @@ func answering(t *testing.T, addresses []string, path string) (at int) {
 	return at
 }
 
-func localAddress(t *testing.T) string { return fmt.Sprintf("127.0.0.1:%d", freePort(t)) }
+func localAddress(t *testing.T) string { return fmt.Sprintf("127.0.0.1:%d", ports.Free(t)) }

@@ -27,6 +27,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
+
+	"quorate.invalid/ports"
 )
 
 // world has one or more members, started as kubeadm does, and an apiserver that uses them.
@@ -76,7 +78,7 @@ func newWorld(t *testing.T) *world {
 	return world
 }
 
-func localURL(t *testing.T) string { return fmt.Sprintf("https://127.0.0.1:%d", freePort(t)) }
+func localURL(t *testing.T) string { return fmt.Sprintf("https://127.0.0.1:%d", ports.Free(t)) }
 
 // startMember starts a program as the only member, on a data directory.
 func (world *world) startMember(t *testing.T, program, data string) {
@@ -99,7 +101,7 @@ func (world *world) member(t *testing.T, program, data, url, peer string) *proce
 			"--trusted-ca-file=" + file("ca.crt"), "--client-cert-auth=true",
 			"--peer-cert-file=" + file("server.crt"), "--peer-key-file=" + file("server.key"),
 			"--peer-trusted-ca-file=" + file("ca.crt"), "--peer-client-cert-auth=true", "--snapshot-count=10000",
-			fmt.Sprintf("--listen-metrics-urls=http://127.0.0.1:%d", freePort(t)), "--watch-progress-notify-interval=5s",
+			fmt.Sprintf("--listen-metrics-urls=http://127.0.0.1:%d", ports.Free(t)), "--watch-progress-notify-interval=5s",
 		},
 	}
 }
@@ -125,7 +127,7 @@ func (world *world) dial(t *testing.T, urls []string) *clientv3.Client {
 // startAPIServer starts an apiserver on members at these URLs and waits until it is ready.
 func (world *world) startAPIServer(t *testing.T, urls []string, flags ...string) {
 	file := func(name string) string { return filepath.Join(world.dir, name) }
-	secure := freePort(t)
+	secure := ports.Free(t)
 	token := "token-of-the-scenario"
 	write(t, file("tokens.csv"), []byte(token+`,admin,1,"system:masters"`+"\n"))
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -288,14 +290,6 @@ func binary(t *testing.T, variable string) string {
 		t.Skipf("%s is not set", variable)
 	}
 	return path
-}
-
-func freePort(t *testing.T) int {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	defer listener.Close()
-	return listener.Addr().(*net.TCPAddr).Port
 }
 
 func write(t *testing.T, path string, content []byte) {

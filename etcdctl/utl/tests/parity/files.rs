@@ -1,7 +1,6 @@
 //! The test files. Both tools get copies of them.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -105,10 +104,7 @@ struct Member {
 
 impl Member {
     fn start(program: &Path, data: &Path) -> Self {
-        let port = || {
-            TcpListener::bind("127.0.0.1:0").and_then(|held| held.local_addr()).expect("a free port").port()
-        };
-        let (client, peer) = (format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
+        let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", tests::free_port()));
         let child = Command::new(program)
             .args(["--name", "one", "--log-level", "error"])
             .arg("--data-dir")

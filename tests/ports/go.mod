@@ -1,0 +1,3 @@
+module quorate.invalid/ports
+
+go 1.26.0
