@@ -1,4 +1,4 @@
-//! Our members in one cluster with real members of etcd. `tests/releases` repeats these tests with etcd 3.5 and 3.6.
+//! Our members in one cluster with real members of etcd. `tests/run releases` repeats these tests with etcd 3.5 and 3.6.
 
 mod lossy;
 mod puppet;

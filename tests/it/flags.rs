@@ -161,7 +161,7 @@ fn the_file_may_have_any_encoding_that_etcd_reads() -> Result<()> {
         utf16(u16::to_be_bytes),
     ];
     let file = tempfile::NamedTempFile::new()?;
-    for program in [Some(program()), Program::etcd()].iter().flatten() {
+    for program in [Some(program()), Program::etcd_or_skip()].iter().flatten() {
         for content in &files {
             std::fs::write(&file, content)?;
             let (_, said) = run(program, &["--config-file", &file.path().to_string_lossy()])?;

@@ -82,7 +82,7 @@ async fn alarms_show_in_probes() -> Result<()> {
 /// A base URL that ends with a slash gives such paths. etcd answers the same.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paths_with_further_slashes_are_redirected_on_all_ports() -> Result<()> {
-    for program in [Some(program()), Program::etcd()].into_iter().flatten() {
+    for program in [Some(program()), Program::etcd_or_skip()].into_iter().flatten() {
         let metrics = free_port();
         let options = Options::new(program).arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));
         let member = Member::start_with(options).await?;

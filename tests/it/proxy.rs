@@ -153,7 +153,7 @@ const REFUSED: &[(&str, &str)] = &[
 
 #[test]
 fn wrong_flags_are_refused_as_in_etcd() -> Result<()> {
-    for program in [Some(program()), Program::etcd()].into_iter().flatten() {
+    for program in [Some(program()), Program::etcd_or_skip()].into_iter().flatten() {
         for (command, reason) in REFUSED {
             let output = run(&program, command)?;
             let text = [output.stdout, output.stderr].concat();

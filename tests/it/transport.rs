@@ -35,7 +35,7 @@ const PORTS: [Port; 3] = [Port::Plain, Port::TlsWithHttp, Port::TlsOnlyGrpc];
 async fn frequent_pings_end_a_connection_only_where_they_do_in_etcd() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let keys = Authority::new(dir.path())?.issue("server")?;
-    for program in [Some(Program::ours()), Program::etcd()].into_iter().flatten() {
+    for program in [Some(Program::ours()), Program::etcd_or_skip()].into_iter().flatten() {
         for port in PORTS {
             let member = start(program.clone(), port, &keys).await?;
             let (client, mut pings) = connect(&member).await?;

@@ -2,7 +2,7 @@
 //!
 //! Members have indexes, from 0 in the order in which they were created. A member keeps its index, name, ports and
 //! directory, even when it gets a new ID. In one test process at most [`AT_ONCE`] clusters run at a time, apart from
-//! those with [`Shape::without_turn`].
+//! those with [`Shape::without_turn`]. `tests/run` gives each test a process, and watches the load itself.
 
 use std::fmt::Debug;
 use std::future::Future;

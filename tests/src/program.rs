@@ -17,7 +17,7 @@ impl Program {
         static PATH: OnceLock<PathBuf> = OnceLock::new();
         let path = PATH.get_or_init(|| match std::env::var_os("ETCD_BIN") {
             Some(path) => path.into(),
-            None => build("server", "etcd"),
+            None => build("etcd"),
         });
         Program { path: path.clone(), ours: true }
     }
@@ -26,6 +26,15 @@ impl Program {
     pub fn etcd() -> Option<Program> {
         let path = std::env::var_os("REAL_ETCD_BIN")?;
         Some(Program { path: path.into(), ours: false })
+    }
+
+    /// etcd's own server, for a test that also runs without it. Reports that part as skipped if it is missing.
+    pub fn etcd_or_skip() -> Option<Program> {
+        let etcd = Program::etcd();
+        if etcd.is_none() {
+            crate::skipped("the same on etcd", "REAL_ETCD_BIN is not set");
+        }
+        etcd
     }
 
     /// The server at a path, ours or etcd's own.
@@ -37,7 +46,7 @@ impl Program {
     pub fn etcdctl() -> PathBuf {
         match std::env::var_os("ETCDCTL_BIN") {
             Some(path) => path.into(),
-            None => build("etcdctl", "etcdctl"),
+            None => build("etcdctl"),
         }
     }
 
@@ -45,7 +54,7 @@ impl Program {
     pub fn etcdutl() -> PathBuf {
         match std::env::var_os("ETCDUTL_BIN") {
             Some(path) => path.into(),
-            None => build("etcdutl", "etcdutl"),
+            None => build("etcdutl"),
         }
     }
 
@@ -61,13 +70,14 @@ impl Program {
 }
 
 /// Builds a program of this workspace, in the target directory of the running test.
-fn build(package: &str, binary: &str) -> PathBuf {
+fn build(binary: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a running test has a path");
     // …/target/debug/deps/it-0123
     let profile =
         test.parent().and_then(Path::parent).expect("cargo puts tests two folders below its target");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--quiet", "--package", package, "--bin", binary]);
+    // `--examples` selects the features of `cargo test`, so no dependency is compiled again. There are no examples.
+    cargo.args(["build", "--quiet", "--workspace", "--examples", "--bin", binary]);
     cargo.arg("--target-dir").arg(profile.parent().expect("the profile is a folder of the target"));
     if profile.ends_with("release") {
         cargo.arg("--release");

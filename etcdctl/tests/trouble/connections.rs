@@ -70,6 +70,9 @@ fn tls_port() -> SocketAddr {
 #[test]
 fn a_call_is_repeated_after_a_change_of_users() {
     let official = std::env::var_os("OFFICIAL_ETCDCTL_BIN");
+    if official.is_none() {
+        tests::skipped("the same with etcd's tool", "OFFICIAL_ETCDCTL_BIN is not set");
+    }
     for tool in [Some(TOOL.into()), official].into_iter().flatten() {
         let listed = |flags: &[&str]| {
             let member = Member::start(0, End::Well);

@@ -7,11 +7,11 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use serde_json::Value;
-use tests::{Cluster, Member, Options, Program, Shape, eventually, skipped};
+use tests::{Cluster, Member, Options, Program, Shape, eventually};
 
 use super::{End, adopt, etcd};
 use crate::program;
@@ -152,11 +152,9 @@ async fn the_dry_run_has_the_result_of_the_move_and_changes_nothing() -> Result<
 /// Regressions: the members of the cluster before a restore, and a repeated `user add`, stopped the move. Keys of the v2
 /// API vanished without a warning.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl 3.4, in the directory ETCD_3_4_DIR"]
 async fn a_restored_etcd_3_4_moves_with_a_warning_about_v2_keys() -> Result<()> {
-    let Some(programs) = std::env::var_os("ETCD_3_4_DIR").map(PathBuf::from) else {
-        skipped("etcd 3.4", "ETCD_3_4_DIR does not name a directory with its etcd and etcdctl");
-        return Ok(());
-    };
+    let programs = PathBuf::from(std::env::var_os("ETCD_3_4_DIR").context("ETCD_3_4_DIR is not set")?);
     let options = || Options::new(Program::at(programs.join("etcd"), false)).arg("--enable-v2");
     let first = Member::start_with(options()).await?;
     first.connect().await?.put("k", "v").await?;

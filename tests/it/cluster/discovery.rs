@@ -163,7 +163,7 @@ async fn members_wait_for_the_last_one_and_for_the_registry() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_in_a_registry_are_reported_as_by_etcd() -> Result<()> {
     let mut programs = vec![program()];
-    programs.extend(Program::etcd());
+    programs.extend(Program::etcd_or_skip());
     let service = Member::start(program()).await?;
     let (registry, endpoint) = (service.connect().await?, service.client_url());
     for (at, program) in programs.into_iter().enumerate() {

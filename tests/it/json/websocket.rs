@@ -92,7 +92,7 @@ impl Socket {
 
 /// Both servers give the same answers.
 async fn on_both(test: impl AsyncFn(&Member) -> Result<()>) -> Result<()> {
-    for program in [Some(program()), Program::etcd()].into_iter().flatten() {
+    for program in [Some(program()), Program::etcd_or_skip()].into_iter().flatten() {
         let by = program.path().display().to_string();
         test(&start(program, &["--bcrypt-cost=4"]).await?).await.context(by)?;
     }

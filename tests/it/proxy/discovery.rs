@@ -19,7 +19,7 @@ impl DnsServer {
 
 /// Our program, and etcd's if there is one.
 fn programs() -> impl Iterator<Item = Program> {
-    [Some(program()), Program::etcd()].into_iter().flatten()
+    [Some(program()), Program::etcd_or_skip()].into_iter().flatten()
 }
 
 /// The proxies did not complete the name of the domain by the search domains of the system, as etcd's do.

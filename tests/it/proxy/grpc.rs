@@ -253,7 +253,7 @@ async fn a_silent_member_does_not_block_renewals() -> Result<()> {
 async fn registered_proxies_are_the_members_for_clients() -> Result<()> {
     let member = Member::start(program()).await?;
     let mut programs = vec![program(), program()];
-    programs.extend(Program::etcd());
+    programs.extend(Program::etcd_or_skip());
     let (mut proxies, mut addresses) = (Vec::new(), Vec::new());
     for program in programs {
         let flags = ["--resolver-prefix=proxies", "--resolver-ttl=60"];
