@@ -1,5 +1,6 @@
 //! `jepsen`: runs workloads under nemeses, checks the histories, and keeps the evidence.
 
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -132,6 +133,9 @@ struct MatrixArgs {
     /// Runs a selection that takes at most 15 minutes, and ignores `--seconds`.
     #[arg(long)]
     short: bool,
+    /// Divides the cells into this many parts, and runs the part that the seed chooses.
+    #[arg(long, default_value = "1")]
+    parts: NonZeroU64,
     /// Keeps the histories of all cells, not only of cells with anomalies.
     #[arg(long)]
     histories: bool,
@@ -310,6 +314,7 @@ impl MatrixArgs {
             false => Matrix::full(self.seconds),
         };
         matrix.choose(&self.workloads, &self.nemeses)?;
+        matrix.keep_part(seed, self.parts);
         let (common, seconds) = (&self.common, matrix.seconds);
         let settings =
             |workload: &str, nemesis: &str, seed| common.settings(workload, nemesis, seed, seconds);

@@ -11,6 +11,7 @@ mod tests;
 
 pub use process::UNFIT;
 
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -174,6 +175,12 @@ impl Matrix {
         Ok(())
     }
 
+    /// Keeps one of `parts` parts of the cells. Consecutive seeds keep different parts.
+    pub fn keep_part(&mut self, seed: u64, parts: NonZeroU64) {
+        let numbered = (seed % parts..).zip(self.cells.drain(..));
+        self.cells = numbered.filter(|(number, _)| *number % parts == 0).map(|(_, cell)| cell).collect();
+    }
+
     /// Runs all cells and prints the table. Gives true if there were no anomalies and no errors.
     ///
     /// # Errors
@@ -184,6 +191,7 @@ impl Matrix {
         settings: impl Fn(&str, &str, u64) -> Result<Settings>,
         way: &Options,
     ) -> Result<bool> {
+        ensure!(!self.cells.is_empty(), "no cell is chosen");
         let began = Instant::now();
         std::fs::create_dir_all(&way.out).with_context(|| format!("cannot make {}", way.out.display()))?;
         // Each cell has its own seed, so that it can be repeated alone.

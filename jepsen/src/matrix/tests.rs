@@ -190,3 +190,16 @@ async fn jobs_limit_the_cells_at_the_same_time() {
         assert_eq!(rows, nemeses, "{table}");
     }
 }
+
+#[test]
+fn consecutive_seeds_share_the_cells_out() {
+    let part = |seed| {
+        let mut matrix = Matrix::short();
+        matrix.keep_part(seed, NonZeroU64::new(4).expect("4 is not 0"));
+        matrix.cells
+    };
+    let (mut parts, mut all): (Vec<_>, _) = ((7..11).flat_map(part).collect(), Matrix::short().cells);
+    parts.sort();
+    all.sort();
+    assert_eq!(parts, all);
+}

@@ -57,7 +57,7 @@ async fn run_scenario(
         (Ok(()), Err(etcds)) => {
             // Writes to stderr directly, because cargo hides the output of `eprintln!` when a test passes.
             let test = std::thread::current().name().unwrap_or("a scenario").to_owned();
-            Ok(writeln!(std::io::stderr(), "FLAKY {test} fails only on etcd: {etcds:#}")?)
+            Ok(writeln!(std::io::stderr(), "NOTE {test} fails only on etcd: {etcds:#}")?)
         }
         (Err(ours), Err(etcds)) => Err(ours.context(format!("on both; on etcd: {etcds:#}"))),
     }
