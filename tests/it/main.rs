@@ -41,6 +41,7 @@ mod replay;
 mod script;
 mod snapshot;
 mod square;
+mod stages;
 mod starting;
 mod stuck_client;
 mod tls;

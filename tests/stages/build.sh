@@ -1,0 +1,13 @@
+# shellcheck shell=bash
+# the programs and the test programs
+
+# All cargo commands select the whole workspace with its tests. Another selection can change the features of a dependency,
+# and then cargo compiles it again.
+build() {
+    local features=()
+    [[ ${plan:?} != *faults* ]] || features=(--features jepsen/faults)
+    cargo build --workspace --bins --tests --locked "${features[@]}" --message-format=json-render-diagnostics \
+        >"${logs:?}/messages.json"
+}
+
+run() { check "cargo build" build; }

@@ -1,0 +1,14 @@
+# shellcheck shell=bash
+# jepsen finds each deliberate bug, and its checkers handle a long history
+
+count() { "${target:?}/debug/jepsen" list | sed '1,/^mutants:/d' | grep -c '^  [a-z]'; }
+
+run() {
+    # Uses the dependencies that were built for the tests. The second build puts the normal server back.
+    cargo build --workspace --bin etcd --examples --features server/mutants
+    cp "$target/debug/etcd" "$target/debug/etcd-mutants"
+    cargo build --workspace --bin etcd --examples
+    export MUTANT_ETCD_BIN=${UNDER_TEST:-$target/debug/etcd-mutants}
+    programs | each --only the_mutant_other_value --only a_long_history rust --ignored
+    check mutants "$target/debug/jepsen" mutants --seed "$SEED" --program "$MUTANT_ETCD_BIN" --out "${logs:?}/runs"
+}

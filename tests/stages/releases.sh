@@ -1,0 +1,50 @@
+# shellcheck shell=bash
+# moves from etcd 3.4 to 3.7, mixed clusters with 3.5 and 3.6, and an upgrade from our first release
+
+# old_etcd VERSION: prints the path of that release's server, which it builds once.
+old_etcd() {
+    local program=${tools_dir:?}/etcd-$1/etcd work
+    if ! [ -x "$program" ]; then
+        work=$(mktemp -d)
+        printf '%s\n' 'package main' 'import ("os"; "go.etcd.io/etcd/server/v3/etcdmain")' \
+            'func main() { etcdmain.Main(os.Args) }' >"$work/main.go"
+        (cd "$work" && go mod init release && go get "go.etcd.io/etcd/server/v3@$1" && go mod tidy &&
+            go build -o "$program.new" .) >&2 || return
+        mv "$program.new" "$program"
+        rm -rf "$work"
+    fi
+    echo "$program"
+}
+
+# Prints the folder with etcd and etcdctl 3.4, whose releases have no version that Go's module proxy knows.
+etcd_3_4() {
+    local folder=$tools_dir/etcd-v3.4.16 work
+    if ! [ -x "$folder/etcdctl" ]; then
+        work=$(mktemp -d)
+        # etcd 3.4 needs a package that later releases of grpc do not have.
+        printf '%s\n' 'module release' 'go 1.21' 'require go.etcd.io/etcd v0.5.0-alpha.5.0.20210512015243-d19fbe541bf9' \
+            'replace google.golang.org/grpc => google.golang.org/grpc v1.26.0' >"$work/go.mod"
+        go build -C "$work" -mod=mod -o "$folder/etcd" go.etcd.io/etcd >&2 &&
+            go build -C "$work" -mod=mod -o "$folder/etcdctl" go.etcd.io/etcd/etcdctl >&2 || return
+        rm -rf "$work"
+    fi
+    echo "$folder"
+}
+
+run() {
+    local first=5771a3e version
+    use_etcd || skip releases "cannot download etcd's modules"
+    ETCD_3_4_DIR=$(etcd_3_4)
+    ETCD_RELEASES=$ETCD_3_4_DIR/etcd:$(old_etcd v3.5.21):$(old_etcd v3.6.4):$REAL_ETCD_BIN
+    export ETCD_3_4_DIR ETCD_RELEASES
+    programs | each --only clusters_of_all_releases --only a_restored_etcd_3_4 rust --ignored
+    for version in v3.5.36 v3.6.17; do
+        REAL_ETCD_BIN=$(old_etcd $version)
+        echo "---- mixed clusters with etcd $version"
+        programs | each --only beside_etcd:: rust
+    done
+    git cat-file -e "$first^{commit}" 2>/dev/null || skip "our first release" "the history lacks $first"
+    OLDER_ETCD_BIN=$(.ci/release $first)
+    export OLDER_ETCD_BIN
+    programs | each --only a_cluster_from_before_authentication rust --ignored
+}

@@ -1,0 +1,22 @@
+# shellcheck shell=bash
+# simulated clusters for two minutes, and a mutant that the checks must notice
+
+# The output has the failure, and the exit status is that of a failed run.
+notices() { { "$1" --seeds 1..300 --mutant "$2" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
+
+run() {
+    local mutants=(late-answer-confirms late-answer-dropped impatient-candidate leads-without-quorum) mutant crate fast=()
+    local sim=${UNDER_TEST:-${target:?}/debug/sim} seeds=$SEED..$((SEED + 5000))
+    # Uses the dependencies that were built for the tests, and optimizes only the crates that need the most time. For long
+    # runs there is the profile `simulation`, which optimizes everything.
+    for crate in server sim raftlog; do
+        fast+=(--config "profile.dev.package.$crate.opt-level=1")
+    done
+    cargo build --workspace --bin sim --examples --features sim/simulation "${fast[@]}"
+    # A failure prints the command that repeats it.
+    check "random seeds" "$sim" --seeds "$seeds" --budget 80
+    check "random seeds with etcd's protocol" "$sim" --seeds "$seeds" --budget 40 --beside-etcd
+    check "the term of a member right after its start" "$sim" --seeds 157185435 --beside-etcd
+    mutant=${mutants[SEED % ${#mutants[@]}]}
+    check "the mutant $mutant" notices "$sim" "$mutant"
+}

@@ -1,0 +1,20 @@
+# shellcheck shell=bash
+# Patroni with PostgreSQL, Vault and a Kubernetes control plane, on three members that are killed in turn
+
+count() { count_tests tests/kube/software_test.go; }
+
+run() {
+    local packages=(vault=2.0.1 kubernetes-server=1.34.3 postgresql=17 python=3.12 pip) software
+    local python_packages=('patroni[etcd3]==4.1.5' psycopg2-binary)
+    software=${tools_dir:?}/software-$(cksum <<<"${packages[*]} ${python_packages[*]}" | cut -d' ' -f1)
+    tests/own-network true || skip software "cannot make a network namespace"
+    if ! [ -x "$software/bin/patroni" ]; then
+        from_conda_forge "$software" "${packages[@]}" || skip software "micromamba cannot install ${packages[*]}"
+        "$software/bin/python" -m pip install --quiet --root-user-action=ignore "${python_packages[@]}" ||
+            skip software "pip cannot install Patroni"
+    fi
+    go_modules tests/kube || skip software "cannot download the modules of Kubernetes"
+    export SOFTWARE_DIR=$software/bin
+    # In a network of their own, the programs reach only each other.
+    go_tests tests/kube | grep -F '^TestSoftware$' | sed "s|&& |&../own-network |" | each go
+}

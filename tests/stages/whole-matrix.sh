@@ -1,0 +1,8 @@
+# shellcheck shell=bash
+# each workload of jepsen under each kind of fault, on optimized programs
+
+run() {
+    server/build etcd
+    local server=${UNDER_TEST:-${target:?}/release/etcd}
+    jepsen_matrix "$target/debug/jepsen" whole --seconds 30 --rate 60 --jobs 6 --program "$server"
+}
