@@ -3,9 +3,11 @@ on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
+  contents: read
 jobs:
-  release:
+  tests:
+    uses: ./.github/workflows/nightly.yml
+  build:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -14,9 +16,24 @@ jobs:
       - name: Check that the tag names the version
         run: test "$GITHUB_REF_NAME" = "v$(server/packaging/version)"
       - run: sudo apt-get update && sudo apt-get install -y cpio debian-archive-keyring mmdebstrap qemu-user rpm umoci
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" server/packaging/release
-      - run: sudo server/packaging/check target/dist
-      # A maintainer publishes the draft.
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag target/dist/*
+      - run: .ci/as-root server/packaging/release
+      - run: .ci/as-root server/packaging/check target/dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+  # Only this job may write, and it runs no code of the project. A maintainer publishes the draft.
+  draft:
+    needs: [tests, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag dist/*
         env:
           GH_TOKEN: ${{ github.token }}

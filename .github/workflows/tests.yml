@@ -3,26 +3,32 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 permissions:
   contents: read
 jobs:
-  tests:
+  # The README's test command, as a user who is not root. Its summary counts the tests that it leaves to the job `ci`.
+  quick:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The stage `upgrade` builds the last release from the history.
-          fetch-depth: 0
-      - uses: actions/cache@v4
-        with:
-          path: ~/.cache/quorate
-          key: tools-${{ hashFiles('Cargo.lock', '.ci/*', '**/go.mod') }}
-      # Not `.ci/run`, whose time limit a machine without caches would exceed.
       - run: tests/run
         env:
           CARGO_INCREMENTAL: 0
-          FAULT_PARTS: 4
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-quick
+          path: target/test-logs
+  ci:
+    uses: ./.github/workflows/stages.yml
+    with:
+      stages: ci
+  advisories:
+    uses: ./.github/workflows/stages.yml
+    with:
+      stages: advisories
   fresh-machine:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
@@ -34,9 +40,5 @@ jobs:
     steps:
       - run: dnf install -y git || { apt-get update && apt-get install -y git; }
       - uses: actions/checkout@v4
-      - name: Run the first command of the README
-        run: |
-          git config --global --add safe.directory "$PWD"
-          server/run &
-          until curl --silent --fail http://localhost:2379/health; do kill -0 $! && sleep 10 || exit 1; done
-          kill $!
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/first-answer
