@@ -29,6 +29,7 @@ mod http;
 mod insight;
 mod json;
 mod lease;
+mod local_cluster;
 mod lock;
 mod log_phrases;
 mod long_answer;
