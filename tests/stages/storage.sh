@@ -1,9 +1,8 @@
 # shellcheck shell=bash
 # Kubernetes' own tests of its storage layer and its watch cache
 
-listed() { grep -v '^#' tests/storage/tests.txt; }
-
-count() { listed | wc -l; }
+# All their tests run, also those that start no server. So a new or renamed test cannot be missed.
+packages=(storage/etcd3 storage/cacher storage/storagebackend/factory registry/generic/registry reconcilers)
 
 adapt() {
     cp tests/storage/external_server.go "$1"
@@ -12,15 +11,19 @@ adapt() {
 }
 
 run() {
-    local module built=${target:?}/go-tests package name
+    local module program package name
     tests/own-network true || skip storage "cannot make a network namespace"
     module=$(copy_module tests/kube k8s.io/apiserver) || skip storage "cannot download Kubernetes' tests"
     adapt "$module/pkg/storage/etcd3/testserver"
     go vet -C "$module" ./pkg/storage/etcd3/testserver
-    for package in $(listed | cut -d' ' -f1 | uniq); do
-        go test -C "$module" -c -o "$built/storage-${package##*/}" "./pkg/$package"
-    done
-    listed | while read -r package name; do
-        printf '%s\t^%s$\tcd %q && %q %q\n' "$package" "$name" "$module/pkg/$package" "$PWD/tests/own-network" "$built/storage-${package##*/}"
-    done | each --jobs 3 --limit 300 go
+    for package in "${packages[@]}"; do
+        program=${target:?}/go-tests/storage-${package##*/}
+        go test -C "$module" -c -o "$program" "./pkg/$package"
+        "$program" -test.list '^Test' | grep '^Test' | while read -r name; do
+            printf '%s\t^%s$\tcd %q && %q %q\n' "$package" "$name" "$module/pkg/$package" "$PWD/tests/storage/one" "$program"
+        done
+    done >"${logs:?}/list"
+    # This test needs the features of the server, which an earlier test in its process has asked for.
+    edit "$logs/list" 's/\^(TestWatchListIsSynchronisedWhenNoEventsFromStoreReceived)/^(TestCreate|\1)/'
+    each --jobs 3 --limit 300 go <"$logs/list"
 }
