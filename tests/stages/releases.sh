@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# moves from etcd 3.4 to 3.7, mixed clusters with 3.5 and 3.6, and an upgrade from our first release
+# moves from etcd 3.4 to 3.7, mixed clusters with 3.5 and 3.6, and an upgrade from our server without authentication
 
 # old_etcd VERSION: prints the path of that release's server, which it builds once.
 old_etcd() {
@@ -32,7 +32,8 @@ etcd_3_4() {
 }
 
 run() {
-    local first=5771a3e version
+    # Our last commit without authentication.
+    local older=e07f20f version
     use_etcd || skip releases "cannot download etcd's modules"
     ETCD_3_4_DIR=$(etcd_3_4)
     ETCD_RELEASES=$ETCD_3_4_DIR/etcd:$(old_etcd v3.5.21):$(old_etcd v3.6.4):$REAL_ETCD_BIN
@@ -43,8 +44,8 @@ run() {
         echo "---- mixed clusters with etcd $version"
         programs | each --only beside_etcd:: rust
     done
-    git cat-file -e "$first^{commit}" 2>/dev/null || skip "our first release" "the history lacks $first"
-    OLDER_ETCD_BIN=$(.ci/release $first)
+    git cat-file -e "$older^{commit}" 2>/dev/null || skip "our server without authentication" "the history lacks $older"
+    OLDER_ETCD_BIN=$(.ci/release $older)
     export OLDER_ETCD_BIN
     programs | each --only a_cluster_from_before_authentication rust --ignored
 }
