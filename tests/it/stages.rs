@@ -8,7 +8,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Whether a script succeeds in the top folder, and its output.
+/// Runs a script in the top folder. Returns its success and its output.
 fn bash(script: &str, logs: &Path) -> (bool, String) {
     let mut command = Command::new("bash");
     command.args(["-uc", script]).current_dir(root()).env("all_logs", logs).env_remove("MUST_RUN_ALL");

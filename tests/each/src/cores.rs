@@ -18,7 +18,7 @@ impl Cores {
         Self { looked: Instant::now(), ticks: Ticks::read() }
     }
 
-    /// Whether the cores were idle for a third of the last window. True at most once in each window.
+    /// Returns true if the cores were idle for a third of the last window, at most once in each window.
     pub fn have_time(&mut self) -> bool {
         if self.looked.elapsed() < WINDOW {
             return false;

@@ -34,7 +34,7 @@ impl Exceptions {
         Ok(Self(exceptions))
     }
 
-    /// Whether the rule applies to the test with exactly this name.
+    /// Returns true if the list has this rule for exactly this test name.
     pub fn has(&self, rule: Rule, name: &str) -> bool {
         self.0.iter().any(|exception| exception.0 == rule && exception.1 == name)
     }

@@ -55,7 +55,7 @@ struct Cli {
     /// Chooses the part.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Leaves tests to a later run if the exceptions call them slow, or if they report a skipped part.
+    /// Leaves tests to the next tier if the exceptions call them slow, or if they report a skipped part.
     #[arg(long)]
     quick: bool,
     #[command(subcommand)]

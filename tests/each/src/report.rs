@@ -29,7 +29,7 @@ pub struct Report {
     /// `results.tsv`: the word, the seconds, the name and the reason of each result. Several runs can add to it.
     results: File,
     counts: BTreeMap<&'static str, usize>,
-    /// Whether a later run repeats the skipped tests.
+    /// Counts skipped tests as left to the next tier.
     leaves_skipped: bool,
 }
 
