@@ -1,13 +1,12 @@
 //! One try of a test: a process, and all processes that it starts.
 
 use std::fs::{self, File};
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 
 use crate::test::{Test, Verdict};
 
@@ -26,7 +25,7 @@ impl<'a> Process<'a> {
     pub fn start(test: &'a Test, log: PathBuf) -> Result<Self> {
         let output = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         let mut command = test.command();
-        command.process_group(0).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| format!("cannot start {}", test.name))?;
         Ok(Self { test, log, began: Instant::now(), child, is_reaped: false })
     }
@@ -58,8 +57,10 @@ impl<'a> Process<'a> {
 
     fn kill(&self) {
         if !self.is_reaped {
-            // An error means that no process is left.
-            kill_process_group(Pid::from_child(&self.child), Signal::KILL).ok();
+            // The group does not exist until `setsid` has run. An error means that no process is left.
+            let pid = Pid::from_child(&self.child);
+            kill_process(pid, Signal::KILL).ok();
+            kill_process_group(pid, Signal::KILL).ok();
         }
     }
 }

@@ -18,9 +18,11 @@ pub struct Test {
 }
 
 impl Test {
+    /// The test leads a session of its own. Linux shares the cores by session, so a test with hundreds of processes
+    /// cannot starve another one.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).envs(self.variables.iter().cloned());
+        let mut command = Command::new("setsid");
+        command.args(&self.command).envs(self.variables.iter().cloned());
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
         }
