@@ -142,15 +142,14 @@ async fn grpc_and_http_share_the_port_and_refuse_calls_during_the_start() {
 /// If a member restarts, existing channels must connect to it again.
 #[tokio::test]
 async fn a_channel_connects_again() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap();
-    drop(free);
-    let url = format!("http://{address}");
+    // The socket keeps its port, but refuses connections until it listens.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
     let mut client = PeerClient::new(Dialer::default().channel(&url).unwrap());
     let gone = client.probe(ProbeRequest {}).await.unwrap_err();
     assert_eq!(gone.code(), Code::Unavailable);
-    let socket = TcpListener::bind(address).unwrap();
-    socket.set_nonblocking(true).unwrap();
+    let socket = socket.listen(16).unwrap().into_std().unwrap();
     let grpc = DeferredService::default();
     grpc.set(Refusing(path_of));
     let (_stop, stopping) = watch::channel(false);

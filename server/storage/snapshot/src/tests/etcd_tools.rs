@@ -9,7 +9,6 @@
 //! Without them the tests are skipped, with a message.
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -249,18 +248,20 @@ struct Server {
 impl Server {
     fn start(etcd: &Path) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
-        let [client, peer] = ports.map(|port| format!("http://{}", port.local_addr().expect("it is bound")));
+        // Sockets in the directory, because another test could take a port.
+        let (client, peer) = ("unix://client:0", "unix://peer:0");
+        let endpoint = format!("unix://{}/client:0", text(dir.path()));
         let child = Command::new(etcd)
+            .current_dir(dir.path())
             .args(["--name", "n<1>", "--data-dir", text(dir.path()), "--log-level", "error"])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args(["--listen-client-urls", client, "--advertise-client-urls", client])
+            .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
             .args(["--initial-cluster", &format!("n<1>={peer}"), "--unsafe-no-fsync"])
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .expect("etcd starts");
-        let server = Self { child, dir, etcdctl: etcd.with_file_name("etcdctl"), endpoint: client };
+        let server = Self { child, dir, etcdctl: etcd.with_file_name("etcdctl"), endpoint };
         let deadline = Instant::now() + Duration::from_secs(120);
         while server.ctl(&["endpoint", "health"]).is_err() {
             assert!(Instant::now() < deadline, "etcd does not answer");
