@@ -148,6 +148,9 @@ struct MatrixArgs {
     /// The directory for the evidence of all cells.
     #[arg(long, default_value = "jepsen-matrix")]
     out: PathBuf,
+    /// Prints the cells instead of running them.
+    #[arg(long)]
+    list: bool,
     /// Writes the tables of all results in that directory into this page at the end, as `jepsen page` does.
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
@@ -315,6 +318,12 @@ impl MatrixArgs {
         };
         matrix.choose(&self.workloads, &self.nemeses)?;
         matrix.keep_part(seed, self.parts);
+        if self.list {
+            for (workload, nemesis) in matrix.cells() {
+                say(format!("{workload} {nemesis}"));
+            }
+            return Ok(true);
+        }
         let (common, seconds) = (&self.common, matrix.seconds);
         let settings =
             |workload: &str, nemesis: &str, seed| common.settings(workload, nemesis, seed, seconds);

@@ -181,6 +181,11 @@ impl Matrix {
         self.cells = numbered.filter(|(number, _)| *number % parts == 0).map(|(_, cell)| cell).collect();
     }
 
+    /// The workload and the nemesis of each cell.
+    pub fn cells(&self) -> &[(String, String)] {
+        &self.cells
+    }
+
     /// Runs all cells and prints the table. Gives true if there were no anomalies and no errors.
     ///
     /// # Errors

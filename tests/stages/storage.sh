@@ -4,6 +4,9 @@
 # All their tests run, also those that start no server. So a new or renamed test cannot be missed.
 packages=(storage/etcd3 storage/cacher storage/storagebackend/factory registry/generic/registry reconcilers)
 
+# Only Go can count them, so the stage checks this number.
+count() { echo 263; }
+
 adapt() {
     cp tests/storage/external_server.go "$1"
     edit "$1/test_server.go" '/e, err := embed\.StartEtcd/,/tlsConfig, err :=/{/tlsConfig, err :=/!d; s/^/startExternal(t, cfg)\n/}'
@@ -23,6 +26,7 @@ run() {
             printf '%s\t^%s$\tcd %q && %q %q\n' "$package" "$name" "$module/pkg/$package" "$PWD/tests/storage/one" "$program"
         done
     done >"${logs:?}/list"
+    [ "$(wc -l <"$logs/list")" = "$(count)" ] || { echo "error: \`count\` must print $(wc -l <"$logs/list")" && exit 1; }
     # This test needs the features of the server, which an earlier test in its process has asked for.
     edit "$logs/list" 's/\^(TestWatchListIsSynchronisedWhenNoEventsFromStoreReceived)/^(TestCreate|\1)/'
     each --jobs 3 --limit 300 go <"$logs/list"

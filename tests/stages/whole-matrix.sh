@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # each workload of jepsen under each kind of fault, on optimized programs
 
+count() { "${target:?}/debug/jepsen" matrix --list | wc -l; }
+
 run() {
     server/build etcd
     local server=${UNDER_TEST:-${target:?}/release/etcd}

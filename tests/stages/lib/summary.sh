@@ -30,8 +30,8 @@ judge() {
     [ $word != FAILED ]
 }
 
-# The number of tests in a stage's file, if the stage can tell.
-tests_of() { bash -c 'count() { :; }; . tests/stages/lib/results.sh && . "$0" && count' "$1"; }
+# The number of tests in a stage's file: by its function `count`, or else its calls of `check` and its `--only` flags.
+tests_of() { bash -c 'count() { grep -oE "(^| )(check [\"a-zA-Z]|--only )" "$0" | wc -l; }; . tests/stages/lib/results.sh && . "$0" && count' "$1"; }
 
 # The tests that this run has left out, and the stages that it lacks.
 print_left() {
