@@ -8,11 +8,12 @@
 //!
 //! A cut direction holds all bytes until it is healed, and then delivers them,
 //! as TCP does after an interruption. Open connections stay open, and new
-//! connections hang.
+//! connections hang. [`Network::refuse`] instead closes connections, by who has
+//! opened them.
 
 mod dialler;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -44,12 +45,18 @@ type Ways = HashMap<(usize, usize), LinkFaults>;
 #[derive(Debug, Clone)]
 pub struct Network {
     ways: watch::Sender<Ways>,
+    /// The first member of each pair cannot connect to the second.
+    refused: watch::Sender<HashSet<(usize, usize)>>,
     processes: Arc<Mutex<Vec<Arc<AtomicI32>>>>,
 }
 
 impl Network {
     pub(crate) fn new() -> Network {
-        Network { ways: watch::Sender::new(Ways::new()), processes: Arc::default() }
+        Network {
+            ways: watch::Sender::new(Ways::new()),
+            refused: watch::Sender::default(),
+            processes: Arc::default(),
+        }
     }
 
     /// Starts a proxy in front of the next member's peer port, and returns the proxy's port.
@@ -69,6 +76,11 @@ impl Network {
         self.ways.send_modify(|ways| {
             ways.insert((from, to), way);
         });
+    }
+
+    /// Closes each connection that `from` has opened or opens to `to`. Those that `to` opens still work.
+    pub fn refuse(&self, from: usize, to: usize) {
+        self.refused.send_if_modified(|refused| refused.insert((from, to)));
     }
 
     /// Cuts both directions between these members and all others.
@@ -100,6 +112,7 @@ impl Network {
     /// Removes all faults. The bytes that were held arrive first.
     pub fn heal(&self) {
         self.ways.send_modify(Ways::clear);
+        self.refused.send_modify(HashSet::clear);
     }
 
     async fn serve(self, listener: TcpListener, to: usize, peer_port: u16) {
@@ -116,7 +129,14 @@ impl Network {
                     Ok(Dialler::Other) => to,
                     Ok(Dialler::Gone) | Err(_) => return,
                 };
-                network.connect(inbound, from, to, peer_port).await;
+                let mut refused = network.refused.subscribe();
+                let is_refused =
+                    async { refused.wait_for(|refused| refused.contains(&(from, to))).await.is_ok() };
+                tokio::select! {
+                    biased;
+                    true = is_refused => {}
+                    () = network.connect(inbound, from, to, peer_port) => {}
+                }
             });
         }
     }

@@ -208,8 +208,8 @@ impl Peer for PeerService {
     }
 
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
-        self.accept(request).await?;
-        Ok(Response::new(self.node.raft().on_probe()))
+        let (from, _) = self.accept(request).await?;
+        Ok(Response::new(self.node.raft().on_probe(from)))
     }
 
     async fn pulses(&self, request: Request<pb::PulseRequest>) -> Answer<Self::PulsesStream> {

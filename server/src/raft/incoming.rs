@@ -130,8 +130,8 @@ impl Raft {
         Ok(wire::append_response(&result))
     }
 
-    /// Another member checks whether this one runs.
-    pub fn on_probe(&self) -> pb::ProbeResponse {
+    /// The member `from` checks whether this one runs.
+    pub fn on_probe(&self, from: u64) -> pb::ProbeResponse {
         let context = &self.shared.context;
         let log_write_micros = u32::try_from(context.status.log_write_time().as_micros()).unwrap_or(u32::MAX);
         pb::ProbeResponse {
@@ -140,6 +140,7 @@ impl Raft {
             preference: context.preference().0,
             is_unfit: context.is_unfit(),
             peers_reached: context.peers.answers().len() as u32,
+            cannot_call_back: context.peers.cannot_call(from),
         }
     }
 

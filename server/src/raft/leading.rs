@@ -23,7 +23,7 @@ pub(super) struct Leading {
     since: Option<(u64, Instant)>,
     /// The last transfer that these checks began.
     handing_over: Option<JoinHandle<()>>,
-    /// The last transfer for `--leadership`, until its heir leads.
+    /// The last transfer to a better leader, until its heir leads.
     attempt: Option<Attempt>,
 }
 
@@ -95,28 +95,46 @@ impl Leading {
         };
         if self.handing_over.as_ref().is_none_or(JoinHandle::is_finished) {
             let heir = match reason {
-                Some(_) => context.successor(),
-                None if has_quorum && !quiet => self.preferred_heir(context, since),
+                Some(reason) => context.successor().map(|heir| (heir, reason)),
+                None if has_quorum && !quiet => self.attempt(context, since, membership),
                 None => None,
             };
-            let reason = reason.unwrap_or("--leadership prefers another member");
-            self.handing_over = heir.map(|heir| tokio::spawn(hand_over(context.clone(), heir, reason)));
+            self.handing_over =
+                heir.map(|(heir, reason)| tokio::spawn(hand_over(context.clone(), heir, reason)));
         }
         has_quorum && !quiet
     }
 
-    /// The member that should take over now from this one, which has led since that time. A transfer stops the writes until
-    /// it ends or fails, so the pause grows with each failure.
-    fn preferred_heir(&mut self, context: &Context, since: Instant) -> Option<u64> {
+    /// Chooses a better leader, if a transfer is due. A transfer stops the writes until it ends or fails, so the pause grows
+    /// with each failure.
+    fn attempt(
+        &mut self,
+        context: &Context,
+        since: Instant,
+        membership: &Membership,
+    ) -> Option<(u64, &'static str)> {
         let steady = context.peers.timeouts().steady();
-        let wait = if context.preference() == Preference::NEVER { Duration::ZERO } else { steady };
-        let is_due =
-            since.elapsed() >= wait && self.attempt.is_none_or(|last| last.began.elapsed() >= last.pause);
-        let heir = is_due.then(|| context.preferred_heir(wait))??;
+        let is_due = self.attempt.is_none_or(|last| last.began.elapsed() >= last.pause);
+        let (heir, reason) = is_due.then(|| better_leader(context, since, membership))??;
         let pause = self.attempt.map_or(steady, |last| last.pause * 4).min(steady * 64);
         self.attempt = Some(Attempt { heir, began: Instant::now(), pause });
-        Some(heir)
+        Some((heir, reason))
     }
+}
+
+/// The member that should take over from this working leader, which has led since that time, and the reason.
+fn better_leader(context: &Context, since: Instant, membership: &Membership) -> Option<(u64, &'static str)> {
+    let peers = &context.peers;
+    // Followers forward writes and reads over connections that they open.
+    if !is_quorum(membership, |id| !peers.cannot_be_called_by(id)) {
+        let is_fit = |heir: &u64| peers.answers().get(heir).is_some_and(|answer| !answer.is_unfit);
+        let heir = context.successor().filter(is_fit)?;
+        return Some((heir, "most members cannot connect to this member's peer URL"));
+    }
+    let wait =
+        if context.preference() == Preference::NEVER { Duration::ZERO } else { peers.timeouts().steady() };
+    let heir = (since.elapsed() >= wait).then(|| context.preferred_heir(wait))??;
+    Some((heir, "--leadership prefers another member"))
 }
 
 impl Context {

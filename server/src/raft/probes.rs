@@ -68,6 +68,8 @@ pub(crate) struct Answer {
     pub is_unfit: bool,
     /// The number of other members that answer the peer.
     pub peers_reached: u32,
+    /// True if the peer's probes do not reach this member.
+    pub cannot_call_back: bool,
 }
 
 impl Peers {
@@ -79,8 +81,14 @@ impl Peers {
         let (asked, limit) = (Instant::now(), self.timeouts().probe());
         let probe = self
             .control(to, limit, pb::ProbeRequest {}, |mut client, r| async move { client.probe(r).await });
-        let pb::ProbeResponse { log_version, log_write_micros, preference, is_unfit, peers_reached } =
-            probe.await?;
+        let pb::ProbeResponse {
+            log_version,
+            log_write_micros,
+            preference,
+            is_unfit,
+            peers_reached,
+            cannot_call_back,
+        } = probe.await?;
         let log_write = Duration::from_micros(log_write_micros.into());
         let answer = Answer {
             asked,
@@ -90,6 +98,7 @@ impl Peers {
             preference: Preference(preference),
             is_unfit,
             peers_reached,
+            cannot_call_back,
         };
         self.link(to)?.probed.lock().record(answer);
         Ok(answer)
@@ -104,6 +113,20 @@ impl Peers {
     pub fn answers(&self) -> BTreeMap<u64, Answer> {
         let active = self.probed().into_iter().filter(|(_, probed)| probed.active_since.is_some());
         active.filter_map(|(id, probed)| Some((id, probed.last?))).collect()
+    }
+
+    /// True if this member's probes of the peer have failed for two election timeouts.
+    pub fn cannot_call(&self, id: u64) -> bool {
+        let Ok(probed) = self.link(id).map(|link| *link.probed.lock()) else { return false };
+        probed.active_since.is_none() && probed.answered.elapsed() >= self.timeouts().silence()
+    }
+
+    /// True if the peer answers, but cannot call this member. After an interruption, it first gets time to connect again.
+    pub fn cannot_be_called_by(&self, id: u64) -> bool {
+        let Ok(probed) = self.link(id).map(|link| *link.probed.lock()) else { return false };
+        probed.active_since.zip(probed.last).is_some_and(|(since, answer)| {
+            answer.cannot_call_back && answer.asked >= since + self.timeouts().silence()
+        })
     }
 
     /// The newest version of the log that a peer knows. Asks the peer if its last reported version is below `needed`.

@@ -167,6 +167,7 @@ impl Etcd {
             preference: Default::default(),
             is_unfit: false,
             peers_reached: 0,
+            cannot_call_back: false,
         })
     }
 }
