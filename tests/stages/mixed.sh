@@ -4,7 +4,10 @@
 voters=('--workloads=register,set,txn,watch,kubernetes' '--nemeses=replace+kill,replace+partition,replace+pause,replace+snapshot')
 learner=('--workloads=register,watch,kubernetes' '--nemeses=kill,partition,snapshot')
 
-count() { { "${target:?}/debug/jepsen" matrix --list "${voters[@]}" && "$target/debug/jepsen" matrix --list "${learner[@]}"; } | wc -l; }
+count() {
+    local list=("${target:?}/debug/jepsen" matrix --list --program=etcd)
+    { "${list[@]}" "${voters[@]}" && "${list[@]}" "${learner[@]}"; } | wc -l
+}
 
 run() {
     local jepsen=$target/debug/jepsen code=0

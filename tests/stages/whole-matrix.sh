@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # each workload of jepsen under each kind of fault, on optimized programs
 
-count() { "${target:?}/debug/jepsen" matrix --list | wc -l; }
+count() { "${target:?}/debug/jepsen" matrix --list --program=etcd | wc -l; }
 
 run() {
     server/build etcd
