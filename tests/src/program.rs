@@ -82,6 +82,15 @@ fn build(binary: &str) -> PathBuf {
     if profile.ends_with("release") {
         cargo.arg("--release");
     }
+    // `cargo test` sets these for the test. They would make cargo compile `ring` again, and all that depends on it.
+    for (name, _) in std::env::vars_os() {
+        let describes_package = |name: &str| {
+            ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|start| name.starts_with(start))
+        };
+        if name.to_str().is_some_and(describes_package) {
+            cargo.env_remove(name);
+        }
+    }
     cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
     let status = cargo.status().expect("cargo runs");
     assert!(status.success(), "cargo could not build {binary}");
