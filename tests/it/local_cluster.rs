@@ -14,6 +14,9 @@ trap 'kill $cluster 2>/dev/null || true' EXIT
 until grep -q 'etcdctl doctor' printed; do kill -0 $cluster; sleep 0.1; done
 curl --silent --fail "$(grep -o 'http://[^,]*/ui' printed)" >/dev/null
 (mkdir second && cd second && if "$0"; then exit 1; fi)
+if "$0"; then exit 1; fi
+grep -q 'ready to serve' cluster.etcd/n1.log
+(cd second && if "$0" --nope; then exit 1; fi)
 unset "${!ETCDCTL_@}"
 eval "$(sed -n 's/^    //p' printed | sed 's/^etcdctl get.*/until &; do sleep 1; done/; s/^etcdctl doctor/& || true/')"
 kill $cluster
@@ -41,6 +44,8 @@ fn the_printed_commands_work() -> Result<()> {
         printed.starts_with("OK\ngreeting\nhello\n") && printed.contains("n3 does not answer"),
         "{printed}"
     );
-    ensure!(errors.contains("has ended") && errors.contains("address already in use"), "{errors}");
+    for error in ["has ended", "address already in use", "already runs", "not defined: -nope"] {
+        ensure!(errors.contains(error), "no `{error}` in {errors}");
+    }
     Ok(())
 }

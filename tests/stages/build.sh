@@ -10,4 +10,7 @@ build() {
         >"${logs:?}/messages.json"
 }
 
-run() { check "cargo build" build; }
+run() {
+    [ -x "${target:?}/debug/etcd" ] || echo "The first build takes about 18 minutes on 2 cores."
+    check "cargo build" build
+}

@@ -61,7 +61,7 @@ summarize() {
         results "$name" 'FAILED|FLAKY|again|skipped|note' | awk -F '\t' '{ printf "    %-8s %s: %.300s\n", $1, $3, $4 }'
     done
     left=$(print_left "$1")
-    [ -z "$left" ] || printf '%s\n' "Left to \`tests/run ci\` and \`tests/run all\`:" "$left"
+    [ -z "$left" ] || printf '%s\n' "Numbers of tests that are left to \`tests/run ci\` and \`tests/run all\`:" "$left"
     total() { cat "$all_logs"/*/results.tsv 2>/dev/null | grep -cE "^($1)"$'\t'; }
     echo "$((SECONDS / 60)) min $((SECONDS % 60)) s, $(total again) second tries; the logs are in $all_logs"
     echo "$(total 'ok|FLAKY') passed, $(total FAILED) failed, $(total skipped) skipped"
