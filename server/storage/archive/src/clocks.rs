@@ -70,17 +70,19 @@ pub(crate) async fn check_time(
 
 /// The revisions at the first and at the last time that the clock reached `time`, if they differ.
 fn reached_twice(moments: &[Moment], time: u64) -> Option<(i64, i64)> {
-    let (mut first, mut latest) = (None, 0);
+    let (mut first, mut latest, mut is_doubtful) = (None, 0, false);
     for moment in moments.iter().skip_while(|moment| moment.time > time) {
         latest = latest.max(moment.time);
-        if latest <= time {
-            first = Some(moment.revision);
-        } else if moment.time <= time && latest - moment.time > SKEW_MAX {
-            let last = moments.iter().rfind(|moment| moment.time <= time)?.revision;
-            return Some((first?, last)).filter(|(first, last)| first != last);
+        // After a step back, the true time is unknown until the clock has caught up.
+        let is_behind = latest - moment.time > SKEW_MAX;
+        if latest <= time && !is_behind {
+            (first, is_doubtful) = (Some(moment.revision), false);
+        } else if moment.time <= time && is_behind {
+            is_doubtful = true;
         }
     }
-    None
+    let last = moments.iter().rfind(|moment| moment.time <= time)?.revision;
+    Some((first?, last)).filter(|(first, last)| is_doubtful && first != last)
 }
 
 #[cfg(test)]
@@ -96,7 +98,8 @@ mod tests {
         assert_eq!(twice(&[10, 20, 30], 25), None);
         assert_eq!(twice(&[10, 20, 18, 30], 19), None, "another leader");
         assert_eq!(twice(&[100, 200, 5, 300], 150), Some((1, 3)), "the clock was behind");
-        assert_eq!(twice(&[100, 200, 5, 300], 250), None, "after the wrong period");
+        assert_eq!(twice(&[100, 200, 5, 300], 250), Some((2, 3)), "perhaps before the wrong period");
+        assert_eq!(twice(&[100, 200, 5, 300], 350), None, "after the wrong period");
         assert_eq!(twice(&[100, 9000, 200, 300, 400], 350), Some((1, 4)), "the clock was ahead");
         assert_eq!(twice(&[9000, 200, 300], 250), None, "there is no earlier state");
     }

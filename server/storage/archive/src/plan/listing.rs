@@ -8,6 +8,9 @@ use crate::catalog::Listed;
 use crate::clocks::start_of;
 use crate::{Base, Branch, Log, Moment, time};
 
+/// A pause of this length between two objects always counts in full.
+const PAUSE_BELIEVED: Duration = Duration::from_secs(3600);
+
 /// The objects of an archive.
 #[derive(Debug, Clone, Default)]
 pub struct Listing {
@@ -68,13 +71,14 @@ impl Listing {
     /// The objects of a cluster that are not needed to go back by the time `keep`. `damaged` states replace nothing.
     ///
     /// The age of an object is by the store's clock. "Now" is the time of the newest state, by the store's clock or by
-    /// the member's, whichever is earlier. So one clock that is ahead removes nothing.
+    /// the member's, whichever is earlier. So one clock that is ahead removes nothing. If the store is a local directory, both
+    /// are the same clock: see [`Listing::limit`].
     pub fn expiry(&self, current: Branch, keep: Duration, damaged: &[Base]) -> Expiry {
         let mut expiry = Expiry::default();
         let Some(newest) = self.bases_of(current).last() else { return expiry };
         let by_member = UNIX_EPOCH.checked_add(Duration::from_millis(newest.name.at.time));
         let now = by_member.map_or(newest.written, |time| time.min(newest.written));
-        let Some(limit) = now.checked_sub(keep) else { return expiry };
+        let Some(limit) = self.limit(current, now, keep) else { return expiry };
         // A branch has no state if its first leader ended before the state was complete.
         let branches =
             self.bases.iter().map(|base| base.name.branch).chain(self.logs.iter().map(|log| log.name.branch));
@@ -102,6 +106,26 @@ impl Listing {
             }
         }
         expiry
+    }
+
+    /// The time that lies `keep` before `now`. A long pause between two objects of the cluster looks like a clock that has leapt
+    /// ahead. So it counts only as a quarter of `keep`, or as [`PAUSE_BELIEVED`].
+    fn limit(&self, current: Branch, now: SystemTime, keep: Duration) -> Option<SystemTime> {
+        let bases = self.bases.iter().map(|base| (base.name.branch, base.written));
+        let objects = bases.chain(self.logs.iter().map(|log| (log.name.branch, log.written)));
+        let times: BTreeSet<SystemTime> = objects
+            .filter(|(branch, _)| branch.cluster_id == current.cluster_id)
+            .map(|(_, time)| time)
+            .collect();
+        let (mut later, mut left) = (now, keep);
+        for &earlier in times.range(..now).rev() {
+            let pause = later.duration_since(earlier).ok()?.min((keep / 4).max(PAUSE_BELIEVED));
+            if pause >= left {
+                break;
+            }
+            (later, left) = (earlier, left - pause);
+        }
+        later.checked_sub(left)
     }
 
     /// A state of another branch that had taken the place of this one at the time `limit`. The age of the branch's own
@@ -192,6 +216,16 @@ mod tests {
         assert_eq!(expired(&listing(&[(1, 50, 100), (2, 1, 900), (2, 2, 930)]), 2, &[]), [(1, 50)]);
         assert_eq!(expired(&listing(&[(1, 50, 100), (2, 70, 200), (3, 1, 900)]), 3, &[]), [(1, 50)]);
         assert_eq!(expired(&listing(&[(1, 50, 100), (2, 70, 100), (3, 1, 900)]), 3, &[]), []);
+    }
+
+    /// Regression: one start with a clock that was a year ahead deleted all history.
+    #[test]
+    fn a_leap_of_the_clock_expires_only_a_quarter_of_the_history() {
+        const DAY: u64 = 86_400;
+        let days = |last: u64| Vec::from_iter((1..=9).chain([last]).map(|day| (1, day as i64, day * DAY)));
+        let expired =
+            |last| listing(&days(last)).expiry(branch(1), Duration::from_secs(8 * DAY), &[]).bases.len();
+        assert_eq!([10, 400].map(expired), [1, 2]);
     }
 
     #[test]
