@@ -420,6 +420,11 @@ impl Client {
                 if is_connection_error(&status) {
                     self.pool.forget(index, &error);
                 }
+                // A fenced member has not executed the request, and the others may be healthy.
+                if status.code() == Code::DataLoss && attempt < self.pool.len() {
+                    avoid = Some(index);
+                    continue;
+                }
                 if attempt >= ATTEMPTS_MAX || !self.should_retry(retry, &status, deadline).await? {
                     return Err(CallError::Status(status));
                 }

@@ -67,6 +67,13 @@ pub mod peer {
 
     /// The largest message between members, in bytes.
     pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+    /// The id of the lease that keeps a member with this name from joining by itself. `etcdctl member keep` grants it, and
+    /// `--auto-membership` waits for its end. It is the name's FNV-1a hash.
+    pub fn hold_lease(name: &str) -> i64 {
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        (name.bytes().fold(0xcbf2_9ce4_8422_2325, mix) >> 1).cast_signed() | 1
+    }
 }
 
 /// The messages of the background check of the stored data.

@@ -5,12 +5,11 @@
 pub mod archiver;
 pub mod cluster_version;
 pub mod compactor;
-pub mod corruption;
-pub mod data_check;
-pub mod etcd_check;
 pub mod expiry;
+pub mod flush;
 pub mod full_disk;
 pub mod host;
+pub mod integrity;
 pub mod leader;
 pub mod prefix_sizes;
 pub mod promotion;

@@ -13,7 +13,7 @@ const ORDER: [&str; 11] = [
     "raft::peer raft",
     "watch",
     "node::insight node::lessor node::quota::size node::auth node",
-    "jobs::compactor jobs::corruption jobs::data_check jobs::expiry jobs::archiver jobs",
+    "jobs::compactor jobs::integrity jobs::expiry jobs::archiver jobs",
     "client::api client::ui client::json client::serve client",
     "process",
     "proxy",

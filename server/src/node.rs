@@ -498,9 +498,11 @@ impl Drop for Pending {
     }
 }
 
-/// Converts [`Fault::IncompleteAnswer`] to an error for the client. Every other fault ends the process.
+/// Converts the fault of a read to an error for the client, if the member can go on. Every other fault ends the process.
 pub fn read_failure(fault: Fault) -> Failure {
     match fault {
+        // The state has raised the fence.
+        fault if fault.is_bad_checksum() => state::Refusal::Corrupt.into(),
         Fault::IncompleteAnswer { detail } => {
             tracing::error!(detail, "a read could not be completed");
             Failure::IncompleteAnswer(detail)

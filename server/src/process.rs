@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   start  lock the data dir ─► bind sockets ─► open metrics and peer ports ─► find the member's id
-//!          ─► open the state ─► start Raft ─► publish name and URLs ─► open client ports
+//!          ─► check the stored data ─► open the state ─► start Raft ─► publish name and URLs ─► open client ports
 //!   stop   hand over leadership ─► close client ports ─► end watches ─► flush Raft log and state ─► close peer port
 //! ```
 //!
@@ -36,12 +36,12 @@ use datadir::{DataDir, Founding};
 use tokio::runtime::{Handle, Runtime};
 use tracing::{info, warn};
 
-use crate::base::{rests, threads};
+use crate::base::{rests, shutdown, threads};
 use crate::client::ui::Ui;
 use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
-use crate::jobs::corruption::{self};
+use crate::jobs::integrity::corruption;
 use crate::net::descriptors;
 use crate::observe::metrics::METRICS;
 use crate::observe::profile;
@@ -140,6 +140,7 @@ impl std::fmt::Display for End {
 async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<End> {
     let archive = upkeep.map(|upkeep| parts::archive_settings(&config, upkeep.clone())).transpose()?;
     let mut dir = open_directory(&config)?;
+    shutdown::set_advice(&dir.places());
     let dialer = Dialer::new(&config).context("peer certificates")?;
     let mut sockets = Sockets::bind(&config)?;
     let health = Arc::new(health::MemberHealth::default());
@@ -150,13 +151,15 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
 
     let initialized = dir.founding().is_some();
     let founding = founding(&config, &mut dir, &dialer, &peers.http).await?;
+    let stored = parts::inspect(&config, &dir, &founding)?;
+    dir.prepare()?;
     dir.set_marker(config.flags.db_marker == DbMarker::File);
     describe(&config, &founding);
     start_profiles(&config);
     spans::start(&config.flags)?;
 
     let reserves = dir.reserves();
-    let node = parts::start_node(&config, &dir, &founding, &dialer)?;
+    let node = parts::start_node(&config, &dir, stored, &founding, &dialer)?;
     let mut signals = Signals::new()?;
     health.set(node.clone());
     let cluster = PeerView::new(&node, founding);
@@ -169,7 +172,9 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     }
 
     // Beside etcd, the regular comparison takes the place of this check.
-    if initialized && node.raft().etcd().is_none() && config.feature(Gate::InitialCorruptCheck) {
+    let is_fenced = node.raft().is_fenced(node.member_id());
+    if initialized && !is_fenced && node.raft().etcd().is_none() && config.feature(Gate::InitialCorruptCheck)
+    {
         tokio::select! {
             checked = corruption::initial(&node) => checked.context("checkInitialHashKV failed")?,
             end = signals.next() => {
@@ -212,6 +217,8 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
 fn open_directory(config: &Config) -> anyhow::Result<DataDir> {
     if config.flags.force_new_cluster {
         DataDir::forget_removal(&config.data_dir)?;
+    } else if config.flags.auto_membership {
+        DataDir::set_aside_if_removed(&config.data_dir, &config.wal_dir)?;
     }
     let open = if config.flags.adopt || config.flags.adopt_reversibly {
         DataDir::open_or_adopt
@@ -240,7 +247,7 @@ async fn founding(
     }
     let members = discovery::members(config).await?;
     let founding = match config.flags.auto_membership {
-        true => auto_membership::found_or_join(config, &members, dialer, http).await?,
+        true => auto_membership::found_or_join(config, &members, dialer, http, dir.has_set_aside()).await?,
         false => bootstrap::create_or_join(config, &members, dialer).await.map_err(anyhow::Error::msg)?,
     };
     dir.save_founding(founding.clone())?;

@@ -27,6 +27,7 @@ mod delays;
 mod divergence;
 mod elections;
 pub mod etcd;
+mod fence;
 mod first_election;
 mod fitness;
 mod forward;
@@ -37,6 +38,7 @@ mod heartbeat_timing;
 mod heartbeats;
 mod incoming;
 mod leading;
+mod log_end;
 mod log_store;
 mod machine;
 mod membership;
@@ -85,7 +87,7 @@ use crate::base::threads;
 use crate::raft::peer::dial::Dialer;
 use heartbeats::Heartbeats;
 #[cfg(feature = "simulation")]
-pub(crate) use machine::Checkpointer;
+pub(crate) use machine::{Checkpointer, Verifier};
 pub(crate) use machine::{Machine, Persistent};
 use peers::Peers;
 use receive_state::ReceiveState;
@@ -93,6 +95,7 @@ use requests::Requests;
 use status::Shared;
 
 pub use divergence::Divergence;
+pub use fence::Fence;
 pub use peers::{CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
 pub use preference::Preference;
 pub use pulses::pulses;
@@ -139,6 +142,10 @@ pub struct RaftConfig {
     pub timeouts: Timeouts,
     /// The directory of the log.
     pub wal_dir: PathBuf,
+    /// The directory for the record of the log's end. `None`: there is no record.
+    pub log_end_dir: Option<PathBuf>,
+    /// The member's fence.
+    pub fence: Fence,
     /// False: the log is never synced. It then survives a killed process, but not a power failure.
     pub fsync: bool,
     /// A group of entries that takes longer to apply is logged as slow. Zero: none is.
@@ -237,33 +244,35 @@ struct Handle {
 }
 
 impl Raft {
-    /// Opens the log, applies the committed entries that the state lacks, and starts the threads. If this member is the
+    /// Opens a log that was [found to fit](recovery::inspect) the state, applies the committed entries that the state lacks, and starts the threads. If this member is the
     /// only voter, it becomes the leader within milliseconds.
     ///
     /// # Errors
-    /// When the log cannot be opened or does not fit the state.
+    /// When the log cannot be opened, or an entry cannot be applied.
     pub fn start(
         config: RaftConfig,
+        log: raftlog::Inspection,
         state: state::State,
         reader: state::Reader,
         sink: impl ApplySink,
     ) -> anyhow::Result<Self> {
         let machine = Persistent::new(state, reader, &config);
-        Self::start_machine(config, machine, sink)
+        Self::start_machine(config, log, machine, sink)
     }
 
     fn start_machine(
         config: RaftConfig,
+        log: raftlog::Inspection,
         machine: impl Machine,
         sink: impl ApplySink,
     ) -> anyhow::Result<Self> {
-        let status = Arc::new(Shared::new(config.member_id, config.timeouts));
+        let status = Arc::new(Shared::with_fence(config.member_id, config.timeouts, config.fence.clone()));
         if let Some(archived) = config.archived {
             status.set_archived(archived);
         }
         let requests = Arc::new(Requests::default());
         let start::Started { context, receive, stop } =
-            start::start(config, machine, sink, status, requests.clone())?;
+            start::start(config, log, machine, sink, status, requests.clone())?;
         let stop = Mutex::new(Some(stop));
         let shared = Handle { context, receive, requests, stop };
         Ok(Self { shared: Arc::new(shared) })
@@ -273,11 +282,11 @@ impl Raft {
     #[cfg(feature = "simulation")]
     pub(crate) async fn start_simulated(
         config: RaftConfig,
-        disk: (Arc<dyn raftlog::Disk>, raftlog::Options),
+        disk: (raftlog::Inspection, Arc<dyn raftlog::Disk>, raftlog::Options),
         machine: impl Machine,
         sink: impl ApplySink,
     ) -> anyhow::Result<(Self, raftlog::Log)> {
-        let status = Arc::new(Shared::new(config.member_id, config.timeouts));
+        let status = Arc::new(Shared::with_fence(config.member_id, config.timeouts, config.fence.clone()));
         if let Some(archived) = config.archived {
             status.set_archived(archived);
         }
@@ -337,14 +346,21 @@ impl Raft {
         self.shared.context.peers.removed()
     }
 
-    /// `Some` once this member's data is found to differ from its leader's.
+    /// `Some` while this member's data differs from its leader's, and no majority has said that it is right.
     pub fn divergence(&self) -> watch::Receiver<Option<Divergence>> {
         self.shared.context.status.fingerprints.divergence()
     }
 
-    /// Records that this member's data differs at an entry. It then refuses clients, and starts no election.
-    pub fn set_diverged(&self, index: u64) {
-        self.shared.context.status.fingerprints.set_diverged(index);
+    /// Ends the [divergence](Raft::divergence), because a majority has decided.
+    pub fn settle_divergence(&self) {
+        self.shared.context.status.fingerprints.settle();
+        self.shared.context.status.check_again.notify_one();
+    }
+
+    /// The fingerprints that this member still has.
+    pub fn fingerprints(&self) -> proto::peer::Fingerprints {
+        let own = self.shared.context.status.fingerprints.own();
+        proto::peer::Fingerprints { fingerprints: own.into_iter().map(divergence::encode).collect() }
     }
 
     /// Whether the log's disk hangs: one write has taken more than two seconds, and two election timeouts, so far.

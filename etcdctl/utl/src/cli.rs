@@ -10,7 +10,7 @@ use gocli::{Tool, args, completion, help, man_pages, version};
 use replies::Printer;
 
 use crate::{
-    Settings, archive, defrag, get, hashkv, list, migrate, restore, snapshot, undo_adoption, verify,
+    Settings, archive, defrag, get, hashkv, list, migrate, restore, salvage, snapshot, undo_adoption, verify,
 };
 
 /// The description of `etcdutl` for the help texts.
@@ -88,6 +88,9 @@ enum SnapshotVerb {
     /// Creates a member's data directory from a snapshot file
     #[command(long_about = restore::ABOUT)]
     Restore(restore::Restore),
+    /// Writes a snapshot file with all that is left in a damaged data directory
+    #[command(long_about = salvage::ABOUT)]
+    Salvage(salvage::Salvage),
     /// Shows a summary of a snapshot file
     #[command(long_about = snapshot::ABOUT)]
     Status(snapshot::Status),
@@ -165,6 +168,7 @@ pub fn run(args: Vec<OsString>) -> Result<(), Failure> {
             }),
             SnapshotVerb::List(verb) => verb.run(&settings),
             SnapshotVerb::Restore(verb) => verb.run(),
+            SnapshotVerb::Salvage(verb) => verb.run(),
             SnapshotVerb::Status(verb) => verb.run(&settings),
             SnapshotVerb::Verify(verb) => verb.run(&settings),
         },

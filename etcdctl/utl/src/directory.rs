@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use datadir::DataDir;
+use datadir::{DataDir, Places};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use state::{Options, Reader, State};
@@ -59,7 +59,11 @@ impl Directory {
             .map_err(|error| format!("lock {}: {}", member.display(), gotext::io_error(&error)))?;
         // The tool does not use the Raft log. So it neither needs nor creates the directory of `--wal-dir`.
         let data = DataDir::open(dir, &member).map_err(|error| format!("{error:#}"))?;
-        let (state, reader) = State::open(Options::new(data.state())).map_err(|error| error.to_string())?;
+        let places = Places::of(dir, &member.join("wal"));
+        let member_id = data.founding().map_or(0, |founding| founding.identity.member_id);
+        let state = recovery::inspect_state(&places, member_id, Options::new(data.state()))
+            .map_err(|error| format!("{error:#}; {}", places.if_damaged()))?;
+        let (state, reader) = state.open().map_err(|error| error.to_string())?;
         Ok(Self { reader, state, data })
     }
 

@@ -6,6 +6,7 @@
 //! | `snapshot status` | [`snapshot`] | reads |
 //! | `snapshot verify` | [`verify`] | reads a file or an archive |
 //! | `snapshot restore` | [`restore`] | creates a data directory |
+//! | `snapshot salvage` | [`salvage`] | reads a data directory |
 //! | `snapshot get` | [`get`] | reads |
 //! | `snapshot list`, `snapshot export` | [`archive`] | reads an archive |
 //! | `hashkv` | [`hashkv`] | reads |
@@ -44,6 +45,8 @@ mod object;
 pub mod print;
 #[cfg(target_os = "linux")]
 pub mod restore;
+#[cfg(feature = "state")]
+pub mod salvage;
 pub mod snapshot;
 #[cfg(feature = "state")]
 pub mod undo_adoption;

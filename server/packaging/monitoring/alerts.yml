@@ -219,7 +219,17 @@ groups:
           summary: A member has other data than its leader or the majority.
           description: >-
             The data of {{ $labels.instance }} of {{ $labels.job }} differs from its leader's or from the majority's.
-            The member answers no clients. Compare all members, and replace the one with the wrong data.
+            The member is fenced, and answers no clients. If its log names a majority, replace it.
+
+      - alert: quorateDataDamaged
+        expr: quorate_data_damaged{job=~".*etcd.*"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A member has a damaged file.
+          description: >-
+            A checksum of {{ $labels.instance }} of {{ $labels.job }} has failed. The member is fenced, unless no other one
+            can serve clients. Replace it, or salvage its data if it has the last copy.
 
       - alert: quorateStoredDataDiffers
         expr: max by (cluster, namespace, job) (quorate_data_check_suspects{job=~".*etcd.*"}) > 0

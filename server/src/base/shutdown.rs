@@ -1,10 +1,23 @@
 //! How a member stops: on request, or after a fault.
 
 use std::fmt::Display;
+use std::sync::OnceLock;
 
-use datadir::IF_DAMAGED;
 use state::error::is_full_disk;
 use tokio::sync::watch;
+
+/// Advice for a member that cannot trust its files. It has their paths.
+static IF_DAMAGED: OnceLock<String> = OnceLock::new();
+
+/// Sets the result of [`if_damaged`].
+pub fn set_advice(places: &datadir::Places) {
+    IF_DAMAGED.get_or_init(|| places.if_damaged());
+}
+
+/// Advice for a member that cannot trust its files.
+pub fn if_damaged() -> &'static str {
+    IF_DAMAGED.get().map_or("keep the data directory", String::as_str)
+}
 
 /// Returns once the member is told to stop.
 pub async fn stopped(stop: &mut watch::Receiver<bool>) {
@@ -17,7 +30,7 @@ pub async fn stopped(stop: &mut watch::Receiver<bool>) {
 pub fn fatal(error: &dyn Display) -> ! {
     let advice = match is_full_disk(error) {
         true => "free disk space, then start the member again",
-        false => IF_DAMAGED,
+        false => if_damaged(),
     };
     tracing::error!(%error, "the member stops after a fault; {advice}");
     #[cfg(feature = "simulation")]

@@ -87,6 +87,11 @@ pub struct Service {
 }
 
 impl Service {
+    /// The member's fence.
+    pub fn fence(&self) -> &crate::raft::Fence {
+        self.node.raft().fence()
+    }
+
     /// The services of this member.
     pub fn new(node: Node) -> Self {
         Self { node }

@@ -68,7 +68,8 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
             }
             leads_since = leads;
         }
-        if leads.is_some() || mutants::on(Mutant::OldLeaderRevokes) {
+        // A fenced leader may have wrong leases. It hands over soon.
+        if leads.is_some() && !node.status().is_fenced || mutants::on(Mutant::OldLeaderRevokes) {
             // The next round starts at once if all revocations succeeded. Failed ones wait.
             if revoke_expired(&node, now.term).await >= REVOKES_PER_ROUND {
                 ticks.reset_immediately();

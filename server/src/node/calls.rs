@@ -11,7 +11,9 @@
 use std::future::Future;
 
 use bytes::Bytes;
+use datadir::Cause;
 use prost::Message;
+use proto::data_check::{self, request::Task};
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
 use tokio::time::{sleep, timeout};
@@ -30,8 +32,11 @@ pub const NOT_LEADER: &str = "etcdserver: not leader";
 /// # Errors
 /// The error for the other member's client, or that this member does not lead.
 pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
-    let for_every_member =
-        matches!(method, Method::HashKv | Method::Status | Method::Health | Method::DataCheck | Method::Seal);
+    let compares = matches!(method, Method::HashKv | Method::DataCheck | Method::Fingerprints);
+    if compares && node.raft().is_fenced(node.member_id()) {
+        return Err(Failure::from(state::Refusal::Corrupt).into());
+    }
+    let for_every_member = compares || matches!(method, Method::Status | Method::Health | Method::Seal);
     if !for_every_member && !node.is_leader() {
         return Err(Status::new(Code::FailedPrecondition, NOT_LEADER));
     }
@@ -54,7 +59,8 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
                 encoded(&blocking(move || node.reported_status()).await)
             }
             Method::Health => encoded(&node.health()),
-            Method::DataCheck => encoded(&node.data_check_inbox().ask(decoded(body)?).await?),
+            Method::DataCheck => encoded(&data_check(node, decoded(body)?).await?),
+            Method::Fingerprints => encoded(&node.raft().fingerprints()),
             Method::FinishAdoption => encoded(&adoption::finish_here(node, decoded(body)?).await?),
             Method::Seal => adoption::seal(node, decoded(body)?).await.map(|()| Bytes::new())?,
             Method::Unknown => return Err(Invalid::NotImplemented("this call").into()),
@@ -64,6 +70,24 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
         true => Status::new(Code::FailedPrecondition, NOT_LEADER),
         false => failure.into(),
     })
+}
+
+/// Answers a request of the data check. A verdict counts even if this member takes no part in the check.
+async fn data_check(node: &Node, request: data_check::Request) -> Result<data_check::Piece, Failure> {
+    let Some(Task::Verdict(verdict)) = request.task else {
+        return node.data_check_inbox().ask(request).await;
+    };
+    accept_verdict(node, verdict).await;
+    Ok(data_check::Piece::default())
+}
+
+/// Fences this member, because a majority has other data.
+pub async fn accept_verdict(node: &Node, data_check::Verdict { index, place }: data_check::Verdict) {
+    let fence = node.raft().fence().clone();
+    blocking(move || {
+        fence.raise(Cause::Outvoted, &format_args!("a majority has other data at entry {index}: {place}"))
+    })
+    .await;
 }
 
 /// Keeps a lease alive. The response has no header yet: the member that serves the client adds it.

@@ -86,6 +86,15 @@ impl Node {
             }
             return true;
         }
+        // The cluster does not depend on a learner, so a learner must not stop it.
+        if self.status().is_learner {
+            if LOGGED.allow("learner") {
+                warn!(
+                    "the database reaches the quota of this learner: it refuses writes, but raises no alarm"
+                );
+            }
+            return true;
+        }
         if !self.has_space_alarm() && LOGGED.allow("quota") {
             let quota = self.quota();
             warn!(

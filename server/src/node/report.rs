@@ -63,6 +63,8 @@ impl Node {
             longest_wait_nanos: nanos(longest_wait),
             peer_port: peer_port.into(),
             serves_as_learner: self.settings().serves_as_learner,
+            damage: self.raft().fence().finding().map(|finding| finding.reason).unwrap_or_default(),
+            is_fenced: self.status().is_fenced,
             following: self.raft().etcd().map(|etcd| insight::Following {
                 release: etcd.release().map(|release| release.to_string()).unwrap_or_default(),
                 outdated: etcd

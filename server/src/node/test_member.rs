@@ -83,6 +83,8 @@ impl TestMember {
             initial_members: members.iter().map(member).collect(),
             timeouts: Timeouts::default(),
             wal_dir: dir.path().join("wal"),
+            log_end_dir: None,
+            fence: Default::default(),
             fsync: false,
             slow_apply: Duration::ZERO,
             snapshot_count: 10_000,
@@ -113,7 +115,9 @@ impl TestMember {
         let prefixes = settings.prefixes.clone();
         let sink = Sink::new(hub.clone(), lessor.clone(), auth.clone(), reader.clone(), prefixes);
         let sink = HeldSink { sink, asked };
-        let raft = Raft::start(config, state, reader.clone(), sink).expect("a log");
+        let disk = Arc::new(raftlog::RealDisk::for_inspection(&config.wal_dir, true));
+        let log = raftlog::Inspection::read(disk, Some(MEMBER), None).expect("no log");
+        let raft = Raft::start(config, log, state, reader.clone(), sink).expect("a log");
         Self { node: Node::new(raft, reader, hub, lessor, auth, settings), holds, _dir: dir }
     }
 

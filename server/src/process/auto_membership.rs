@@ -10,6 +10,8 @@
 //! Invariants
 //!  1. A member that does not answer may have data. So a cluster is founded only if all members agree.
 //!  2. A member that lost its data also lost its votes. So no id is used again once a client may have been served.
+//!  3. A member that was removed never founds a cluster: the data that it has set aside may be the last copy. It does not join
+//!     while `etcdctl member keep` holds it off: its pod is about to be deleted, which could then cost the quorum.
 
 use std::time::Duration;
 
@@ -48,14 +50,15 @@ pub async fn found_or_join(
     members: &Named,
     dialer: &Dialer,
     http: &PeerHttp,
+    was_removed: bool,
 ) -> anyhow::Result<Founding> {
     let founding = bootstrap::new_founding(config, members).map_err(anyhow::Error::msg)?;
-    if config.flags.initial_cluster_state == ClusterState::New {
+    if config.flags.initial_cluster_state == ClusterState::New && !was_removed {
         http.offer_founding(founding.identity.cluster_id);
     }
     let logged = Repeats::every(REPEAT);
     loop {
-        match attempt(config, &founding, dialer).await {
+        match attempt(config, &founding, dialer, was_removed).await {
             Ok(founding) => return Ok(founding),
             Err(reason) => {
                 let reason = format!("{reason:#}");
@@ -70,7 +73,12 @@ pub async fn found_or_join(
     }
 }
 
-async fn attempt(config: &Config, new: &Founding, dialer: &Dialer) -> anyhow::Result<Founding> {
+async fn attempt(
+    config: &Config,
+    new: &Founding,
+    dialer: &Dialer,
+    was_removed: bool,
+) -> anyhow::Result<Founding> {
     let others = new.founders.iter().filter(|member| member.id != new.identity.member_id);
     let asked =
         others.map(|member| async move { (member, ask(member, new.identity.cluster_id, dialer).await) });
@@ -83,6 +91,10 @@ async fn attempt(config: &Config, new: &Founding, dialer: &Dialer) -> anyhow::Re
         }
     }
     if running.is_empty() {
+        ensure!(
+            !was_removed,
+            "no other member has a cluster, and the folder member.removed may have the last copy of the data"
+        );
         ensure!(missing.is_empty(), "a new cluster needs all its members, but lacks {}", missing.join(", "));
         ensure!(
             config.flags.initial_cluster_state == ClusterState::New,
@@ -140,6 +152,10 @@ async fn join(config: &Config, cluster: &RunningCluster, dialer: &Dialer) -> any
     );
     let leader =
         Leader { cluster_id: cluster.cluster_id, among: &others, dialer, limit: config.request_timeout() };
+    let hold = pb::LeaseTimeToLiveRequest { id: proto::peer::hold_lease(&config.flags.name), keys: false };
+    let hold: pb::LeaseTimeToLiveResponse =
+        leader.call(Method::LeaseTimeToLive, hold).await.context("cannot join")?;
+    ensure!(hold.ttl < 0, "`etcdctl member keep` has removed it in the last {} seconds", hold.granted_ttl);
     for Member { id, peer_urls, .. } in former {
         // This process lists no members yet. So an answer comes from another one, whose settings were copied.
         for url in peer_urls {

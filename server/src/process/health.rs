@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 
+use datadir::Cause;
 use proto::etcdserverpb as pb;
 
 use crate::base::shutdown::fatal;
@@ -47,6 +48,9 @@ impl Health for MemberHealth {
     fn linearizable_read(&self) -> Checked<'_> {
         Box::pin(async {
             let node = self.node.get().ok_or(STARTING)?;
+            if node.status().is_fenced {
+                return Err("this member is fenced: it cannot trust its data".to_owned());
+            }
             if node.raft().disk_hangs() {
                 return Err("the disk of the raft log hangs".to_owned());
             }
@@ -123,7 +127,11 @@ fn update_own(node: &Node) {
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let own = &METRICS.own;
     let status = node.status();
-    own.data_differs.set(i64::from(status.diverged));
+    let cause = node.raft().fence().finding().map(|finding| finding.cause);
+    own.data_differs
+        .set(i64::from(cause == Some(Cause::Outvoted) || node.raft().divergence().borrow().is_some()));
+    own.data_damaged.set(i64::from(cause == Some(Cause::Damage)));
+    own.fenced.set(i64::from(status.is_fenced));
     own.disk_full.set(i64::from(node.quota().is_disk_full()));
     own.log_disk_hangs.set(i64::from(node.raft().disk_hangs()));
     own.missing_entries.reset();

@@ -1,16 +1,17 @@
 //! Builds the parts of a member from its configuration.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use datadir::{DataDir, Founding, IF_DAMAGED};
+use datadir::{Cause, DataDir, Founding};
 use objects::{Keys, Store};
 use proto::command::EtcdEntry;
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
+use crate::base::shutdown::if_damaged;
 use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::jobs::archiver;
@@ -22,7 +23,7 @@ use crate::node::{Node, Prefixes, Settings, Sink};
 use crate::observe::audit::AuditLog;
 use crate::observe::metrics::CompactionObserver;
 use crate::raft::peer::dial::Dialer;
-use crate::raft::{Raft, RaftConfig, Timeouts, etcd};
+use crate::raft::{Fence, Raft, RaftConfig, Timeouts, etcd};
 use crate::watch::{self, Hub};
 
 /// The settings of the archive.
@@ -45,10 +46,38 @@ pub(super) fn archive_settings(config: &Config, upkeep: Handle) -> anyhow::Resul
     })
 }
 
+/// The stored data of a member that may start.
+pub(super) struct Stored {
+    usable: recovery::Usable,
+    observer: Arc<StateObserver>,
+    inspected_in: Duration,
+}
+
+/// Reads the stored data, and changes nothing.
+pub(super) fn inspect(config: &Config, dir: &DataDir, founding: &Founding) -> anyhow::Result<Stored> {
+    let (started, observer) = (Instant::now(), Arc::new(StateObserver::default()));
+    let mut options = state::Options::new(dir.state());
+    options.memory_budget = usize::try_from(config.flags.memory_budget.0).unwrap_or(usize::MAX);
+    options.compaction_batch_limit = config.compaction_batch_limit;
+    options.compaction_sleep = config.compaction_pause;
+    options.open_files_max = descriptors::storage_files_max();
+    options.zstd = config.flags.compress_state;
+    options.format = Some(Arc::new(DirFormat(dir.format())));
+    options.observer = observer.clone();
+    let (member_id, forces) = (founding.identity.member_id, config.flags.force_new_cluster);
+    let usable = recovery::inspect(&dir.places(), member_id, options, forces).map_err(with_advice)?;
+    Ok(Stored { usable, observer, inspected_in: started.elapsed() })
+}
+
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
+    anyhow!("{error:#}; {}", if_damaged())
+}
+
 /// Opens the state, starts Raft and the watches, and creates the node from them.
 pub(super) fn start_node(
     config: &Config,
     dir: &DataDir,
+    Stored { usable, observer, inspected_in }: Stored,
     founding: &Founding,
     dialer: &Dialer,
 ) -> anyhow::Result<Node> {
@@ -64,7 +93,9 @@ pub(super) fn start_node(
         });
     }
     let timeouts = timeouts(config);
-    let (state, reader) = open_state(config, dir)?;
+    let fence = Fence::open(dir.format(), usable.fence)?;
+    observer.fence.get_or_init(|| fence.clone());
+    let (state, reader) = open_state(dir, usable.state, inspected_in)?;
     let etcd = founding.follows_etcd.then(|| etcd::Settings {
         dir: dir.beside_etcd(),
         reader: reader.clone(),
@@ -105,6 +136,8 @@ pub(super) fn start_node(
             initial_members: founders,
             timeouts,
             wal_dir: dir.wal().to_owned(),
+            log_end_dir: Some(dir.places().member),
+            fence,
             fsync: !flags.unsafe_no_fsync,
             slow_apply: flags.warning_apply_duration.get(),
             snapshot_count: flags.snapshot_count,
@@ -112,11 +145,12 @@ pub(super) fn start_node(
             archived,
             etcd,
         },
+        usable.log,
         state,
         reader.clone(),
         Sink::new(hub.clone(), lessor.clone(), auth.clone(), reader.clone(), prefixes.clone()),
     )
-    .map_err(|error| anyhow!("Raft log in {}: {error:#}; {IF_DAMAGED}", dir.wal().display()))?;
+    .map_err(|error| with_advice(error.context(format!("Raft log in {}", dir.wal().display()))))?;
     let settings = Settings {
         cluster_id: founding.identity.cluster_id,
         member_id: founding.identity.member_id,
@@ -150,22 +184,49 @@ fn timeouts(Config { flags, .. }: &Config) -> Timeouts {
     }
 }
 
-fn open_state(config: &Config, dir: &DataDir) -> anyhow::Result<(state::State, state::Reader)> {
+fn open_state(
+    dir: &DataDir,
+    state: state::Inspection,
+    inspected_in: Duration,
+) -> anyhow::Result<(state::State, state::Reader)> {
     let started = Instant::now();
-    let mut options = state::Options::new(dir.state());
-    options.memory_budget = usize::try_from(config.flags.memory_budget.0).unwrap_or(usize::MAX);
-    options.compaction_batch_limit = config.compaction_batch_limit;
-    options.compaction_sleep = config.compaction_pause;
-    options.open_files_max = descriptors::storage_files_max();
-    options.zstd = config.flags.compress_state;
-    options.format = Some(Arc::new(DirFormat(dir.format())));
-    options.observer = Arc::new(CompactionObserver);
-    let (state, reader) = state::State::open(options)
-        .map_err(|fault| anyhow!("state in {}: {fault}; {IF_DAMAGED}", dir.state().display()))?;
+    let (state, reader) =
+        state.open().with_context(|| format!("state in {}", dir.state().display())).map_err(with_advice)?;
     let revision = reader.view().revision();
-    info!(revision, took_ms = started.elapsed().as_millis() as u64, "opened the state");
+    info!(revision, took_ms = (inspected_in + started.elapsed()).as_millis() as u64, "opened the state");
     cluster_version::check(&reader)?;
     Ok((state, reader))
+}
+
+/// Measures the compactions of the state, and raises the fence at a damaged block.
+#[derive(Debug, Default)]
+struct StateObserver {
+    /// Set before the state opens.
+    fence: OnceLock<Fence>,
+}
+
+impl state::Observer for StateObserver {
+    fn damaged(&self, fault: &state::Fault) {
+        if let Some(fence) = self.fence.get() {
+            fence.raise(Cause::Damage, fault);
+        }
+    }
+
+    fn compaction_thread_started(&self) {
+        CompactionObserver.compaction_thread_started();
+    }
+
+    fn compaction_step(&self, records: usize, took: Duration) {
+        CompactionObserver.compaction_step(records, took);
+    }
+
+    fn compaction_finished(&self, took: Duration) {
+        CompactionObserver.compaction_finished(took);
+    }
+
+    fn compaction_failed(&self, fault: &state::Fault) -> ! {
+        CompactionObserver.compaction_failed(fault)
+    }
 }
 
 /// Lets the state raise the format of the data directory.

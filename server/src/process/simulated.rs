@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::command::EtcdEntry;
 use state::auth::TokenChange;
-use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply, State};
+use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply};
 
 use super::peer_view::PeerView;
 use crate::base::simulation::end_member;
@@ -22,7 +22,7 @@ use crate::node::peer_service::PeerService;
 use crate::node::{Node, Settings, Sink};
 use crate::raft::peer::dial::Wire;
 use crate::raft::peer::http::PeerHttp;
-use crate::raft::{ApplySink, Checkpointer, Machine, Persistent, Raft, RaftConfig, etcd};
+use crate::raft::{ApplySink, Checkpointer, Fence, Machine, Persistent, Raft, RaftConfig, Verifier, etcd};
 use crate::watch::{self, Hub};
 
 /// The longest real time that a compaction may take.
@@ -57,6 +57,8 @@ pub struct Parts<W> {
     pub settings: Settings,
     /// The settings of its state, with the directory.
     pub state: state::Options,
+    /// The places of its files. The log is on `disk` instead.
+    pub places: datadir::Places,
     /// The log's disk.
     pub disk: Arc<dyn raftlog::Disk>,
     /// The log's options.
@@ -81,7 +83,10 @@ pub struct Member {
 /// # Errors
 /// When the data on its disks does not fit together.
 pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Member> {
-    let (state, reader) = State::open(parts.state)?;
+    let usable =
+        recovery::inspect_on(parts.disk.clone(), &parts.places, parts.raft.member_id, parts.state, false)?;
+    parts.raft.fence = Fence::open(datadir::Format::of(&parts.places.member), usable.fence)?;
+    let (state, reader) = usable.state.open()?;
     if let Some((dir, rules)) = parts.beside_etcd {
         let settings = etcd::Settings { dir, reader: reader.clone(), rules, serves: true, waiting: None };
         parts.raft.etcd = settings.prepare(false)?;
@@ -108,7 +113,8 @@ pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Memb
         observer,
     };
     machine.await_compaction();
-    let started = Raft::start_simulated(parts.raft, (parts.disk, parts.log), machine, sink).await?;
+    let started =
+        Raft::start_simulated(parts.raft, (usable.log, parts.disk, parts.log), machine, sink).await?;
     let (raft, log) = started;
     Ok(Member { node: Node::new(raft, reader, hub, lessor, auth, parts.settings), log })
 }
@@ -185,6 +191,10 @@ impl<W: ApplyObserver> Machine for ObservedMachine<W> {
 
     fn checkpointer(&self) -> Checkpointer {
         self.machine.checkpointer()
+    }
+
+    fn verifier(&self) -> Verifier {
+        self.machine.verifier()
     }
 
     fn install(&mut self, files: &Path) -> Result<(), Fault> {

@@ -4,8 +4,9 @@
 //! |---|---|---|
 //! | [`expiry`] | tries again in the next round | ends; the next leader counts the leases again |
 //! | [`space_alarm`], [`prefix_sizes`], [`compactor`], [`cluster_version`], [`promotion`] | logs it, and tries again in the next round | ends |
-//! | [`corruption`], [`data_check`] | logs it; only different data raises an alarm | ends; the data check continues after a start |
-//! | [`etcd_check`], instead of these two beside etcd | tries again; only different data ends the member | ends |
+//! | [`flush`] | logs it, and tries again in the next round | ends |
+//! | [`dispute`], [`corruption`], [`data_check`] | logs it; only different data fences a member, or raises an alarm | ends; the data check continues after a start |
+//! | [`etcd_check`], instead of these three beside etcd | tries again; only different data ends the member | ends |
 //! | [`leader::end_streams`] | has none | ends all streams of clients |
 //! | [`leader::log_changes`], `missing`, [`Ui::record_events`] | has none | ends |
 //! | [`host`] | keeps the last known condition | ends |
@@ -32,9 +33,10 @@ use crate::client::ui::Ui;
 use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::config::value::GoDuration;
+use crate::jobs::integrity::{corruption, data_check, dispute, etcd_check};
 use crate::jobs::{
-    archiver, cluster_version, compactor, corruption, data_check, etcd_check, expiry, full_disk, host,
-    leader, prefix_sizes, promotion, space_alarm,
+    archiver, cluster_version, compactor, expiry, flush, full_disk, host, leader, prefix_sizes, promotion,
+    space_alarm,
 };
 use crate::net::tls::{CertificateFile, PeerAccess};
 use crate::node::Node;
@@ -84,6 +86,7 @@ impl Tasks {
         let archiver = tokio::spawn(archiver::run(node.clone(), archive, finishing, stopping.clone()));
         let archiver = has_archive.then_some((archiver, finish));
         tokio::spawn(full_disk::refuse_writes(reserves, node.clone(), stopping.clone()));
+        tokio::spawn(flush::run(node.clone(), stopping.clone()));
         if let Some(kept) = config.auto_compaction {
             tokio::spawn(compactor::run(node.clone(), kept, stopping.clone()));
         }
@@ -114,6 +117,7 @@ impl Tasks {
                 etcd_check::run(node.clone(), Arc::clone(etcd), settings.clone(), stop.clone()).await;
             }
             if node.raft().etcd().is_none() {
+                tokio::spawn(dispute::run(node.clone(), stop.clone()));
                 tokio::spawn(corruption::run(node.clone(), checks, stop.clone()));
                 data_check::run(node, settings, stop).await;
             }

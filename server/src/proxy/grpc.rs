@@ -181,9 +181,9 @@ async fn serve<F>(
     let first_request = stream.first_request();
     let memory = Arc::new(http2::Unlimited);
     match tls {
-        None => serve_http(stream, first_request, transport, memory, stop, answer).await,
+        None => serve_http(stream, first_request, transport, memory, stop, None, answer).await,
         Some(tls) => match tls.accept(stream, remote).await {
-            Ok(stream) => serve_http(stream, first_request, transport, memory, stop, answer).await,
+            Ok(stream) => serve_http(stream, first_request, transport, memory, stop, None, answer).await,
             Err(rejected) => rejected.log("client", remote),
         },
     }

@@ -176,20 +176,8 @@ impl Drop for AbortOnPanic {
 }
 
 fn replay(machine: &mut impl Machine, sink: &mut impl ApplySink, log: &Log) -> anyhow::Result<()> {
-    let begin = log.state().purged.map_or(0, |purged| purged.index + 1);
     // Counted as in the log, where an index is lower by one than in the state. So this is the first entry to apply.
     let mut next = machine.applied().index;
-    anyhow::ensure!(
-        next >= begin,
-        "the state ends at entry {next}, but the raft log begins only after entry {begin}: the state directory was \
-         replaced or lost"
-    );
-    // A lost log must not look like a new one. Its vote is lost too, so the member could vote twice in a term. A member
-    // that has just received its state also has an empty log, but it has a vote.
-    anyhow::ensure!(
-        next == 0 || log.state().last.is_some() || log.vote().is_some(),
-        "the state ends at entry {next}, but the raft log is empty: it was removed or lost"
-    );
     let end = log.committed().map_or(0, |committed| committed.index + 1);
     if next < end {
         tracing::info!(from = next + 1, to = end, "replaying the raft log");
@@ -213,7 +201,7 @@ fn replay(machine: &mut impl Machine, sink: &mut impl ApplySink, log: &Log) -> a
         }
     }
     if mutants::on(Mutant::ApplyTwice) {
-        let again = log.read(begin.max(end.saturating_sub(10))..end, REPLAY_BYTES)?;
+        let again = log.read(end.saturating_sub(10)..end, REPLAY_BYTES)?;
         let again = again.into_iter().map(|entry| Ok(codec::state_entry(codec::decode_entry(entry)?)));
         machine.apply(&mut again.collect::<io::Result<Vec<_>>>()?.into_iter(), &|_| false)?;
     }
@@ -251,6 +239,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                         let position = self.position();
                         self.sink.replaced(position.applied);
                         self.status.fingerprints.replaced();
+                        self.status.fence.lift();
                         self.status.forwarded.entries_skipped();
                         self.status.set_committed(position.applied.index);
                         self.publish_membership();

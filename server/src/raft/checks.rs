@@ -42,6 +42,7 @@ impl Member {
             // While a new vote is being written, the leader is newer than the term.
             let leader = leader.filter(|leader| vote.is_committed() && vote.leader_id.voted_for == *leader);
             let term = vote.leader_id.term;
+            context.check_fence(members.membership());
             let leader = leading.check(context, leader, term, members.membership()).unwrap_or(0);
             self.status.set_leader(leader, term);
             // The rest is for openraft's own changes of the members.

@@ -2,7 +2,8 @@
 //!
 //! The leader's heartbeats contain its fingerprint: a hash of all entries that
 //! it had applied at some index. If a member has another fingerprint for this
-//! index, its data differs, and its answers may be wrong.
+//! index, one of the two has wrong data. The member refuses clients until a majority has decided
+//! (`jobs/integrity/dispute.rs`).
 //!
 //! Each member's sum over the written rows begins at its start. At the first entry for which a follower knows both sums,
 //! it takes over the leader's sum, and continues it with its own rows. So all members soon use a sum with the same
@@ -13,11 +14,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use proto::peer as pb;
+use state::apply::FINGERPRINT_INTERVAL;
 use state::{EntryHash, Fingerprint, RowSum};
 use tokio::sync::watch;
 
 /// The number of this member's fingerprints that are kept.
 const OWN_MAX: usize = 4096;
+/// The number of older ones that are kept for entries at which every member has one.
+const COMMON_MAX: usize = 1024;
 /// The number of leaders' fingerprints that are kept for entries which this member has not applied yet.
 const AHEAD_MAX: usize = 256;
 
@@ -26,6 +30,8 @@ const AHEAD_MAX: usize = 256;
 pub struct Divergence {
     /// The entry's index.
     pub index: u64,
+    /// If only the rows differ: the last entry at which they were equal.
+    pub equal_rows: Option<u64>,
 }
 
 /// Compares the fingerprints of this member with those of its leaders.
@@ -38,7 +44,10 @@ pub(crate) struct Fingerprints {
 #[derive(Default)]
 struct Seen {
     own: BTreeMap<u64, Fingerprint>,
+    common: BTreeMap<u64, Fingerprint>,
     ahead: BTreeMap<u64, Fingerprint>,
+    /// The last entry at which the leader's fingerprint was equal.
+    equal: u64,
     /// The beginning of the leader's row sum, and its distance from this member's sum.
     base: Option<RowSum>,
 }
@@ -77,13 +86,24 @@ impl Fingerprints {
             }
         }
         while seen.own.len() > OWN_MAX {
-            seen.own.pop_first();
+            let oldest = seen.own.pop_first();
+            seen.common.extend(oldest.filter(|(index, _)| index.is_multiple_of(FINGERPRINT_INTERVAL)));
+        }
+        while seen.common.len() > COMMON_MAX {
+            seen.common.pop_first();
         }
     }
 
     /// The state was replaced. The earlier fingerprints are not valid any more.
     pub fn replaced(&self) {
         *self.seen.lock() = Seen::default();
+        self.settle();
+    }
+
+    /// Forgets the difference, and the leader's sum, which may be wrong.
+    pub fn settle(&self) {
+        let mut seen = self.seen.lock();
+        (seen.ahead, seen.base) = Default::default();
         self.diverged.store(false, Ordering::Release);
         self.divergence.send_replace(None);
     }
@@ -102,16 +122,22 @@ impl Fingerprints {
     }
 
     /// The fingerprints for a heartbeat: the newest one, and the newest at a multiple of
-    /// [`state::apply::FINGERPRINT_INTERVAL`]. Every member has a fingerprint there, however it groups entries. A
+    /// [`FINGERPRINT_INTERVAL`]. Every member has a fingerprint there, however it groups entries. A
     /// member that found a difference sends none.
     pub fn for_heartbeat(&self) -> Vec<(u64, Fingerprint)> {
         let seen = self.seen.lock();
         let Some((newest, _)) = seen.own.last_key_value().filter(|_| !self.diverged()) else {
             return Vec::new();
         };
-        let mark = newest - newest % state::apply::FINGERPRINT_INTERVAL;
+        let mark = newest - newest % FINGERPRINT_INTERVAL;
         let marked = seen.own.range(mark..=mark).filter(|_| mark < *newest);
         marked.chain(seen.own.range(newest..)).map(|(index, own)| (*index, seen.rebased(*own))).collect()
+    }
+
+    /// This member's fingerprints, ascending.
+    pub fn own(&self) -> Vec<(u64, Fingerprint)> {
+        let seen = self.seen.lock();
+        seen.common.iter().chain(&seen.own).map(|(index, own)| (*index, *own)).collect()
     }
 
     /// `Some` once a difference was found.
@@ -124,13 +150,6 @@ impl Fingerprints {
         self.diverged.load(Ordering::Acquire)
     }
 
-    /// Records that this member's data differs at an entry.
-    pub fn set_diverged(&self, index: u64) {
-        if !self.diverged.swap(true, Ordering::AcqRel) {
-            self.divergence.send_replace(Some(Divergence { index }));
-        }
-    }
-
     fn compare(&self, seen: &mut Seen, index: u64, own: Fingerprint, theirs: Fingerprint) {
         if let Some((rows, leader)) = own.rows.zip(theirs.rows)
             && seen.base.unwrap_or(rows).since != leader.since
@@ -138,10 +157,13 @@ impl Fingerprints {
             seen.base = Some(RowSum { value: leader.value.wrapping_sub(rows.value), ..leader });
         }
         let own = seen.rebased(own);
-        if own.differs(theirs) && !self.diverged() {
-            let part = if own.entries.differs(theirs.entries) { "entries" } else { "rows" };
+        if !own.differs(theirs) {
+            seen.equal = index;
+        } else if !self.diverged.swap(true, Ordering::AcqRel) {
+            let equal_rows = (!own.entries.differs(theirs.entries)).then_some(seen.equal);
+            let part = equal_rows.map_or("entries", |_| "rows");
             tracing::error!(index, part, ?own, leader = ?theirs, "this member's data differs from its leader's");
-            self.set_diverged(index);
+            self.divergence.send_replace(Some(Divergence { index, equal_rows }));
         }
     }
 }
@@ -234,7 +256,7 @@ mod tests {
                     fingerprints.leader_applied(5, fingerprint(7));
                     fingerprints.applied(&[(3, fingerprint(1)), (5, fingerprint(own))]);
                 }
-                let expected = differs.then_some(Divergence { index: 5 });
+                let expected = differs.then_some(Divergence { index: 5, equal_rows: None });
                 assert_eq!(*divergence.borrow(), expected, "own first: {own_first}");
             }
         }

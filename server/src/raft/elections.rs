@@ -106,11 +106,7 @@ impl Member {
         let raft = &context.core();
         // Without pre-votes, a member with a short log would raise the term again and again.
         let skips_turn = self.status.take_log_is_behind();
-        if skips_turn
-            || self.status.fingerprints.diverged()
-            || self.status.disk_hangs()
-            || !context.reaches_quorum()
-        {
+        if skips_turn || self.status.disk_hangs() || !context.reaches_quorum() {
             return;
         }
         let turn = match context.etcd() {

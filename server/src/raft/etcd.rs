@@ -47,8 +47,8 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
-use adoption::beside::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
 use anyhow::{Context, bail, ensure};
+use datadir::beside::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
 use diagnosis::GUIDES;
 use parking_lot::Mutex;
 use proto::command::EtcdEntry;
@@ -155,10 +155,6 @@ impl Etcd {
     /// Creates the adapter of a member whose state has replayed the log.
     pub(super) fn new(settings: Settings, member: &Member) -> anyhow::Result<Arc<Self>> {
         let Member { config, status, peers, log, requests, .. } = member;
-        ensure!(
-            settings.waiting.is_none() || log.vote().is_some(),
-            "the raft log is empty: it was removed or lost"
-        );
         // Random, because the log may have requests from before a restart. The count must not reach the member's bits.
         let first_id = || config.member_id << NUMBER_BITS | rand::random_range(1..1 << (NUMBER_BITS - 1));
         status.forwarded.count_from(first_id());

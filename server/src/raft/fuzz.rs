@@ -491,7 +491,7 @@ fn arbitrary_states_stay_in_their_directory() {
     std::fs::write(dir.path().join("beside"), "stays").expect("written");
     let receive_dir = dir.path().join("receive");
     run("states", SEEDS_ON_DISK, |random| {
-        let receive = ReceiveState::new(receive_dir.clone());
+        let receive = ReceiveState::new(receive_dir.clone(), |_| Ok(()));
         let name = |random: &mut StdRng| {
             let names =
                 ["a", "b", "a.part", "", ".", "..", "../beside", "/etc/passwd", "a/b", "a\0", "MANIFEST-1"];
@@ -518,7 +518,7 @@ fn arbitrary_states_stay_in_their_directory() {
                 0 => taken |= receive.offer(manifest.clone()).is_ok(),
                 1 => drop(receive.finish(&manifest.name)),
                 _ => {
-                    let peer::StateProgress { files, bytes } = receive.progress();
+                    let peer::StateProgress { files, bytes, .. } = receive.progress();
                     let fits =
                         manifest.files.get(files as usize).map_or(3, |file| file.size.saturating_sub(bytes));
                     let data = Bytes::from(vec![1; random.random_range(0..30).min(fits as usize)]);

@@ -106,12 +106,17 @@ impl Raft {
         let context @ Context { status, peers, .. } = &self.shared.context;
         let fingerprints = std::mem::take(&mut request.fingerprints);
         let request = wire::to_append_request(request)?;
+        // Before the vote: only a later leader shortens the log, and its vote comes first.
+        let last = last_log_id(&context.log);
         let (was_silent, own) = (!status.heard_from_leader_within(peers.timeouts().loyalty()), status.vote());
         let result = if request.vote.partial_cmp(&own).is_none_or(Ordering::is_lt) {
             Err(StreamAppendError::HigherVote(own))
-        } else if request.prev_log_id.is_some() && request.prev_log_id > last_log_id(&self.shared.context.log)
-        {
-            // The log may be lost. openraft finds out.
+        } else if let Some(matched) = request.prev_log_id.filter(|matched| Some(*matched) > last) {
+            // The leader may only have guessed that entries of earlier terms are on disk. A received state covers entries too.
+            let index = state_index(matched.index);
+            if matched.leader_id.term == request.vote.leader_id.term && index > status.status().applied {
+                status.fence.lose_log(index);
+            }
             status.heard_from_leader();
             append_one(context.core(), request).await?
         } else {
@@ -141,20 +146,20 @@ impl Raft {
             is_unfit: context.is_unfit(),
             peers_reached: context.peers.answers().len() as u32,
             cannot_call_back: context.peers.cannot_call(from),
+            is_fenced: context.status.fence.finding().is_some(),
         }
     }
 
     /// The leader hands over to this member or another one.
     ///
     /// # Errors
-    /// When the request is malformed, or consensus has ended. When this member would become the leader, but its data
-    /// differs.
+    /// When the request is malformed, or consensus has ended. When this member would become the leader, but is fenced.
     pub async fn on_transfer_leader(
         &self,
         request: pb::TransferRequest,
     ) -> Result<pb::TransferResponse, Status> {
-        if self.shared.context.status.fingerprints.diverged() && request.to == self.status().member_id {
-            return Err(Status::failed_precondition("a member whose data differs does not lead"));
+        if self.status().is_fenced && request.to == self.status().member_id {
+            return Err(Status::failed_precondition("a fenced member does not lead"));
         }
         let answer =
             self.shared.context.core().handle_transfer_leader(wire::to_transfer_request(request)?).await;
@@ -211,7 +216,7 @@ impl Raft {
     /// When the disk has too little space for it, or a file name is invalid.
     pub async fn on_offer_state(&self, manifest: pb::StateManifest) -> Result<pb::StateProgress, Status> {
         let receive = self.shared.receive.clone();
-        blocking(move || receive.offer(manifest)).await
+        blocking(move || Ok(pb::StateProgress { verifies: true, ..receive.offer(manifest)? })).await
     }
 
     /// Receives bytes of the state.
@@ -236,7 +241,7 @@ impl Raft {
     /// Replaces this member's state by the received one.
     ///
     /// # Errors
-    /// When a file is missing, the request is malformed, or consensus has ended.
+    /// When a file is missing or damaged, the request is malformed, or consensus has ended.
     pub async fn on_install_state(&self, request: pb::InstallRequest) -> Result<pb::InstallResponse, Status> {
         let vote = wire::to_vote(request.vote)?;
         let id = |id: pb::LogId| state::LogId { term: id.term, index: id.index };
@@ -251,7 +256,8 @@ impl Raft {
         // A separate task, so that the installation continues if the leader stops waiting.
         let installing = tokio::spawn(async move {
             let finishing = Arc::clone(&receive);
-            let files = blocking(move || finishing.finish(&name)).await?;
+            let files =
+                blocking(move || finishing.finish(&name).and_then(|files| finishing.verified(files))).await?;
             let snapshot = Snapshot { meta, snapshot: StateFiles::Received(files.clone()) };
             // openraft may acknowledge a state before the log below it is on disk, and it panics if commands for the log
             // still wait when a state replaces them.

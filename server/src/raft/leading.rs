@@ -114,7 +114,9 @@ impl Leading {
         membership: &Membership,
     ) -> Option<(u64, &'static str)> {
         let steady = context.peers.timeouts().steady();
-        let is_due = self.attempt.is_none_or(|last| last.began.elapsed() >= last.pause);
+        // A fenced leader expires no leases.
+        let pause_max = if context.status.is_fenced() { steady } else { Duration::MAX };
+        let is_due = self.attempt.is_none_or(|last| last.began.elapsed() >= last.pause.min(pause_max));
         let (heir, reason) = is_due.then(|| better_leader(context, since, membership))??;
         let pause = self.attempt.map_or(steady, |last| last.pause * 4).min(steady * 64);
         self.attempt = Some(Attempt { heir, began: Instant::now(), pause });
@@ -125,11 +127,16 @@ impl Leading {
 /// The member that should take over from this working leader, which has led since that time, and the reason.
 fn better_leader(context: &Context, since: Instant, membership: &Membership) -> Option<(u64, &'static str)> {
     let peers = &context.peers;
+    let is_fit = |heir: &u64| peers.answers().get(heir).is_some_and(|answer| !answer.is_unfit);
+    if context.status.is_fenced() {
+        return Some((context.successor().filter(is_fit)?, "this member is fenced"));
+    }
     // Followers forward writes and reads over connections that they open.
     if !is_quorum(membership, |id| !peers.cannot_be_called_by(id)) {
-        let is_fit = |heir: &u64| peers.answers().get(heir).is_some_and(|answer| !answer.is_unfit);
-        let heir = context.successor().filter(is_fit)?;
-        return Some((heir, "most members cannot connect to this member's peer URL"));
+        return Some((
+            context.successor().filter(is_fit)?,
+            "most members cannot connect to this member's peer URL",
+        ));
     }
     let wait =
         if context.preference() == Preference::NEVER { Duration::ZERO } else { peers.timeouts().steady() };

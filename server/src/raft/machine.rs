@@ -11,6 +11,9 @@ use super::RaftConfig;
 /// Creates a checkpoint: collects the files of the state in a new directory, and describes them.
 pub(crate) type Checkpointer = Box<dyn Fn(&Path) -> Result<Checkpoint, Fault> + Send + Sync>;
 
+/// Compares the files of a checkpoint with their checksums.
+pub(crate) type Verifier = fn(&Path) -> Result<(), Fault>;
+
 /// No further entry is applied once the replies together have this many bytes. This limits memory, also on followers,
 /// which produce the same replies.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -50,6 +53,10 @@ pub(crate) trait Machine: Send + 'static {
     /// Returns a function that creates checkpoints for other members on another thread, while the machine continues. A
     /// checkpoint covers the entries applied when it is made.
     fn checkpointer(&self) -> Checkpointer;
+    /// Returns the function that checks the files of a checkpoint.
+    fn verifier(&self) -> Verifier {
+        |_| Ok(())
+    }
     /// Replaces the state by the one in `files`. These must be synced, and on the same file system, because they are
     /// moved. If they contain no valid state, the current state stays.
     fn install(&mut self, files: &Path) -> Result<(), Fault>;
@@ -119,6 +126,10 @@ impl Machine for Persistent {
     fn checkpointer(&self) -> Checkpointer {
         let reader = self.reader.clone();
         Box::new(move |dir| reader.checkpoint(dir))
+    }
+
+    fn verifier(&self) -> Verifier {
+        |dir| if mutants::breaks(mutants::Rule::VerifyCopies) { Ok(()) } else { Checkpoint::verify(dir) }
     }
 
     fn install(&mut self, files: &Path) -> Result<(), Fault> {

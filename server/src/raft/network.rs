@@ -235,7 +235,8 @@ impl Peer {
         let mut request = wire::append_request(request);
         let fingerprints =
             self.status.fingerprints.for_heartbeat().into_iter().map(super::divergence::encode);
-        request.fingerprints = fingerprints.collect();
+        // Otherwise the followers would refuse clients too.
+        request.fingerprints = fingerprints.filter(|_| !self.status.is_fenced()).collect();
         self.heartbeats.beat(self.id, request, interval / 2).await
     }
 }
@@ -370,6 +371,13 @@ impl NetSnapshot<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let at_least = snapshot.meta.last_log_id.map(|log_id| state_log_id(&log_id).index);
         let sent = async {
+            if let Some(finding) = self.status.fence.finding() {
+                tokio::time::sleep(self.peers.timeouts().retry_pause()).await;
+                return Err(Status::failed_precondition(format!(
+                    "a fenced member sends no state: {}",
+                    finding.reason
+                )));
+            }
             match &self.etcd {
                 Some(etcd) => self.send_state.send_as_etcd(etcd, &*self.peers.link(self.id)?, vote).await,
                 None => self.send_state.send(&self.peers, self.id, vote, at_least).await,

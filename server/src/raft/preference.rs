@@ -32,7 +32,7 @@ impl From<Leadership> for Preference {
 }
 
 impl Raft {
-    /// True if this other member has `--leadership=never`.
+    /// True if this other member has `--leadership=never`, or is fenced.
     pub fn never_leads(&self, id: u64) -> bool {
         self.shared.context.preferences().get(&id) == Some(&Preference::NEVER)
     }
@@ -42,6 +42,7 @@ impl Context {
     /// This member's preference. etcd's protocol cannot carry one, so it counts only after the adoption.
     pub(super) fn preference(&self) -> Preference {
         match self.configured_preference {
+            _ if self.status.is_fenced() => Preference::NEVER,
             _ if self.etcd().is_some() => Preference::default(),
             // An operator, or its hanging disk, has moved the leadership away. The reason may last.
             configured if self.has_given_way.load(Ordering::Relaxed) => configured.min(Preference::default()),
@@ -58,9 +59,7 @@ impl Context {
     /// True if a working leader should not hand over to this member.
     pub(super) fn is_unfit(&self) -> bool {
         let status = self.status.status();
-        self.status.fingerprints.diverged()
-            || status.committed > status.applied + LAG_MAX
-            || !self.reaches_quorum()
+        status.is_fenced || status.committed > status.applied + LAG_MAX || !self.reaches_quorum()
     }
 
     /// On the leader: a voter with a higher preference that can take over, and has answered for this time.

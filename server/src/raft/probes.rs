@@ -70,6 +70,8 @@ pub(crate) struct Answer {
     pub peers_reached: u32,
     /// True if the peer's probes do not reach this member.
     pub cannot_call_back: bool,
+    /// True if the peer's data is damaged, or was outvoted.
+    pub is_fenced: bool,
 }
 
 impl Peers {
@@ -88,6 +90,7 @@ impl Peers {
             is_unfit,
             peers_reached,
             cannot_call_back,
+            is_fenced,
         } = probe.await?;
         let log_write = Duration::from_micros(log_write_micros.into());
         let answer = Answer {
@@ -99,6 +102,7 @@ impl Peers {
             is_unfit,
             peers_reached,
             cannot_call_back,
+            is_fenced,
         };
         self.link(to)?.probed.lock().record(answer);
         Ok(answer)
@@ -119,6 +123,11 @@ impl Peers {
     pub fn cannot_call(&self, id: u64) -> bool {
         let Ok(probed) = self.link(id).map(|link| *link.probed.lock()) else { return false };
         probed.active_since.is_none() && probed.answered.elapsed() >= self.timeouts().silence()
+    }
+
+    /// True if the peer's last answer said that its data is damaged, or was outvoted.
+    pub fn is_fenced(&self, id: u64) -> bool {
+        self.link(id).is_ok_and(|link| link.probed.lock().last.is_some_and(|answer| answer.is_fenced))
     }
 
     /// True if the peer answers, but cannot call this member. After an interruption, it first gets time to connect again.

@@ -5,7 +5,7 @@
 //!   <dir>/<name>/000013.sst.part   incomplete: continued, or received again after a crash
 //! ```
 //!
-//! The files are used only when all of them are complete. Then they replace the state in one step.
+//! The files are used only when all of them are complete, and match the checksums that they got when they were written. Then they replace the state in one step.
 
 use std::fs;
 use std::io;
@@ -19,6 +19,7 @@ use proto::peer as pb;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::machine::Verifier;
 use crate::base::threads;
 use crate::observe::metrics::METRICS;
 
@@ -32,6 +33,7 @@ const ABANDONED: Duration = Duration::from_secs(600);
 /// Receives states, one transfer at a time.
 pub(crate) struct ReceiveState {
     dir: PathBuf,
+    verify: Verifier,
     current: Mutex<Current>,
 }
 
@@ -63,10 +65,10 @@ impl Current {
 impl ReceiveState {
     /// Stores the files below `dir`, which must be on the file system of the state. An earlier process may have left
     /// files there.
-    pub fn new(dir: PathBuf) -> Self {
+    pub fn new(dir: PathBuf, verify: Verifier) -> Self {
         let mut current = Current { receiving: None, complete: Vec::new(), abandoned_at: None };
         current.postpone_removal();
-        Self { dir, current: Mutex::new(current) }
+        Self { dir, verify, current: Mutex::new(current) }
     }
 
     /// Begins or continues a transfer. Returns how much has been received already.
@@ -163,6 +165,17 @@ impl ReceiveState {
         Ok(receiving.dir)
     }
 
+    /// Returns the directory of a complete state, unless its files are damaged.
+    ///
+    /// # Errors
+    /// When they are. They are then removed.
+    pub fn verified(&self, dir: PathBuf) -> Result<PathBuf, Status> {
+        let Err(fault) = (self.verify)(&dir) else { return Ok(dir) };
+        tracing::warn!(%fault, "refused a damaged state: the leader's disk or this member's has a fault");
+        self.installed(&dir);
+        Err(Status::data_loss(format!("the received state is damaged: {fault}")))
+    }
+
     /// Removes the files of a complete state that was installed, or was not newer than this member's own.
     pub fn installed(&self, dir: &Path) {
         let mut current = self.current.lock();
@@ -200,7 +213,7 @@ impl ReceiveState {
 
 impl Receiving {
     fn progress(&self) -> pb::StateProgress {
-        pb::StateProgress { files: self.files as u64, bytes: self.offset }
+        pb::StateProgress { files: self.files as u64, bytes: self.offset, verifies: false }
     }
 
     fn missing(&self) -> u64 {
@@ -297,7 +310,7 @@ mod tests {
     fn a_transfer_continues_where_it_stopped() {
         let dir = tempfile::tempdir().expect("a folder");
         let manifest = manifest(&[("a", "12345"), ("b", ""), ("c", "678")]);
-        let receive = ReceiveState::new(dir.path().join("receive"));
+        let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         assert_eq!(receive.offer(manifest.clone()).expect("new"), pb::StateProgress::default());
         receive.chunk(&chunk(0, 0, "123")).expect("next");
         let again = receive.offer(manifest.clone()).expect("the same");
@@ -312,7 +325,7 @@ mod tests {
         receive.chunk(&chunk(2, 0, "6")).expect("next");
 
         // A new process continues after the complete files.
-        let receive = ReceiveState::new(dir.path().join("receive"));
+        let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         let progress = receive.offer(manifest).expect("the same");
         assert_eq!((progress.files, progress.bytes), (2, 0));
         receive.chunk(&chunk(2, 0, "678")).expect("next");
@@ -324,7 +337,7 @@ mod tests {
     #[test]
     fn names_cannot_leave_the_folder() {
         let dir = tempfile::tempdir().expect("a folder");
-        let receive = ReceiveState::new(dir.path().join("receive"));
+        let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         receive.offer(manifest(&[("../a", "")])).expect_err("not a name");
         receive.offer(manifest(&[("..", "")])).expect_err("not a name");
     }
@@ -334,7 +347,7 @@ mod tests {
     #[test]
     fn a_half_written_chunk_is_repeated_at_the_same_position() {
         let dir = tempfile::tempdir().expect("a folder");
-        let receive = ReceiveState::new(dir.path().join("receive"));
+        let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         receive.offer(manifest(&[("a", "12345678")])).expect("new");
         receive.chunk(&chunk(0, 0, "123")).expect("next");
         {
@@ -353,7 +366,7 @@ mod tests {
     #[test]
     fn a_file_that_could_not_be_completed_is_received_again() {
         let dir = tempfile::tempdir().expect("a folder");
-        let receive = ReceiveState::new(dir.path().join("receive"));
+        let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         receive.offer(manifest(&[("a", "123")])).expect("new");
         receive.chunk(&chunk(0, 0, "12")).expect("next");
         let in_the_way = dir.path().join("receive/one/a");
@@ -369,7 +382,7 @@ mod tests {
     #[test]
     fn a_state_that_does_not_fit_is_refused_before_the_transfer() {
         let dir = tempfile::tempdir().expect("a folder");
-        let receive = ReceiveState::new(dir.path().join("receive"));
+        let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         let mut manifest = manifest(&[("a", "123"), ("b", "")]);
         manifest.files[1].size = 1 << 60;
         let refused = receive.offer(manifest).expect_err("no disk is that large");
@@ -382,7 +395,7 @@ mod tests {
     #[test]
     fn a_complete_state_stays_until_it_is_installed() {
         let dir = tempfile::tempdir().expect("a folder");
-        let receive = ReceiveState::new(dir.path().join("receive"));
+        let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         receive.offer(manifest(&[("a", "123")])).expect("new");
         receive.chunk(&chunk(0, 0, "123")).expect("next");
         let files = receive.finish("one").expect("complete");
@@ -402,7 +415,7 @@ mod tests {
     async fn files_of_an_abandoned_transfer_are_removed() {
         let dir = tempfile::tempdir().expect("a folder");
         let folder = dir.path().join("receive");
-        let receive = Arc::new(ReceiveState::new(folder.clone()));
+        let receive = Arc::new(ReceiveState::new(folder.clone(), |_| Ok(())));
         receive.offer(manifest(&[("a", "123")])).expect("new");
         tokio::time::advance(ABANDONED / 2).await;
         receive.chunk(&chunk(0, 0, "12")).expect("next");

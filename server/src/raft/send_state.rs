@@ -5,7 +5,7 @@
 //! the leader can continue to write. The checkpoint is made when the receiver
 //! answers, and kept while the transfer makes progress. So an interrupted
 //! transfer continues where it stopped. Meanwhile the log keeps the entries
-//! after the checkpoint.
+//! after the checkpoint. If the receiver finds a file damaged, the leader checks its own copy.
 
 use std::collections::HashMap;
 use std::fs;
@@ -17,18 +17,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use datadir::Cause;
 use futures::{Stream, StreamExt};
 use openraft::raft::SnapshotResponse;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use proto::peer as pb;
-use state::Checkpoint;
 use state::log_version::WITH_ZSTD;
+use state::{Checkpoint, Fault};
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::etcd::Etcd;
-use super::machine::Checkpointer;
+use super::fence::Fence;
+use super::machine::{Checkpointer, Verifier};
 use super::peers::{ConnectionKind, Link, Peers};
 use super::pulses::with_pulses;
 use super::types::{TypeConfig, Vote};
@@ -54,6 +56,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Sends the state to other members.
 pub(crate) struct SendState {
     checkpointer: Checkpointer,
+    verify: Verifier,
+    fence: Fence,
     /// The directory for checkpoints, on the file system of the state.
     dir: PathBuf,
     /// The transfers, by the receiver's member id.
@@ -117,7 +121,13 @@ impl SendState {
             _ => {}
         }
         fs::create_dir_all(&dir)?;
-        Ok(Self { checkpointer, dir, transfers: Mutex::default(), bytes: AtomicU64::new(0) })
+        let (fence, transfers, bytes) = Default::default();
+        Ok(Self { checkpointer, verify: |_| Ok(()), fence, dir, transfers, bytes })
+    }
+
+    /// Raises the fence if `verify` finds damage in a checkpoint.
+    pub fn verifying(self, verify: Verifier, fence: Fence) -> Self {
+        Self { verify, fence, ..self }
     }
 
     /// Sends the state to a peer, and asks it to install the state. An interrupted transfer continues with its old
@@ -236,6 +246,9 @@ impl SendState {
         let mut client = peers.client(&link, ConnectionKind::State)?;
         let offered = client.offer_state(link.request(stored.manifest.clone())).await;
         let progress = offered.inspect_err(|_| self.offer_refused(to))?.into_inner();
+        if !progress.verifies {
+            self.verify(to, stored).await?;
+        }
         self.progressed(to, STALL_MAX);
         tracing::info!(
             peer = format!("{to:x}"),
@@ -258,8 +271,30 @@ impl SendState {
             membership_at: membership.as_ref().map(|(at, _)| id(*at)),
             membership: membership.map(|(_, opaque)| opaque).unwrap_or_default(),
         };
-        let response = client.install_state(link.request(install)).await?.into_inner();
-        Ok(SnapshotResponse { vote: wire::to_vote(response.vote)? })
+        let response = client.install_state(link.request(install)).await;
+        if response.as_ref().is_err_and(|status| status.code() == Code::DataLoss) {
+            self.verify(to, stored).await?;
+        }
+        Ok(SnapshotResponse { vote: wire::to_vote(response?.into_inner().vote)? })
+    }
+
+    /// Reads the whole checkpoint for a member. Its table files are those of this member's own state.
+    async fn verify(self: &Arc<Self>, to: u64, stored: &Arc<StoredCheckpoint>) -> Result<(), Status> {
+        self.progressed(to, INSTALL_MAX);
+        let (this, stored) = (Arc::clone(self), Arc::clone(stored));
+        let verified =
+            threads::blocking(move || (this.verify)(&stored.dir).inspect_err(|fault| this.report(fault)));
+        let verified = verified.await.map_err(anyhow::Error::from).and_then(|verified| Ok(verified?));
+        verified.map_err(|error| {
+            self.transfers.lock().remove(&to);
+            Status::internal(format!("checkpoint: {error:#}"))
+        })
+    }
+
+    fn report(&self, fault: &Fault) {
+        if fault.is_bad_checksum() {
+            self.fence.raise(Cause::Damage, fault);
+        }
     }
 
     /// The member refused the offer.
@@ -353,7 +388,7 @@ impl SendState {
     }
 
     fn make_in(&self, dir: &Path, name: String) -> anyhow::Result<StoredCheckpoint> {
-        let checkpoint = (self.checkpointer)(dir)?;
+        let checkpoint = (self.checkpointer)(dir).inspect_err(|fault| self.report(fault))?;
         let mut files = Vec::new();
         for file in fs::read_dir(dir)? {
             let file = file?;
@@ -523,7 +558,7 @@ mod tests {
         let send = Arc::new(SendState::new(checkpointer, dir.path().join("send")).expect("a folder"));
         let stored = send.checkpoint(7, None).await.expect("made");
         let sent = async |files, bytes| {
-            let chunks = chunks(Arc::clone(&stored), pb::StateProgress { files, bytes });
+            let chunks = chunks(Arc::clone(&stored), pb::StateProgress { files, bytes, verifies: true });
             chunks.map(|chunk| chunk.data.len()).collect::<Vec<_>>().await
         };
         assert_eq!(sent(0, 0).await, [7]);

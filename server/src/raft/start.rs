@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, EntryPayload, SnapshotPolicy, StepDownPolicy};
 use raftformat::log_options;
-use raftlog::{Log, Observer, RealDisk};
+use raftlog::{Inspection, Log, Observer, RealDisk};
 use tokio::sync::oneshot;
 
 use super::apply::Applier;
@@ -16,6 +16,7 @@ use super::apply_timing::Timing;
 use super::etcd::Etcd;
 use super::grouping::Grouping;
 use super::heartbeats::Heartbeats;
+use super::log_end::Recorder;
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::network::Network;
@@ -60,6 +61,7 @@ pub(super) struct Started {
 /// Starts all threads. Returns when openraft runs.
 pub(super) fn start(
     config: RaftConfig,
+    log: Inspection,
     machine: impl Machine,
     sink: impl ApplySink,
     status: Arc<Shared>,
@@ -71,13 +73,12 @@ pub(super) fn start(
     if disk_space.f_bavail.saturating_mul(disk_space.f_frsize) < FREE_SPACE_LOW {
         options.segment_bytes = SMALL_SEGMENT_BYTES;
     }
-    let log = Log::open(disk, options, Arc::new(FlushObserver(status.clone())))?;
+    let log = Log::open_inspected(log, disk, options, Arc::new(FlushObserver(status.clone())))?;
     if config.force_new_cluster {
         force_new_cluster(&config, &log, machine.applied())?;
     }
-    let send_state = SendState::new(machine.checkpointer(), config.receive_dir.with_file_name("send"))?;
-    send_state.set_bytes(machine.bytes());
-    let receive = Arc::new(ReceiveState::new(config.receive_dir.clone()));
+    let recorder = Recorder::start(log.clone(), config.log_end_dir.clone(), config.member_id);
+    let (send_state, receive) = transfers(&config, &machine)?;
     let (stop, stopped) = oneshot::channel();
     let (ready, started) = std::sync::mpsc::channel();
     let its_receive = Arc::clone(&receive);
@@ -116,7 +117,7 @@ pub(super) fn start(
             match member.start_openraft(applier).await {
                 Ok((context, machine)) => {
                     report(&ready, Ok(context.clone()));
-                    member.run(context, machine, stopped).await
+                    member.run(context, machine, recorder.clone(), stopped).await
                 }
                 Err(error) => {
                     report(&ready, Err(error));
@@ -133,6 +134,7 @@ pub(super) fn start(
         if let Err(error) = log.close() {
             fatal(&error);
         }
+        recorder.finish();
         if let Some(done) = done {
             done.send(()).ok();
         }
@@ -141,11 +143,19 @@ pub(super) fn start(
     Ok(Started { context, receive, stop })
 }
 
+/// The parts that send the state to other members, and receive theirs.
+fn transfers(config: &RaftConfig, machine: &impl Machine) -> std::io::Result<(SendState, Arc<ReceiveState>)> {
+    let send = SendState::new(machine.checkpointer(), config.receive_dir.with_file_name("send"))?;
+    send.set_bytes(machine.bytes());
+    let receive = ReceiveState::new(config.receive_dir.clone(), machine.verifier());
+    Ok((send.verifying(machine.verifier(), config.fence.clone()), Arc::new(receive)))
+}
+
 /// Like [`start`], but on the current runtime and with a simulated disk.
 #[cfg(feature = "simulation")]
 pub(super) async fn start_simulated(
     config: RaftConfig,
-    (disk, options): (Arc<dyn raftlog::Disk>, raftlog::Options),
+    (log, disk, options): (Inspection, Arc<dyn raftlog::Disk>, raftlog::Options),
     machine: impl Machine,
     sink: impl ApplySink,
     status: Arc<Shared>,
@@ -153,11 +163,10 @@ pub(super) async fn start_simulated(
 ) -> anyhow::Result<Started> {
     let observer = WakingObserver { inner: FlushObserver(status.clone()), wake: Arc::default() };
     let wake = Arc::clone(&observer.wake);
-    let log = Log::open_manual(disk, options, Arc::new(observer))?;
+    let log = Log::open_inspected_manual(log, disk, options, Arc::new(observer))?;
     tokio::spawn(flush_all(log.clone(), status.clone(), wake));
-    let send_state = SendState::new(machine.checkpointer(), config.receive_dir.with_file_name("send"))?;
-    send_state.set_bytes(machine.bytes());
-    let receive = Arc::new(ReceiveState::new(config.receive_dir.clone()));
+    let recorder = Recorder::start(log.clone(), config.log_end_dir.clone(), config.member_id);
+    let (send_state, receive) = transfers(&config, &machine)?;
     let peers = Peers::new(config.cluster_id, config.member_id, config.dialer.clone(), config.timeouts);
     for (id, urls) in &config.known_peers {
         peers.set(*id, urls);
@@ -170,13 +179,14 @@ pub(super) async fn start_simulated(
     let (context, machine) = member.start_openraft(applier).await?;
     let (running, its_log) = (context.clone(), log.clone());
     tokio::spawn(async move {
-        let done = member.run(running, machine, stopped).await;
+        let done = member.run(running, machine, recorder.clone(), stopped).await;
         if let Err(error) = thread.ended().await {
             fatal(&error);
         }
         if let Err(error) = its_log.close() {
             fatal(&error);
         }
+        recorder.finish();
         if let Some(done) = done {
             done.send(()).ok();
         }
@@ -223,24 +233,22 @@ impl Observer for WakingObserver {
 fn force_new_cluster(config: &RaftConfig, log: &Log, applied: state::LogId) -> anyhow::Result<()> {
     let last = match log.state().last {
         Some(last) if applied.index <= state_index(last.index) => last,
-        // A new member creates a new cluster anyway. A state whose log is lost is refused later, in `replay`.
-        None if applied.index == 0 || log.vote().is_none() => return Ok(()),
         // The log has lost its end, or the state has just been received from a leader. The new entry must come after
         // the last applied one, because the state ignores older entries.
         _ => {
+            // A new member creates a new cluster anyway.
             let Some(index) = log_index(applied.index) else { return Ok(()) };
             let last = raftlog::LogId { term: applied.term, index };
             log.purge(last)?;
-            // The last vote may be lost too, and openraft refuses a vote that is older than the last entry. The append
-            // below reports a failure of this write too.
-            let vote = log.vote().map(|vote| codec::decode_vote(&vote)).transpose()?;
-            if vote.is_none_or(|vote| vote.leader_id().term < applied.term) {
-                let vote = Vote::new(applied.term, config.member_id);
-                log.save_vote(codec::encode_vote(&vote), Box::new(|_| {}))?;
-            }
             last
         }
     };
+    // The last vote may be lost too, and openraft refuses a vote that is older than the last entry. The append below reports
+    // a failure of this write too.
+    let vote = log.vote().map(|vote| codec::decode_vote(&vote)).transpose()?;
+    if vote.is_none_or(|vote| vote.leader_id().term < last.term) {
+        log.save_vote(codec::encode_vote(&Vote::new(last.term, config.member_id)), Box::new(|_| {}))?;
+    }
     let node =
         OpenraftNode { name: config.name.clone(), peer_urls: config.peer_urls.clone(), learner: false };
     let id = config.member_id;
@@ -409,6 +417,7 @@ impl Member {
         self,
         context: Context,
         machine: StateMachine,
+        recorder: Recorder,
         stopped: oneshot::Receiver<oneshot::Sender<()>>,
     ) -> Option<oneshot::Sender<()>> {
         let grouping = Grouping::new(self.config.group_interval);
@@ -431,6 +440,7 @@ impl Member {
         let done = tokio::select! {
             done = stopped => done.ok(),
             fault = taking_part => fatal(&fault),
+            never = recorder.run() => match never {},
         };
         self.requests.close();
         for task in [proposer, reader] {

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::delays::Delays;
 use super::divergence::Fingerprints;
+use super::fence::Fence;
 use super::forward::Forwarded;
 use super::timeouts::Timeouts;
 use super::types::{OpenraftLogId, Vote};
@@ -33,8 +34,8 @@ pub struct Status {
     pub applied: u64,
     /// True if this member is a learner. A new voter that still waits for its vote is not a learner.
     pub is_learner: bool,
-    /// True once this member's data was found to differ from its leader's.
-    pub diverged: bool,
+    /// True while this member refuses clients, because it cannot trust its data. It then leads only to hand over.
+    pub is_fenced: bool,
 }
 
 /// Converts a term of [`Status`] to openraft's count.
@@ -76,6 +77,7 @@ pub(crate) struct Shared {
     /// Notified when the leader or the membership may have changed.
     pub check_again: Notify,
     pub fingerprints: Fingerprints,
+    pub fence: Fence,
     /// Long writes of the log.
     pub log_writes: Delays,
     /// Groups of entries that took long to apply.
@@ -91,7 +93,12 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    #[cfg(test)]
     pub fn new(member_id: u64, timeouts: Timeouts) -> Self {
+        Self::with_fence(member_id, timeouts, Fence::default())
+    }
+
+    pub fn with_fence(member_id: u64, timeouts: Timeouts, fence: Fence) -> Self {
         Self {
             member_id,
             timeouts,
@@ -114,6 +121,7 @@ impl Shared {
             term_asked: AtomicU64::new(0),
             check_again: Notify::new(),
             fingerprints: Fingerprints::default(),
+            fence,
             log_writes: Delays::default(),
             applies: Delays::default(),
             unarchived: AtomicU64::new(u64::MAX),
@@ -133,8 +141,13 @@ impl Shared {
             committed: self.committed.load(Ordering::Acquire).max(applied),
             applied,
             is_learner: self.learner.load(Ordering::Acquire),
-            diverged: self.fingerprints.diverged(),
+            is_fenced: self.is_fenced(),
         }
+    }
+
+    /// See [`Status::is_fenced`]. A divergence counts at once, and closes the fence at the next check.
+    pub fn is_fenced(&self) -> bool {
+        self.fence.is_closed() || self.fingerprints.diverged()
     }
 
     pub fn watch(&self) -> watch::Receiver<Status> {

@@ -282,6 +282,8 @@ fn config(dir: &Path) -> RaftConfig {
         receive_dir: dir.join("receive"),
         timeouts: Default::default(),
         wal_dir: dir.join("wal"),
+        log_end_dir: None,
+        fence: Fence::default(),
         fsync: true,
         slow_apply: Duration::ZERO,
         snapshot_count: 100,
@@ -291,8 +293,15 @@ fn config(dir: &Path) -> RaftConfig {
     }
 }
 
+fn start_machine(config: RaftConfig, machine: impl Machine, sink: impl ApplySink) -> anyhow::Result<Raft> {
+    let disk = Arc::new(RealDisk::for_inspection(&config.wal_dir, true));
+    let mut log = raftlog::Inspection::read(disk, Some(config.member_id), None)?;
+    recovery::judge(&mut log, None, machine.applied())?;
+    Raft::start_machine(config, log, machine, sink)
+}
+
 pub(super) fn start(dir: &Path, machine: &Memory) -> Raft {
-    Raft::start_machine(config(dir), machine.clone(), Sink::default()).expect("starts")
+    start_machine(config(dir), machine.clone(), Sink::default()).expect("starts")
 }
 
 /// Waits until the member leads.
@@ -392,7 +401,7 @@ fn the_log_is_purged_below_the_persisted_state() {
     let machine = Memory::default();
     let unsynced = RaftConfig { fsync: false, ..config(dir.path()) };
     block_on(async {
-        let raft = Raft::start_machine(unsynced.clone(), machine.clone(), Sink::default()).expect("starts");
+        let raft = start_machine(unsynced.clone(), machine.clone(), Sink::default()).expect("starts");
         wait_for_leadership(&raft).await;
         for round in 0..10 {
             propose(&raft, round * 500..(round + 1) * 500).await;
@@ -427,7 +436,7 @@ fn a_member_that_is_away_does_not_keep_the_log() {
     let dir = tempfile::tempdir().expect("a folder");
     let unsynced = RaftConfig { fsync: false, ..config(dir.path()) };
     block_on(async {
-        let raft = Raft::start_machine(unsynced, Memory::default(), Sink::default()).expect("starts");
+        let raft = start_machine(unsynced, Memory::default(), Sink::default()).expect("starts");
         wait_for_leadership(&raft).await;
         let added = state::Node {
             id: 8,
@@ -455,7 +464,7 @@ fn a_log_of_large_entries_is_purged_earlier() {
     // Neither the number of entries nor a new snapshot leads to a purge here.
     let settings = RaftConfig { fsync: false, snapshot_count: 1_000_000, ..config(dir.path()) };
     block_on(async {
-        let raft = Raft::start_machine(settings, Memory::default(), Sink::default()).expect("starts");
+        let raft = start_machine(settings, Memory::default(), Sink::default()).expect("starts");
         wait_for_leadership(&raft).await;
         let large = Bytes::from(vec![1; 64 << 10]);
         for _ in 0..512 {
@@ -476,7 +485,7 @@ fn a_purge_that_waits_for_a_member_is_not_taken_back() {
     let address = silent.local_addr().expect("bound");
     let settings = RaftConfig { fsync: false, snapshot_count: 100, ..config(dir.path()) };
     block_on(async {
-        let raft = Raft::start_machine(settings, Memory::default(), Sink::default()).expect("starts");
+        let raft = start_machine(settings, Memory::default(), Sink::default()).expect("starts");
         wait_for_leadership(&raft).await;
         let added = state::Node {
             id: 8,
@@ -536,7 +545,7 @@ fn a_lost_log_is_refused() {
         raft.shutdown().await;
     });
     std::fs::remove_dir_all(dir.path().join("wal")).expect("removed");
-    let refused = Raft::start_machine(config(dir.path()), machine, Sink::default());
+    let refused = start_machine(config(dir.path()), machine, Sink::default());
     let error = refused.err().expect("refused").to_string();
     assert!(error.contains("raft log is empty"), "{error}");
 }
@@ -549,7 +558,7 @@ fn a_state_that_lost_more_than_the_log_holds_is_refused() {
         Log::open(disk, Options { owner: 7, ..Options::default() }, Arc::new(NoObserver)).expect("a log");
     log.purge(raftlog::LogId { term: 1, index: 5 }).expect("accepted");
     log.close().expect("closes");
-    let refused = Raft::start_machine(config(dir.path()), Memory::default(), Sink::default());
+    let refused = start_machine(config(dir.path()), Memory::default(), Sink::default());
     let error = refused.err().expect("refused").to_string();
     assert!(error.contains("raft log begins"), "{error}");
 }
@@ -573,7 +582,7 @@ fn a_member_with_a_state_and_no_entries_becomes_a_new_cluster() {
     *machine.disk.lock() = Disk { written: received.clone(), persisted: received, dead: false };
     let settings = RaftConfig { force_new_cluster: true, ..config(dir.path()) };
     block_on(async {
-        let raft = Raft::start_machine(settings, machine, Sink::default()).expect("starts");
+        let raft = start_machine(settings, machine, Sink::default()).expect("starts");
         tokio::time::timeout(Duration::from_secs(60), wait_for_leadership(&raft)).await.expect("it is alone");
         propose(&raft, 0..1).await;
         raft.shutdown().await;

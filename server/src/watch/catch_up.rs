@@ -15,6 +15,7 @@ use parking_lot::MutexGuard;
 use state::Fault;
 
 use super::matcher::Cursor;
+use super::store::View;
 use super::sweep::{REVISIONS_PER_STEP, Rest, Sweep};
 use super::table::Table;
 use super::{Shared, queue};
@@ -89,10 +90,10 @@ impl CatchUp {
         let sweep = &mut self.sweeps[self.turn].sweep;
         // Created after `add_waiting`, so that it shows all revisions that the watchers' clients have seen in headers.
         let view = self.shared.store.view();
-        let found = sweep.read(&*view, &self.shared.options)?;
+        let (found, lost) = unless_damaged(sweep.read(&*view, &self.shared.options), &*view)?;
         let mut events = 0;
         let mut table = self.shared.table.lock();
-        let compacted = self.shared.store.view().compacted();
+        let compacted = self.shared.store.view().compacted().max(lost);
         if compacted > sweep.position {
             table.end_sweep(sweep, compacted);
         } else if let Some(found) = found {
@@ -108,14 +109,17 @@ impl CatchUp {
         let Some(mut own) = self.shared.table.lock().take_own_sweep() else { return Ok(false) };
         let view = self.shared.store.view();
         let new = |found| Rest { found, cursor: Cursor::default(), memory: None };
-        let rest = match own.rest.take() {
-            None => own.sweep.read(&*view, &self.shared.options)?.map(new),
-            rest => rest,
+        let (rest, lost) = match own.rest.take() {
+            None => unless_damaged(
+                own.sweep.read(&*view, &self.shared.options).map(|found| found.map(new)),
+                &*view,
+            )?,
+            rest => (rest, 0),
         };
         let mut events = 0;
         let mut table = self.shared.table.lock();
         // Also ends a sweep that has its changes already: their previous records may be gone.
-        let compacted = self.shared.store.view().compacted();
+        let compacted = self.shared.store.view().compacted().max(lost);
         if compacted > own.sweep.position {
             table.end_sweep(&mut own.sweep, compacted);
         } else if let Some(rest) = rest {
@@ -158,6 +162,15 @@ impl CatchUp {
             shared.add_waiting(&mut table, head);
             sweeps.push(shared);
         }
+    }
+}
+
+/// The result of a read, and the revision before which the history counts as compacted. At a damaged block, the watchers end
+/// as after a compaction of the whole view: their clients then list the keys again.
+fn unless_damaged<T>(read: Result<Option<T>, Fault>, view: &dyn View) -> Result<(Option<T>, i64), Fault> {
+    match read {
+        Err(fault) if fault.is_bad_checksum() => Ok((None, view.revision() + 1)),
+        read => Ok((read?, 0)),
     }
 }
 

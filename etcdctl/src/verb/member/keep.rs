@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use proto::etcdserverpb as pb;
+use proto::peer::hold_lease;
 use tonic::Code;
 
 use super::is_temporary;
@@ -14,10 +15,16 @@ use crate::output::Reply;
 /// The help text.
 pub const ABOUT: &str =
     "Removes all members but the named ones, one after the other. A member that has never started
-has no name, and stays. Use the endpoints of members that stay.";
+has no name, and stays. Use the endpoints of members that stay.
+
+A removed member with --auto-membership waits for ten minutes before it joins again, or until
+this command names it. A lease without keys records this.";
 
 /// How long one removal is repeated. A new leader refuses it for five seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a removed member does not join by itself, in seconds. Helm deletes its pod right after this command, and gives up
+/// after five minutes.
+const HOLD_TTL: i64 = 600;
 /// The pause after a refusal.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -33,7 +40,14 @@ pub async fn run(globals: Globals, names: &[String]) -> Result<(), Failure> {
         let listed =
             client.member_list(client.deadline(), pb::MemberListRequest { linearizable: true }).await;
         let removed = match listed {
-            Ok(list) => remove_one(&client, &surplus(&list.members, names)?).await,
+            Ok(list) => {
+                let ids = surplus(&list.members, names)?;
+                let leaving = list.members.iter().filter(|member| ids.contains(&member.id));
+                match hold(&client, leaving, names).await {
+                    Ok(()) => remove_one(&client, &ids).await,
+                    Err(error) => Err(error),
+                }
+            }
             Err(error) => Err(error),
         };
         match removed {
@@ -58,6 +72,32 @@ fn surplus(members: &[pb::Member], names: &[String]) -> Result<Vec<u64>, Failure
         return Err(Failure::general("no voter has one of these names: see `etcdctl member list`"));
     }
     Ok(others.iter().map(|member| member.id).collect())
+}
+
+/// Keeps the leaving members from joining again by themselves, and allows it to those that are kept.
+async fn hold(
+    client: &Client,
+    leaving: impl Iterator<Item = &pb::Member>,
+    kept: &[String],
+) -> Result<(), CallError> {
+    // The lease exists already, or is gone already. A cluster without space must still be able to shrink.
+    let unless_refused = |result: Result<(), CallError>| {
+        result.or_else(|error| if is_temporary(&error) { Err(error) } else { Ok(()) })
+    };
+    for id in kept.iter().map(|name| hold_lease(name)) {
+        unless_refused(
+            client.lease_revoke(client.deadline(), pb::LeaseRevokeRequest { id }).await.map(drop),
+        )?;
+    }
+    for id in leaving.map(|member| hold_lease(&member.name)) {
+        unless_refused(
+            client
+                .lease_grant(client.deadline(), pb::LeaseGrantRequest { id, ttl: HOLD_TTL })
+                .await
+                .map(drop),
+        )?;
+    }
+    Ok(())
 }
 
 /// Removes the first member that the leader lets go: a dead one may have to go first. `None`: there is no member.

@@ -21,8 +21,8 @@ spec:
   serviceName: {{ $name }}-headless
   # No member is ready without the others.
   podManagementPolicy: Parallel
-  # A removed member cannot start on its data again.
-  persistentVolumeClaimRetentionPolicy: { whenScaled: Delete, whenDeleted: Retain }
+  # `kubectl scale --replicas=0` must not delete the data. A removed member sets its data aside when its pod comes back.
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   selector:
     matchLabels: {{- include "quorate.labels" . | nindent 6 }}
   volumeClaimTemplates:

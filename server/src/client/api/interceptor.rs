@@ -98,8 +98,7 @@ impl<'a> Call<'a> {
         if status.is_learner && !served && !self.node.settings().serves_as_learner {
             return Err(Invalid::Learner.into());
         }
-        if status.diverged {
-            // This member has wrong data. An error is better than a wrong response.
+        if status.is_fenced {
             return Err(Refusal::Corrupt.into());
         }
         requests.count(self.headers.get(CLIENT_VERSION))?;

@@ -32,7 +32,6 @@ use super::body::{Pieces, stream};
 use super::decode;
 use super::interceptor::{Answer, Call};
 use super::message::framed;
-use crate::base::shutdown::fatal;
 use crate::node::insight::INSIGHT;
 use crate::node::long_read::STALL_MAX;
 use crate::node::{Invalid, Node};
@@ -100,9 +99,9 @@ fn read(reader: &Reader, messages: &Messages) {
     let Some(permit) = READ_PERMITS.acquire(&wanted) else { return };
     let sent = reader.image(&wanted, |image| Sending::begin(image, messages, permit)?.send(image));
     METRICS.storage.backend_snapshot_seconds.observe(started.elapsed().as_secs_f64());
-    match sent.unwrap_or_else(|fault| fatal(&fault)) {
+    match sent.unwrap_or_else(|fault| Err(fault.into())) {
         Ok(()) => INSIGHT.record_snapshot(),
-        Err(ExportError::Fault(fault)) => fatal(&fault),
+        Err(ExportError::Fault(fault)) => end.send(Err(crate::node::read_failure(fault).into())),
         Err(ExportError::Unwanted) if !wanted() => info!("the client of a database snapshot has gone"),
         Err(ExportError::Unwanted) => {
             warn!("a client took nothing of a database snapshot for too long");

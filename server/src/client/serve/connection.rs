@@ -39,13 +39,33 @@ pub(super) struct Port {
     pub(super) grpc: bool,
 }
 
-/// Serves a connection until either side ends it.
+/// Serves a connection until either side ends it, or the member's fence closes. etcd's clients spread their requests over all
+/// connections, whatever errors they get. They leave a member alone only if they have no connection to it.
 pub(super) async fn serve(
     accepted: Accepted,
     port: Arc<Port>,
     service: Arc<api::Service>,
     transport: Arc<Transport>,
     stop: watch::Receiver<bool>,
+) {
+    let mut fenced = service.fence().closed();
+    let serving = serve_any(accepted, port, service, transport, stop, fenced.clone());
+    let closes =
+        async { fenced.wait_for(|is| !*is).await.is_ok() && fenced.wait_for(|is| *is).await.is_ok() };
+    tokio::select! {
+        biased;
+        () = serving => {}
+        true = closes => debug!("closed a connection, because this member is fenced"),
+    }
+}
+
+async fn serve_any(
+    accepted: Accepted,
+    port: Arc<Port>,
+    service: Arc<api::Service>,
+    transport: Arc<Transport>,
+    stop: watch::Receiver<bool>,
+    fenced: watch::Receiver<bool>,
 ) {
     let service = Arc::new(service.for_connection());
     let (mut stream, remote) = match Stream::new(accepted) {
@@ -88,7 +108,10 @@ pub(super) async fn serve(
     };
     let memory = Arc::clone(service.connection());
     match acceptor {
-        None => serve_http(stream, first_request, &transport, memory, stop, answers(false, client)).await,
+        None => {
+            serve_http(stream, first_request, &transport, memory, stop, Some(fenced), answers(false, client))
+                .await
+        }
         Some(acceptor) => match unless_stopped(&stop, acceptor.accept(stream, remote)).await {
             None => {}
             Some(Ok(stream)) => {
@@ -96,7 +119,16 @@ pub(super) async fn serve(
                 // If a port has TLS and serves HTTP, etcd uses Go's HTTP/2 server, which allows any number of pings.
                 let ping_min_time = transport.ping_min_time.filter(|_| port.http.is_none());
                 let transport = Transport { ping_min_time, ..*transport };
-                serve_http(stream, first_request, &transport, memory, stop, answers(true, client)).await
+                serve_http(
+                    stream,
+                    first_request,
+                    &transport,
+                    memory,
+                    stop,
+                    Some(fenced),
+                    answers(true, client),
+                )
+                .await
             }
             Some(Err(rejected)) => rejected.log("client", remote),
         },
@@ -113,12 +145,16 @@ async fn unless_stopped<T>(stop: &watch::Receiver<bool>, future: impl Future<Out
 }
 
 /// Serves HTTP/1 or HTTP/2 on a connection until either side ends it. `answer` returns the response to each request.
+///
+/// While `fenced` is true, HTTP/2 begins only with the client's first request. gRPC's libraries wait for the server's settings
+/// instead, and meanwhile use their other endpoints. A client that asks anyway learns the reason.
 pub async fn serve_http<S, F>(
     stream: S,
     first_request: FirstRequest,
     transport: &Transport,
     memory: Arc<dyn Memory>,
     mut stop: watch::Receiver<bool>,
+    fenced: Option<watch::Receiver<bool>>,
     answer: impl Fn(Request<RequestBody>) -> F,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -132,6 +168,14 @@ pub async fn serve_http<S, F>(
     };
     match is_http2 {
         Ok(true) => {
+            if let Some(mut fenced) = fenced {
+                tokio::select! {
+                    biased;
+                    _ = fenced.wait_for(|is| !*is) => {}
+                    asked = stream.first_http2_request() => if asked.is_err() { return },
+                    () = stopped(&mut stop) => return,
+                }
+            }
             let answer = |request: Request<_>| answer(request.map(RequestBody::Http2));
             let settings = transport.http2();
             match http2::serve(stream, &settings, &*memory, stopped(&mut stop), answer).await {

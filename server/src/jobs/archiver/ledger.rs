@@ -21,6 +21,7 @@ const FILE: &str = "archived";
 pub(super) fn turn(node: &Node) -> Option<u64> {
     let status = node.status();
     match node.raft().etcd() {
+        _ if status.is_fenced => None,
         Some(_) => (status.applied > 0).then_some(0),
         None => (status.leader == node.member_id()).then_some(status.term),
     }

@@ -66,6 +66,30 @@ impl<S: AsyncRead + Unpin> OpeningTimeout<S> {
         self.peeked = first;
         Ok(begins)
     }
+
+    /// After [`Self::begins_with_http2`]: returns when the client has begun a request. The next reads still return all bytes,
+    /// also if the future is dropped.
+    ///
+    /// # Errors
+    /// When the client disconnects.
+    pub async fn first_http2_request(&mut self) -> io::Result<()> {
+        const FRAME_HEAD: usize = 9;
+        const HEADERS: u8 = 1;
+        const PEEKED_MAX: usize = 4 << 10;
+        let mut frame = PREFACE.len();
+        while frame < PEEKED_MAX {
+            match self.peeked.get(frame..) {
+                Some(&[_, _, _, HEADERS, ..]) => break,
+                Some(&[a, b, c, _, ..]) => frame += FRAME_HEAD + u32::from_be_bytes([0, a, b, c]) as usize,
+                _ => {
+                    if self.stream.read_buf(&mut self.peeked).await? == 0 {
+                        return Err(io::ErrorKind::UnexpectedEof.into());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for OpeningTimeout<S> {

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use adoption::beside::Waiting;
+use datadir::beside::Waiting;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogReader;
 

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use adoption::beside::SEALED;
+use datadir::beside::SEALED;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{EntryPayload, Precondition};
 

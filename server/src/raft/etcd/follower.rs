@@ -174,6 +174,7 @@ impl Follower {
                 warn!(%error, from = format!("{leader:x}"), "ignored a message of a peer");
                 return Ok(());
             }
+            Err(Unfit::Lost(index)) => self.etcd.status.fence.lose_log(index),
             Err(error) => stop(&error),
         }
         // This also stores the vote, before a snapshot replaces the log.

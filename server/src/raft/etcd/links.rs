@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use adoption::beside::RELEASE;
 use anyhow::{Context, bail, ensure};
+use datadir::beside::RELEASE;
 use http::{Request, StatusCode};
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
@@ -168,6 +168,7 @@ impl Etcd {
             is_unfit: false,
             peers_reached: 0,
             cannot_call_back: false,
+            is_fenced: false,
         })
     }
 }

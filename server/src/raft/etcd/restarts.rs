@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use adoption::beside::FINISHED;
 use arc_swap::ArcSwap;
+use datadir::beside::FINISHED;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

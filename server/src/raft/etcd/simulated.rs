@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use adoption::beside::RELEASE;
 use adoption::entries::to_log;
+use datadir::beside::RELEASE;
 use proto::command::command::Op;
 use proto::command::{ClusterVersion, EtcdEntry};
 use proto::raftpb::{Entry, Kind, Message};

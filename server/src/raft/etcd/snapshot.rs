@@ -13,9 +13,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use adoption::beside::{DATABASE, MESSAGE, Waiting};
 use anyhow::{Context, bail, ensure};
 use bytes::BytesMut;
+use datadir::beside::{DATABASE, MESSAGE, Waiting};
 use hyper::body::Incoming;
 use prost::Message as _;
 use proto::raftpb::{Kind, Message};

@@ -14,7 +14,6 @@
 //!
 //! In a cluster that goes on, [`replace()`] keeps the member's place in Raft, and [`undo()`] gives it back to etcd.
 
-pub mod beside;
 mod check;
 mod convert;
 pub mod entries;

@@ -18,8 +18,8 @@ use snapshot::schema::{AUTH_ENABLED, Bucket};
 use state::etcd_log::{self, FOUNDING_TERM};
 use tracing::info;
 
-use crate::beside::{DATABASE, MESSAGE, RELEASE, link};
 use crate::{convert, entries, requests, restored, rows};
+use datadir::beside::{DATABASE, MESSAGE, RELEASE, link};
 
 /// Converts the directory. `rules` has etcd's release, and the settings by which entries are applied.
 ///

@@ -91,8 +91,8 @@ impl Content {
     }
 }
 
-/// Opens the log of a member, or creates it.
-pub fn open(dir: &Path, member_id: u64) -> anyhow::Result<Log> {
+/// Creates the log of a member.
+fn open(dir: &Path, member_id: u64) -> anyhow::Result<Log> {
     Ok(Log::open(Arc::new(RealDisk::open(dir)?), log_options(member_id), Arc::new(NoObserver))?)
 }
 

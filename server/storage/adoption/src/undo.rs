@@ -5,18 +5,20 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use datadir::{DataDir, Identity, NewDirs};
 use prost::Message;
-use raftformat::{BLANK, FORWARDED, ORIGIN_LEN, VoteRecord, state_index};
-use raftlog::Log;
+use raftformat::{VoteRecord, log_options, state_index};
+use raftlog::{Log, NoObserver, RealDisk};
+use recovery::Usable;
 use snapshot::directory::{Position, Seat, Syncing, is_database, write_database};
+use state::LogId;
 use state::etcd_log::FOUNDING_TERM;
-use state::{EntryBody, LogId, State};
 
-use crate::beside::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
-use crate::{entries, restored};
+use crate::entries;
+use datadir::beside::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
 
 const BY_SNAPSHOT: &str = "to go back, save a snapshot, and restore it for etcd";
 
@@ -37,7 +39,7 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
         "etcd could not open files of root: run this command as the owner, with `sudo -u '#{owner}'`"
     );
     ensure!(wal_dir.is_dir(), "{} does not exist: use the member's --wal-dir", wal_dir.display());
-    let dir = DataDir::open(data_dir, wal_dir)?;
+    let mut dir = DataDir::open(data_dir, wal_dir)?;
     let founding = dir.founding().filter(|founding| founding.follows_etcd);
     let identity = founding
         .with_context(|| format!("this member has not replaced etcd in a running cluster, or with --adopt-reversibly; {BY_SNAPSHOT}"))?
@@ -52,27 +54,36 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
     let has_log =
         fs::read_dir(wal_dir)?.flatten().any(|file| file.path().extension().is_some_and(|end| end == "log"));
     ensure!(has_log, "{} has no log: use the member's --wal-dir", wal_dir.display());
-    dir.give_back(|dir, new| create(dir, identity, new))
+    let options =
+        state::Options { open_files_max: datadir::storage_files_max(), ..state::Options::new(dir.state()) };
+    let usable = recovery::inspect(&dir.places(), identity.member_id, options, false)
+        .map_err(|error| anyhow!("{error:#}; {}", dir.places().if_damaged()))?;
+    if let Some(fence) = &usable.fence {
+        bail!("this member is fenced: {}; remove it, and add a new one", fence.reason);
+    }
+    dir.prepare()?;
+    dir.give_back(|dir, new| create(dir, usable, identity, new))
 }
 
-fn create(dir: &DataDir, identity: Identity, new: &NewDirs) -> anyhow::Result<()> {
-    let log = restored::open(dir.wal(), identity.member_id)?;
-    let seat = database(dir, &log, &new.state.join("db")).and_then(|database| seat(&log, database));
+fn create(dir: &DataDir, usable: Usable, identity: Identity, new: &NewDirs) -> anyhow::Result<()> {
+    let (disk, options) = (Arc::new(RealDisk::open(dir.wal())?), log_options(identity.member_id));
+    let log = Log::open_inspected(usable.log, disk, options, Arc::new(NoObserver))?;
+    let seat =
+        database(dir, usable.state, &log, &new.state.join("db")).and_then(|database| seat(&log, database));
     log.close()?;
     Ok(seat?.write(identity.cluster_id, identity.member_id, &new.state, &new.wal)?)
 }
 
 /// Writes etcd's database.
-fn database(dir: &DataDir, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
-    let mut options = state::Options::new(dir.state());
-    options.open_files_max = datadir::storage_files_max();
-    let (mut state, reader) = State::open(options)?;
+fn database(dir: &DataDir, state: state::Inspection, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
+    let (mut state, reader) = state.open()?;
     if let Some(waiting) = Waiting::find(&dir.beside_etcd(), state.applied().index)? {
         return link(&dir.beside_etcd().join(DATABASE), path).map(|()| waiting);
     }
     // etcd needs a database with members. A new member may have been killed before its first flush.
     if state.applied().index == 0 && log.state().purged.is_none() {
-        state.apply(log.read(0..committed(log), usize::MAX)?.into_iter().map(for_state).collect())?;
+        let entries = log.read(0..committed(log), usize::MAX)?.into_iter().map(raftformat::to_state);
+        state.apply(entries.collect::<Option<_>>().context("the log has an entry of an unknown kind")?)?;
     }
     ensure!(state.applied().index > 0, "the member has no data yet: start it, and stop it when it is ready");
     reader.image_for_etcd(&|| true, |image| {
@@ -85,10 +96,6 @@ fn database(dir: &DataDir, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
 
 fn seat(log: &Log, Waiting { applied, roster }: Waiting) -> anyhow::Result<Seat> {
     let vote = VoteRecord::decode(log.vote().context("the log has no vote: use the member's --wal-dir")?)?;
-    ensure!(
-        log.state().purged.is_none_or(|purged| state_index(purged.index) <= applied.index),
-        "the state is older than the beginning of the log"
-    );
     let later = log.read(applied.index..u64::MAX, usize::MAX)?;
     // A second change proves that the first one is committed. etcd's elections rely on knowing this.
     let proven = later.iter().filter(|entry| entries::is_change(entry)).nth_back(1);
@@ -101,13 +108,4 @@ fn seat(log: &Log, Waiting { applied, roster }: Waiting) -> anyhow::Result<Seat>
 
 fn committed(log: &Log) -> u64 {
     log.committed().map_or(0, |committed| state_index(committed.index))
-}
-
-fn for_state(raftlog::Entry { log_id, tag, payload }: raftlog::Entry) -> state::Entry {
-    let body = match tag {
-        BLANK => EntryBody::Blank,
-        FORWARDED => EntryBody::Command(payload.slice(ORIGIN_LEN..)),
-        _ => EntryBody::Command(payload),
-    };
-    state::Entry { log_id: LogId { term: log_id.term, index: state_index(log_id.index) }, body }
 }

@@ -58,7 +58,7 @@ fn first_denied(data_dir: &Path, wal_dir: &Path) -> Option<(PathBuf, u32)> {
 }
 
 /// A path as one word of a shell.
-fn quoted(path: &Path) -> String {
+pub(super) fn quoted(path: &Path) -> String {
     let path = path.to_string_lossy();
     match path.chars().all(|c| c.is_alphanumeric() || "+-./_".contains(c)) {
         true => path.into_owned(),

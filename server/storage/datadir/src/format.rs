@@ -1,9 +1,18 @@
-//! The number of the directory's format. A release refuses a higher number than it knows.
+//! The number of the directory's format, and the fence of its member. A release refuses a higher number than it knows.
+//!
+//! ```text
+//!   format 5              only while a member of a cluster is fenced: a release without fences would let it serve and vote
+//!   format 2
+//!   cluster …
+//!   fenced {"cause":…}
+//! ```
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::Context;
+use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use crate::{IDENTITY_FILE, write};
@@ -14,38 +23,124 @@ pub(crate) const USUAL: u32 = 2;
 pub(crate) const BESIDE_ETCD: u32 = 3;
 /// Format 2 or 3, with a state whose files may need Zstandard.
 pub(crate) const WITH_ZSTD: u32 = 4;
+/// The first line while the member is fenced. The format of its files follows.
+const FORMAT_5: &str = "format 5";
+/// The beginning of the line with the fence.
+const FENCED: &str = "fenced ";
 /// In format 4, this line of the identity file says that the directory had format 3.
 const WAS_BESIDE_ETCD: &str = "beside-etcd";
 
+/// The record that a member must not trust its own data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fence {
+    /// The kind of fault.
+    pub cause: Cause,
+    /// The finding, for the operator.
+    pub reason: String,
+}
+
+/// The causes of a fence, from the mildest one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    /// A checksum of the state fails. All values that can be read are right.
+    Damage,
+    /// A majority of the voters has other data.
+    Outvoted,
+    /// The log lacks entries that the member has acknowledged.
+    LostLog,
+}
+
 /// The format of an opened directory, for the time in which its member runs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Format {
-    pub(crate) member: PathBuf,
+    member: PathBuf,
 }
 
 impl Format {
-    /// Changes the format to 4, durably. Must be called after the record of the first start is stored.
+    /// The format of the folder `member` of a data directory. It must have the record of the first start.
+    pub fn of(member: &Path) -> Self {
+        Self { member: member.to_owned() }
+    }
+
+    /// Changes the format to 4, durably.
     ///
     /// # Errors
     /// If the disk fails.
     pub fn raise_for_zstd(&self) -> anyhow::Result<()> {
-        let path = self.member.join(IDENTITY_FILE);
-        let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        if has_format(&text, WITH_ZSTD) {
-            return Ok(());
+        let raise = |text: &str| {
+            let line = |line: &str| match line.starts_with("format ") && line != FORMAT_5 {
+                true => format!("format {WITH_ZSTD}\n"),
+                false => format!("{line}\n"),
+            };
+            let mark = has_format(text, BESIDE_ETCD).then_some(WAS_BESIDE_ETCD);
+            text.lines().chain(mark).map(line).collect()
+        };
+        if self.change(raise)? {
+            warn!(
+                dir = %self.member.display(),
+                "the directory now has format {WITH_ZSTD}: releases without --compress-state cannot open it, or get its state"
+            );
         }
-        let mut raised = format!("format {WITH_ZSTD}\n");
-        let others = text.lines().filter(|line| !line.starts_with("format "));
-        raised.extend(
-            others.chain(follows_etcd(&text).then_some(WAS_BESIDE_ETCD)).flat_map(|line| [line, "\n"]),
-        );
-        write(&self.member, IDENTITY_FILE, &raised)?;
-        warn!(
-            dir = %self.member.display(),
-            "the directory now has format {WITH_ZSTD}: releases without --compress-state cannot open it, or get its state"
-        );
         Ok(())
     }
+
+    /// The stored fence.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn fence(&self) -> anyhow::Result<Option<Fence>> {
+        let damaged =
+            |text: &str| Fence { cause: Cause::LostLog, reason: format!("its fence is damaged: {text}") };
+        let parse = |text| serde_json::from_str(text).unwrap_or_else(|_| damaged(text));
+        Ok(self.read()?.lines().find_map(|line| line.strip_prefix(FENCED)).map(parse))
+    }
+
+    /// Stores a fence durably. `is_alone`: the member has no others, so it goes on, with earlier releases too.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn set_fence(&self, fence: &Fence, is_alone: bool) -> anyhow::Result<()> {
+        let fence = serde_json::to_string(fence)?;
+        let first = if is_alone { String::new() } else { format!("{FORMAT_5}\n") };
+        self.change(|text| format!("{first}{}{FENCED}{fence}\n", without_fence(text))).map(drop)
+    }
+
+    /// Removes the fence durably.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn lift_fence(&self) -> anyhow::Result<()> {
+        self.change(without_fence).map(drop)
+    }
+
+    /// Returns whether the text has changed.
+    fn change(&self, change: impl FnOnce(&str) -> String) -> anyhow::Result<bool> {
+        static CHANGING: Mutex<()> = Mutex::new(());
+        let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = self.read()?;
+        let after = change(&before);
+        if after != before {
+            write(&self.member, IDENTITY_FILE, &after)?;
+        }
+        Ok(after != before)
+    }
+
+    fn read(&self) -> anyhow::Result<String> {
+        let path = self.member.join(IDENTITY_FILE);
+        fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
+    }
+}
+
+/// The text of the file `quorate-format` without the lines of a fence.
+pub(crate) fn without_fence(text: &str) -> String {
+    if !text.lines().any(|line| line.starts_with(FENCED)) {
+        return text.to_owned();
+    }
+    text.lines()
+        .filter(|line| *line != FORMAT_5 && !line.starts_with(FENCED))
+        .flat_map(|line| [line, "\n"])
+        .collect()
 }
 
 /// Returns true if the member first joined a cluster of etcd. `text` is the content of its file `quorate-format`.
@@ -61,6 +156,30 @@ fn has_format(text: &str, format: u32) -> bool {
 mod tests {
     use super::*;
     use crate::{DataDir, Founding, Identity};
+
+    #[test]
+    fn a_fence_raises_the_format_only_while_it_lasts() {
+        let root = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
+        let text = || fs::read_to_string(root.path().join("member").join(IDENTITY_FILE)).unwrap();
+        let (identity, (founders, peers, adopted)) =
+            (Identity { cluster_id: 1, member_id: 2 }, Default::default());
+        let founding = Founding { identity, founders, peers, adopted, follows_etcd: true };
+        open().save_founding(founding.clone()).unwrap();
+        let fence = Fence { cause: Cause::Outvoted, reason: "two\nformat 1".to_owned() };
+        for (is_alone, first) in [(true, "format 3\n"), (false, "format 5\n")] {
+            open().format().set_fence(&fence, is_alone).unwrap();
+            assert!(text().starts_with(first), "{}", text());
+        }
+        open().format().raise_for_zstd().unwrap();
+        assert!(text().starts_with("format 5\n"), "{}", text());
+        assert_eq!(open().format().fence().unwrap(), Some(fence));
+        assert_eq!(open().founding(), Some(&founding));
+        open().format().lift_fence().unwrap();
+        assert!(text().starts_with("format 4\n"), "{}", text());
+        assert_eq!(open().format().fence().unwrap(), None);
+        assert_eq!(open().founding(), Some(&founding));
+    }
 
     #[test]
     fn a_raised_format_keeps_the_record_of_the_first_start() {

@@ -15,7 +15,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 
 use super::taking_over::files;
-use super::{DataDir, IDENTITY_FILE, NewDirs, STATE, lock, make_dir, steps, sync_parent, write};
+use super::{
+    DataDir, IDENTITY_FILE, NewDirs, STATE, forget_log_end, lock, make_dir, steps, sync_parent, write,
+};
 
 /// The name of the record, and of the directories with the new files.
 const NAME: &str = "giving-back";
@@ -74,6 +76,7 @@ fn complete(member: &Path, wal: &Path) -> anyhow::Result<()> {
         steps::clear(&dir)?;
         sync_parent(&dir)?;
     }
+    forget_log_end(member)?;
     for path in [wal.join("reserve"), member.join("reserve"), member.join(IDENTITY_FILE), member.join(NAME)]
         .iter()
         .filter(|path| path.exists())
@@ -85,7 +88,7 @@ fn complete(member: &Path, wal: &Path) -> anyhow::Result<()> {
 }
 
 /// True if a file belongs to the log of this server.
-fn is_of_log(path: &Path) -> bool {
+pub(super) fn is_of_log(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_segment =
         name.strip_suffix(".log").is_some_and(|numbers| numbers.split('-').all(|number| number.len() == 16));

@@ -5,7 +5,8 @@
 //!     member/
 //!       data-check              the progress of the background check of the data; it may be missing
 //!       lock                    locked while the process lives
-//!       quorate-format          format, cluster id, member id, the members at the first start, and the end of etcd's log
+//!       log-end                 how far the Raft log was on disk, a second ago at most
+//!       quorate-format          format, ids, the members at the first start, the end of etcd's log, and a fence
 //!       removed                 exists once the member was removed from its cluster
 //!       reserve                 reserved disk space; a start on a full disk frees it
 //!       wal/                    the Raft log (or --wal-dir, with a lock of its own)
@@ -13,6 +14,7 @@
 //!       snap/state/etcd/        only beside etcd: its database during an import, and the stage of the move
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
 //!       snap/db                 a marker at the path of etcd's database (`docs/decisions/0013-place-of-the-database.md`)
+//!     member.removed/           the files of a removed member, after a start with `--auto-membership`
 //!     member.restoring/         an unfinished restore; no member starts on it
 //!     member.etcd/              the files of the etcd that used the directory before, after a start with `--adopt`
 //! ```
@@ -22,6 +24,7 @@
 //! for the case that the process ends between its first start and its first log entry.
 
 mod access;
+pub mod beside;
 mod format;
 mod founding;
 mod giving_back;
@@ -29,6 +32,8 @@ pub mod ids;
 mod keeping;
 mod marker;
 mod open_files;
+mod places;
+mod removal;
 mod reserve;
 pub mod restore;
 mod restoring;
@@ -41,31 +46,30 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use snapshot::directory::is_database;
 use tracing::warn;
 
-pub use format::Format;
+pub use format::{Cause, Fence, Format};
 pub use founding::{
     Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls, parse_initial_cluster,
 };
 pub use open_files::storage_files_max;
+pub use places::Places;
 pub use reserve::Reserve;
 pub use restoring::{Restoring, is_free};
 #[cfg(any(test, feature = "killing"))]
 pub use steps::killed_after;
 pub use taking_over::{NewDirs, RestoredDir};
 
-/// Advice for a member that cannot read its own files. Error messages end with it.
-pub const IF_DAMAGED: &str = "if a file is damaged or lost, and the other members have a leader, remove this member from the cluster, rename its directory and add it as a new one; otherwise keep the directory, and see /usr/share/quorate/server/docs/emergencies.md#no-member-runs";
-
 /// Advice for a member that was removed from its cluster.
 pub const IF_REMOVED: &str = "to join again, rename the data directory, add a new member with `etcdctl member add`, and start it with --initial-cluster-state=existing; if the cluster is lost and this is the last copy of its data, start once with --force-new-cluster";
 
 const IDENTITY_FILE: &str = "quorate-format";
-const REMOVED_FILE: &str = "removed";
+/// The file that records how far the Raft log is on disk, in `member`.
+pub const LOG_END_FILE: &str = "log-end";
 /// The directory of the state, in `snap`.
 const STATE: &str = "state";
 
@@ -74,16 +78,17 @@ const STATE: &str = "state";
 pub struct DataDir {
     member: PathBuf,
     wal: PathBuf,
-    /// Whether the log is outside the member's directory, or on another file system.
-    wal_is_separate: bool,
+    /// The lock of a log outside the member's directory.
+    wal_lock: Option<File>,
     founding: Option<Founding>,
     restored: Option<RestoredDir>,
-    /// Closing these files unlocks the directories.
-    _locks: Vec<File>,
+    /// Closing this file unlocks the directory.
+    _lock: File,
 }
 
 impl DataDir {
-    /// Opens and locks the directory. Creates it if it is missing.
+    /// Opens and locks the directory. Creates it if it is missing. The files of an earlier start stay as they are, until
+    /// [`DataDir::prepare`].
     ///
     /// # Errors
     /// If another process uses the directory, if it does not belong to a member of this server, or if this user may
@@ -108,54 +113,69 @@ impl DataDir {
         restoring::finish_interrupted(data_dir)?;
         Self::complete_giving_back(data_dir, wal_dir)?;
         taking_over::cancel_unless_blocked(&member)?;
-        let restored = match read_founding(&member)? {
+        let damaged = |error| anyhow!("{error:#}; {}", Places::of(data_dir, wal_dir).if_damaged());
+        let restored = match read_founding(&member).map_err(damaged)? {
             None => {
                 restoring::return_log(&member, wal_dir)?;
                 RestoredDir::find(&member, wal_dir, adopts)?
             }
             Some(_) => None,
         };
-        for dir in [data_dir, &member, &member.join("snap")] {
+        let snap = member.join("snap");
+        for dir in [data_dir, &member, &snap] {
             make_dir(dir)?;
         }
-        let mut locks = vec![lock(&member)?];
-        make_dir(wal_dir)?;
-        let outside = !real_path(wal_dir)?.starts_with(real_path(&member)?);
-        if outside {
-            locks.push(lock(wal_dir)?);
+        let (_lock, founding) = (lock(&member)?, read_founding(&member)?);
+        let mut dir = DataDir { member, wal: wal_dir.to_owned(), wal_lock: None, founding, restored, _lock };
+        if dir.founding.is_none()
+            && holds_data(&snap, dir.restored.is_some())
+                .with_context(|| format!("read {}", snap.display()))?
+        {
+            let member = dir.member.display();
+            return Err(damaged(anyhow!(
+                "{member} contains data, but no file {IDENTITY_FILE}: it is damaged, or not a data directory of this server"
+            )));
         }
-        let device = |dir: &Path| fs::metadata(dir).map(|metadata| metadata.dev());
-        let wal_is_separate = outside || device(wal_dir)? != device(&member)?;
-        if member.join(REMOVED_FILE).exists() {
-            bail!(
-                "{} belongs to a member that has been permanently removed from its cluster: {IF_REMOVED}",
-                data_dir.display()
-            );
+        // An empty or missing directory may be that of a log whose disk is not mounted.
+        if dir.founding.is_none() || Self::awaits_start(data_dir) || wal_dir.join("lock").exists() {
+            dir.lock_wal()?;
         }
-        let founding = read_founding(&member)?;
-        match (&founding, &restored) {
-            (Some(founding), None) => taking_over::finish(&member, wal_dir, founding)?,
-            (Some(_), Some(_)) => bail!("another process has just started on {}", member.display()),
+        removal::refuse(data_dir)?;
+        match (&dir.founding, &dir.restored) {
+            (Some(founding), None) => taking_over::finish(&dir.member, wal_dir, founding)?,
+            (Some(_), Some(_)) => bail!("another process has just started on {}", dir.member.display()),
             (None, Some(_)) => {}
-            (None, None) => taking_over::delete_abandoned(&member, wal_dir)?,
+            (None, None) => taking_over::delete_abandoned(&dir.member, wal_dir)?,
         }
-        let snap = member.join("snap");
-        if founding.is_some() {
-            let db = snap.join("db");
-            let is_empty = fs::metadata(&db).is_ok_and(|db| db.len() == 0);
-            ensure!(
-                is_empty || !is_database(&db)?,
-                "{} is a database of etcd, but the directory belongs to this server: restore the database into an empty directory",
-                db.display()
-            );
-            prepare(&snap)?;
-        } else if holds_data(&snap, restored.is_some()).with_context(|| format!("read {}", snap.display()))? {
-            bail!(
-                "{} contains data, but no file {IDENTITY_FILE}: it is not a data directory of this server",
-                member.display()
-            );
+        let db = snap.join("db");
+        let is_empty = fs::metadata(&db).is_ok_and(|db| db.len() == 0);
+        ensure!(
+            dir.founding.is_none() || is_empty || !is_database(&db)?,
+            "{} is a database of etcd, but the directory belongs to this server: restore the database into an empty directory",
+            db.display()
+        );
+        Ok(dir)
+    }
+
+    /// Creates the directories and the marker that are missing. Must be called after the record of the first start is stored,
+    /// and after the stored data was found to be usable.
+    pub fn prepare(&mut self) -> anyhow::Result<()> {
+        let data_dir = self.member.parent().unwrap_or(&self.member).to_owned();
+        let prepared = self.lock_wal().and_then(|()| prepare(&self.member.join("snap")));
+        prepared.map_err(|error| access::explain(error, &data_dir, &self.wal))
+    }
+
+    fn lock_wal(&mut self) -> anyhow::Result<()> {
+        make_dir(&self.wal)?;
+        if self.wal_lock.is_none() && !real_path(&self.wal)?.starts_with(real_path(&self.member)?) {
+            self.wal_lock = Some(lock(&self.wal)?);
         }
-        Ok(DataDir { member, wal: wal_dir.to_owned(), wal_is_separate, founding, restored, _locks: locks })
+        Ok(())
+    }
+
+    /// The places of the member's files.
+    pub fn places(&self) -> Places {
+        Places::of(self.member.parent().unwrap_or(&self.member), &self.wal)
     }
 
     /// The directory of the Raft log.
@@ -165,17 +185,17 @@ impl DataDir {
 
     /// The directory of the storage engine's files.
     pub fn state(&self) -> PathBuf {
-        self.member.join("snap").join(STATE).join("db")
+        self.places().state
     }
 
     /// The format of the directory.
     pub fn format(&self) -> Format {
-        Format { member: self.member.clone() }
+        Format::of(&self.member)
     }
 
     /// The directory for the files of a member that follows etcd.
     pub fn beside_etcd(&self) -> PathBuf {
-        self.state().with_file_name("etcd")
+        self.places().beside_etcd()
     }
 
     /// The file with the progress of the background check of the data.
@@ -187,7 +207,8 @@ impl DataDir {
     /// are opened.
     pub fn reserves(&self) -> Vec<Reserve> {
         let mut reserves = vec![Reserve::prepare(&self.member)];
-        if self.wal_is_separate {
+        let device = |dir: &Path| fs::metadata(dir).map(|metadata| metadata.dev()).ok();
+        if self.wal_lock.is_some() || device(&self.wal) != device(&self.member) {
             reserves.push(Reserve::prepare(&self.wal));
         }
         reserves
@@ -201,36 +222,9 @@ impl DataDir {
     /// Stores the record of the first start durably. Must be called before anything else is written.
     pub fn save_founding(&mut self, founding: Founding) -> anyhow::Result<()> {
         prepare(&self.member.join("snap"))?;
+        forget_log_end(&self.member)?;
         write(&self.member, IDENTITY_FILE, &to_text(&founding)?)?;
         self.founding = Some(founding);
-        Ok(())
-    }
-
-    /// Records that the member was removed from its cluster. No member starts on this directory again, until
-    /// [`DataDir::forget_removal`].
-    pub fn mark_removed(&self) -> anyhow::Result<()> {
-        write(&self.member, REMOVED_FILE, "")
-    }
-
-    /// Lets a member start on the directory of a removed one, for `--force-new-cluster`. Does nothing on other
-    /// directories.
-    ///
-    /// # Errors
-    /// If the removed member still runs, or this user may not change the directory.
-    pub fn forget_removal(data_dir: &Path) -> anyhow::Result<()> {
-        let member = data_dir.join("member");
-        let mark = member.join(REMOVED_FILE);
-        if !mark.exists() {
-            return Ok(());
-        }
-        let _lock = lock(&member)?;
-        fs::remove_file(&mark)
-            .and_then(|()| sync_parent(&mark))
-            .with_context(|| format!("remove {}", mark.display()))?;
-        warn!(
-            data_dir = %data_dir.display(),
-            "this member was removed from its cluster: the new cluster lacks all writes after the removal"
-        );
         Ok(())
     }
 
@@ -239,6 +233,17 @@ impl DataDir {
     pub fn set_marker(&self, is_file: bool) {
         marker::set(&self.member.join("snap").join("db"), is_file);
     }
+}
+
+/// Removes the record of a log that is replaced.
+fn forget_log_end(member: &Path) -> anyhow::Result<()> {
+    let path = member.join(LOG_END_FILE);
+    if path.exists() {
+        steps::remove_file(&path)
+            .and_then(|()| sync_parent(&path))
+            .with_context(|| format!("remove {}", path.display()))?;
+    }
+    Ok(())
 }
 
 /// Creates the directory of the state, and a marker at the path of etcd's database.
@@ -357,7 +362,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
 fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     let path = member.join(IDENTITY_FILE);
     let text = match fs::read_to_string(&path) {
-        Ok(text) => text,
+        Ok(text) => format::without_fence(&text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
@@ -369,9 +374,8 @@ fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     let format: u32 = field("format")?.parse().with_context(|| format!("{}: format", path.display()))?;
     ensure!(
         format <= format::WITH_ZSTD,
-        "{} was written by a newer release: its format is {format}, this one reads up to {}; start that release, or restore a snapshot from it",
+        "{} was written by a newer release: its format is {format}, this one reads up to 5; start that release, or restore a snapshot from it",
         member.display(),
-        format::WITH_ZSTD
     );
     let id = |name: &str| {
         u64::from_str_radix(field(name)?, 16).with_context(|| format!("{}: {name}", path.display()))
@@ -483,21 +487,10 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_does_not_come_back() {
-        let root = tempfile::tempdir().unwrap();
-        let dir = open(root.path()).unwrap();
-        dir.mark_removed().unwrap();
-        drop(dir);
-        assert!(open(root.path()).unwrap_err().to_string().contains("permanently removed"));
-        DataDir::forget_removal(root.path()).unwrap();
-        open(root.path()).unwrap();
-    }
-
-    #[test]
     fn newer_formats_and_foreign_files_are_refused() {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path()).unwrap());
-        fs::write(root.path().join("member/quorate-format"), "format 5\ncluster 1\nmember 1\n").unwrap();
+        fs::write(root.path().join("member/quorate-format"), "format 6\ncluster 1\nmember 1\n").unwrap();
         assert!(open(root.path()).unwrap_err().to_string().contains("newer release"));
 
         for place in ["state/db/CURRENT", "db/CURRENT", "db.3/CURRENT", "db"] {
@@ -532,7 +525,7 @@ mod tests {
         assert!(!fs::metadata(&place).unwrap().is_dir());
         assert!(fs::copy(&place, root.path().join("copy")).is_err());
         fs::remove_file(&place).unwrap();
-        open(root.path()).unwrap();
+        open(root.path()).unwrap().prepare().unwrap();
         assert!(place.exists());
         fs::remove_file(&place).unwrap();
         fs::write(&place, "").unwrap();

@@ -29,8 +29,8 @@ use snapshot::directory::{LogEnd, Refusal, Restored, is_database};
 use tracing::warn;
 
 use super::{
-    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, keeping, lock, make_dir, marker, prepare,
-    read_founding, steps, sync_parent, to_text, write,
+    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, forget_log_end, keeping, lock, make_dir, marker,
+    prepare, read_founding, steps, sync_parent, to_text, write,
 };
 
 /// The directory of the new files until they are moved.
@@ -207,6 +207,7 @@ impl DataDir {
         }
         let new_files = self.member.join("snap").join(NEW_FILES);
         sync_parent(&new_files.join("db")).with_context(|| format!("sync {}", new_files.display()))?;
+        forget_log_end(&self.member)?;
         write(&self.member, IDENTITY_FILE, &pending_text(&founding)?)?;
         finish(&self.member, &self.wal, &founding)?;
         prepare(&self.member.join("snap"))?;
@@ -371,7 +372,8 @@ fn move_state(snap: &Path) -> anyhow::Result<()> {
     for path in files(snap, ".snap")?.into_iter().chain(received).chain([place.join(SOURCE)]) {
         warn_if_left(steps::remove_file(&path), &path);
     }
-    Ok(())
+    // The deletions must be durable before the end of the moves is recorded.
+    Ok(sync_parent(&db)?)
 }
 
 /// The files of format 1 in `snap`: the directories of the state, its pointer file, and the states that were being sent

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use datadir::Founding;
 use prost::Message;
-use state::entry::NodeRecord;
+use state::entry::{EntryBody, NodeRecord};
 
 /// The tag of an entry that changes nothing. It has no payload.
 pub const BLANK: u8 = 0;
@@ -79,6 +79,21 @@ pub fn founders(founding: &Founding) -> Vec<state::Node> {
         learner: member.is_learner,
     });
     nodes.collect()
+}
+
+/// An entry of the log, as the state applies it. `None`: no release writes such an entry.
+pub fn to_state(raftlog::Entry { log_id, tag, payload }: raftlog::Entry) -> Option<state::Entry> {
+    let body = match tag {
+        BLANK => EntryBody::Blank,
+        COMMAND => EntryBody::Command(payload),
+        FORWARDED if payload.len() >= ORIGIN_LEN => EntryBody::Command(payload.slice(ORIGIN_LEN..)),
+        MEMBERSHIP => {
+            let nodes = MembershipRecord::decode(payload.clone()).ok()?.nodes.into_iter().map(Into::into);
+            EntryBody::Membership { nodes: nodes.collect(), opaque: payload }
+        }
+        _ => return None,
+    };
+    Some(state::Entry { log_id: state::LogId { term: log_id.term, index: state_index(log_id.index) }, body })
 }
 
 /// The log's options. The first segment's number is random, so that no client can write a value that looks like a

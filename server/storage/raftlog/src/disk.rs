@@ -53,7 +53,9 @@ pub trait File: Send + Sync + 'static {
 #[derive(Debug)]
 pub struct RealDisk {
     dir: PathBuf,
-    handle: fs::File,
+    /// `None`: the directory may be missing, and is not changed.
+    handle: Option<fs::File>,
+    opens_for_writing: bool,
 }
 
 impl RealDisk {
@@ -63,13 +65,22 @@ impl RealDisk {
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             fs::File::open(parent)?.sync_all()?;
         }
-        Ok(Self { dir: dir.to_path_buf(), handle: fs::File::open(dir)? })
+        Ok(Self { dir: dir.to_path_buf(), handle: Some(fs::File::open(dir)?), opens_for_writing: true })
+    }
+
+    /// The directory as it is, for an [`Inspection`](crate::Inspection). A missing one has no files. `will_open`: the log may
+    /// be opened afterwards.
+    pub fn for_inspection(dir: &Path, will_open: bool) -> Self {
+        Self { dir: dir.to_path_buf(), handle: None, opens_for_writing: will_open }
     }
 }
 
 impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
+        if self.handle.is_none() && !self.dir.try_exists()? {
+            return Ok(names);
+        }
         for entry in fs::read_dir(&self.dir)? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
@@ -87,7 +98,8 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new().read(true).write(true).open(self.dir.join(name))?;
+        let file =
+            fs::OpenOptions::new().read(true).write(self.opens_for_writing).open(self.dir.join(name))?;
         // Without read-ahead, the page cache holds single pages. Larger pieces would make small writes expensive: see
         // `spare`.
         rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
@@ -103,7 +115,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.handle.sync_all()
+        self.handle.as_ref().ok_or(io::ErrorKind::ReadOnlyFilesystem)?.sync_all()
     }
 
     fn path(&self, name: &str) -> PathBuf {

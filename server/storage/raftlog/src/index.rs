@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::record::{HEADER_BYTES, Head, Kind};
 use crate::segment::Segment;
-use crate::{Entry, Error, File, LogId};
+use crate::{Entry, Error, File, LogId, Synced};
 
 /// The most bytes read from a file at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -24,7 +24,7 @@ pub(crate) struct Index {
     next_on_disk: u64,
     ring: VecDeque<Entry>,
     ring_bytes: usize,
-    ring_bytes_max: usize,
+    pub ring_bytes_max: usize,
     /// Truncations that callers have made and the flush thread has not written yet.
     truncations_pending: usize,
     /// The lowest index that an entry can have: that of the first entry ever, unless a truncation went further back.
@@ -33,6 +33,8 @@ pub(crate) struct Index {
     pub last: Option<LogId>,
     pub vote: Option<Bytes>,
     pub committed: Option<LogId>,
+    /// `None`: this run has synced nothing.
+    pub synced: Option<Synced>,
     /// The error after which nothing more is written.
     pub failed: Option<Error>,
 }
@@ -81,6 +83,7 @@ impl Index {
             last: None,
             vote: None,
             committed: None,
+            synced: None,
             failed: None,
         }
     }

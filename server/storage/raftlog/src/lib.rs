@@ -19,9 +19,10 @@
 //!  3. Every segment begins with a summary of all records before it: vote, purged id, last id. So any suffix of the
 //!     segments is a complete log, and a purge only removes the oldest files.
 //!  4. Every record contains the offset up to which its segment was synced when the record was written. If an invalid
-//!     record lies below that offset of a later record, it was durable once: the log is damaged and does not open. The
-//!     same holds for the first record of the only segment, unless the log is new. Any other invalid record is a torn
-//!     tail and is cut off.
+//!     record lies below that offset of a later record, it was durable once: the log is damaged, and opens only if
+//!     its owner accepts the [`Damage`]. The same holds for the first record of the only segment, unless the log is new.
+//!     Any other invalid record is a torn tail and is cut off. So only the owner can notice that the end is lost: see
+//!     [`Log::synced`].
 //!  5. After a failed write or sync nothing more is written, because the content of the page cache is unknown.
 
 mod disk;
@@ -31,10 +32,12 @@ pub mod fake;
 #[cfg(test)]
 mod fuzz;
 mod index;
+mod inspection;
 mod log;
 mod queue;
 mod record;
 mod recovery;
+mod scan;
 mod segment;
 mod spare;
 #[cfg(test)]
@@ -44,5 +47,7 @@ mod writer;
 
 pub use disk::{Disk, File, RealDisk};
 pub use error::Error;
-pub use log::{Log, State};
+pub use inspection::Inspection;
+pub use log::{Log, State, Synced};
+pub use recovery::Damage;
 pub use types::{Callback, Entry, LogId, NoObserver, Observer, Options};

@@ -12,12 +12,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::index::{Index, Piece, next_of};
 use crate::queue::{Op, Queue};
-use crate::recovery::{self, Recovered};
+use crate::recovery::Recovered;
+use crate::scan::Scan;
 use crate::segment::{self, Segment};
 use crate::spare::{self, Spares, Task};
 use crate::types::{Callback, Observer, Options};
 use crate::writer::{Current, TaskRunner, Writer};
-use crate::{Disk, Entry, Error, File, LogId};
+use crate::{Disk, Entry, Error, File, Inspection, LogId};
 
 /// A handle to the log; clones use the same log.
 #[derive(Clone)]
@@ -32,6 +33,15 @@ pub struct State {
     pub purged: Option<LogId>,
     /// The last entry, or the last purged one if the log is empty.
     pub last: Option<LogId>,
+}
+
+/// The end of the part of a log that survives a power failure.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Synced {
+    /// The last vote.
+    pub vote: Option<Bytes>,
+    /// The bounds.
+    pub state: State,
 }
 
 struct Shared {
@@ -54,11 +64,21 @@ struct Threads {
 }
 
 impl Log {
-    /// Opens the log in the directory of `disk`, or creates a new one, and starts its threads.
+    /// Opens the log in the directory of `disk`, or creates a new one, and starts its threads. Refuses all damage.
     pub fn open(disk: Arc<dyn Disk>, options: Options, observer: Arc<dyn Observer>) -> Result<Self, Error> {
+        Self::open_inspected(without_damage(&disk, &options)?, disk, options, observer)
+    }
+
+    /// Like [`Log::open`], for a log that was read already. Accepts its damage, unless that has cost entries.
+    pub fn open_inspected(
+        inspection: Inspection,
+        disk: Arc<dyn Disk>,
+        options: Options,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Self, Error> {
         let path = disk.path("");
         let (tasks, inbox) = mpsc::channel();
-        let mut writer = open_writer(disk.clone(), options, observer, TaskRunner::Thread(tasks))?;
+        let mut writer = open_writer(inspection, disk.clone(), options, observer, TaskRunner::Thread(tasks))?;
         let queue = Arc::new(Queue::default());
         let (index, spares) = (writer.index.clone(), writer.spares.clone());
         let spawn = |error| Error::io("start a thread for", &path, error);
@@ -88,7 +108,17 @@ impl Log {
         options: Options,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, Error> {
-        let writer = open_writer(disk.clone(), options, observer.clone(), TaskRunner::Inline)?;
+        Self::open_inspected_manual(without_damage(&disk, &options)?, disk, options, observer)
+    }
+
+    /// Like [`Log::open_inspected`], but without threads.
+    pub fn open_inspected_manual(
+        inspection: Inspection,
+        disk: Arc<dyn Disk>,
+        options: Options,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Self, Error> {
+        let writer = open_writer(inspection, disk.clone(), options, observer.clone(), TaskRunner::Inline)?;
         let index = writer.index.clone();
         let (manual, threads) = (Some(Manual { writer: Mutex::new(writer), observer }), Mutex::new(None));
         Ok(Self { shared: Arc::new(Shared { disk, index, queue: Arc::default(), manual, threads }) })
@@ -112,6 +142,11 @@ impl Log {
     /// The last saved vote.
     pub fn vote(&self) -> Option<Bytes> {
         self.shared.index.lock().vote.clone()
+    }
+
+    /// How far the log is on disk. `None`: it does not sync.
+    pub fn synced(&self) -> Option<Synced> {
+        self.shared.index.lock().synced.clone()
     }
 
     /// The last committed id that the owner reported. After a restart it may be an older one.
@@ -287,7 +322,36 @@ impl Drop for Shared {
     }
 }
 
+fn without_damage(disk: &Arc<dyn Disk>, options: &Options) -> Result<Inspection, Error> {
+    let inspection = Inspection::read(disk.clone(), Some(options.owner), None)?;
+    inspection.damage().map(|damage| damage.error.clone()).map_or(Ok(inspection), Err)
+}
+
+/// Makes the records that were read durable, and removes an unused segment.
+fn settle(disk: &dyn Disk, recovered: &Recovered, fsync: bool) -> Result<(), Error> {
+    if let Some(name) = &recovered.unused {
+        let path = disk.path(name);
+        tracing::warn!(path = %path.display(), "cut the torn tail of the raft log: its last file has no valid beginning");
+        disk.remove(name).map_err(|error| Error::io("remove", &path, error))?;
+    }
+    let last = recovered.index.segments.back();
+    if let Some(last) = last {
+        let path = disk.path(&last.name);
+        if recovered.is_torn {
+            tracing::warn!(path = %path.display(), offset = last.end, "cut the torn tail of the raft log: its last write is incomplete");
+        }
+        if fsync {
+            Scan::new(&*last.file, last.len, path, last.seq).rewrite(recovered.unsynced, last.end)?;
+        }
+    }
+    if recovered.unused.is_some() || fsync && last.is_some() {
+        disk.sync_dir().map_err(|error| Error::io("sync the folder of", &disk.path(""), error))?;
+    }
+    Ok(())
+}
+
 fn open_writer(
+    Inspection { recovered, has_new_vote, .. }: Inspection,
     disk: Arc<dyn Disk>,
     mut options: Options,
     observer: Arc<dyn Observer>,
@@ -296,9 +360,13 @@ fn open_writer(
     options.segment_bytes = options.segment_bytes.min(1 << 30);
     options.first_segment_bytes = options.first_segment_bytes.min(options.segment_bytes);
     let folder: PathBuf = disk.path("");
+    if let Some(damage) = recovered.damage.as_ref().filter(|damage| damage.lacks_entries) {
+        return Err(damage.error.clone());
+    }
+    settle(&*disk, &recovered, options.fsync)?;
     let names = disk.list().map_err(|error| Error::io("list", &folder, error))?;
-    let recovered = recovery::recover(&*disk, &names, options.owner, options.ring_bytes, options.fsync)?;
-    let Recovered { mut index, summary, crc, clean_tail } = recovered;
+    let Recovered { mut index, summary, crc, is_torn, damage, .. } = recovered;
+    index.ring_bytes_max = options.ring_bytes;
     let fresh = index.segments.is_empty();
     let spares = Spares::open(disk.clone(), &names, &options, !fresh)?;
     let unneeded = summary.purged.map(|purged| index.apply_purge(purged.index)).unwrap_or_default();
@@ -334,10 +402,16 @@ fn open_writer(
         changes: Vec::new(),
         failed: None,
     };
-    writer.begin(fresh, !clean_tail)?;
+    // The header of a new segment has all that the damage hides.
+    writer.begin(fresh, is_torn || damage.is_some())?;
     if !unneeded.is_empty() {
         writer.run_task(Task::Retire(unneeded));
     }
+    // Only the oldest header is read, so the summary needs records too. The purge frees the damaged files.
+    let vote = writer.summary.vote.clone().filter(|_| has_new_vote);
+    let vote = vote.map(|vote| Op::Vote { vote, done: Box::new(drop) });
+    let purge = writer.summary.purged.filter(|_| damage.is_some()).map(|upto| Op::Purge { upto });
+    writer.flush(&mut vote.into_iter().chain(purge).collect());
     Ok(writer)
 }
 

@@ -1,19 +1,18 @@
-//! Reads the segments after a restart.
+//! Reads the segments after a restart, and changes nothing.
 //!
-//! The first invalid record ends the log. The records after it tell whether it is
-//! a torn tail or damage: if one of them was written when this place had already
-//! been synced, durable data was lost.
+//! The records after an invalid one tell whether it is a torn tail or damage: if one of them was written when this place
+//! had already been synced, durable data was lost. The reading then goes on behind the gap. A gap costs no entry if the
+//! owner no longer needs the entries up to it, or if the next entry continues the last one.
 
-use std::path::PathBuf;
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::index::{Index, cut_after, next_of};
-use crate::record::{ALIGNMENT, Checksum, HEADER_BYTES, Head, Kind};
-use crate::segment::{self, Header, Segment, epoch, parse_name};
-use crate::{Disk, Error, File};
-
-/// The part of a file in memory during a scan, in bytes.
-const WINDOW_BYTES: u64 = 1 << 20;
+use crate::record::{Head, Kind};
+use crate::scan::{Scan, Tail};
+use crate::segment::{self, Header, Segment, parse_name};
+use crate::{Disk, Error, File, LogId};
 
 /// The result of reading all segments.
 pub(crate) struct Recovered {
@@ -21,8 +20,26 @@ pub(crate) struct Recovered {
     pub summary: Header,
     /// The checksum of the last record.
     pub crc: u32,
-    /// False: there are torn records after the end of the log. New records must not be written between them.
-    pub clean_tail: bool,
+    /// The offset in the last segment from which its records may not be on disk.
+    pub unsynced: u64,
+    /// True: there are torn records after the end of the log. New records must not be written between them.
+    pub is_torn: bool,
+    /// The name of a last segment whose first group never became durable.
+    pub unused: Option<String>,
+    pub damage: Option<Damage>,
+}
+
+/// Invalid bytes in a place that had been synced, and their cost.
+#[derive(Debug, Clone)]
+pub struct Damage {
+    /// The place.
+    pub error: Error,
+    /// True: entries that the owner needs are lost. The log was read only up to them, and does not open.
+    pub lacks_entries: bool,
+    /// True: no entry follows the damage, which may have been the last entries.
+    pub hides_end: bool,
+    /// True: no vote follows the damage, which may have been the last vote.
+    pub hides_vote: bool,
 }
 
 struct SegmentFile {
@@ -30,72 +47,36 @@ struct SegmentFile {
     name: String,
     file: Arc<dyn File>,
     len: u64,
-    /// The head and payload of the first record, if it is valid.
-    header: Option<(Head, Vec<u8>)>,
+    /// The head of the first record, if it is a valid header.
+    header: Option<Head>,
 }
 
-/// Reads all segments among `names`. Without a segment, the result is an empty log.
+/// Reads all segments. Without a segment, the result is an empty log. The owner does not need the entries up to `covered`.
 pub(crate) fn recover(
     disk: &dyn Disk,
-    names: &[String],
-    owner: u64,
-    ring_bytes: usize,
-    fsync: bool,
+    owner: Option<u64>,
+    covered: Option<LogId>,
 ) -> Result<Recovered, Error> {
-    let mut found = open_all(disk, names)?;
+    let names = disk.list().map_err(|error| Error::io("list", &disk.path(""), error))?;
+    let mut found = open_all(disk, &names)?;
     let unused = pop_unused(disk, &mut found)?;
-
-    let mut recovered = Recovered {
-        index: Index::new(ring_bytes),
-        summary: Header { owner, ..Header::default() },
+    let recovered = Recovered {
+        index: Index::new(0),
+        summary: Header { owner: owner.unwrap_or(0), ..Header::default() },
         crc: 0,
-        clean_tail: true,
+        unsynced: 0,
+        is_torn: false,
+        unused,
+        damage: None,
     };
-    let mut replay = Replay { recovered: &mut recovered, kept_from: 0 };
-    let count = found.len();
-    for (at, file) in found.into_iter().enumerate() {
-        let path = disk.path(&file.name);
-        let Some((head, payload)) = &file.header else {
-            return Err(Error::damaged(
-                &path,
-                0,
-                "the segment's first record is invalid, but later segments exist",
-            ));
-        };
-        if at == 0 {
-            replay.begin(&path, owner, payload)?;
-        } else if head.prev != replay.recovered.crc {
-            let before = replay.recovered.index.segments.back();
-            let (path, end) =
-                before.map_or((path.clone(), 0), |before| (disk.path(&before.name), before.end));
-            return Err(Error::damaged(&path, end, "the next segment does not continue this one"));
-        }
-        replay.segment(path, file, at + 1 == count, fsync)?;
+    let mut replay = Replay { recovered, owner, needed_from: next_of(covered), kept_from: 0 };
+    while let Some(file) = found.pop_front().filter(|_| !replay.has_ended()) {
+        replay.segment(disk.path(&file.name), file, found.front())?;
     }
-    let (kept_from, purged) = (replay.kept_from, next_of(recovered.summary.purged));
-    if kept_from > purged {
-        let path = disk.path(recovered.index.segments.front().map_or("", |segment| &segment.name));
-        return Err(Error::damaged(&path, 0, format!("entries {purged} to {} are missing", kept_from - 1)));
-    }
-    if let Some(name) = unused {
-        // Only after all checks: a directory that is refused stays unchanged and is refused again.
-        let path = disk.path(&name);
-        disk.remove(&name).map_err(|error| Error::io("remove", &path, error))?;
-        disk.sync_dir().map_err(|error| Error::io("sync the folder of", &path, error))?;
-    }
-    if fsync && count > 0 {
-        disk.sync_dir().map_err(|error| Error::io("sync the folder of", &disk.path(""), error))?;
-    }
-    let summary = &mut recovered.summary;
-    summary.committed = summary.committed.min(summary.last);
-    recovered.index.purged = summary.purged;
-    recovered.index.last = summary.last;
-    recovered.index.vote = summary.vote.clone();
-    recovered.index.committed = summary.committed;
-    Ok(recovered)
+    Ok(replay.finish(disk, covered))
 }
 
-fn open_all(disk: &dyn Disk, names: &[String]) -> Result<Vec<SegmentFile>, Error> {
+fn open_all(disk: &dyn Disk, names: &[String]) -> Result<VecDeque<SegmentFile>, Error> {
     let mut found = Vec::new();
     for name in names {
         let path = disk.path(name);
@@ -116,8 +97,7 @@ fn open_all(disk: &dyn Disk, names: &[String]) -> Result<Vec<SegmentFile>, Error
             let detail = format!("{len} bytes are too many for a segment");
             return Err(Error::Format { path, detail });
         }
-        let header =
-            Scan::new(&*file, len, path, seq).whole(0)?.filter(|(head, _)| head.kind == Kind::Header);
+        let header = Scan::new(&*file, len, path, seq).check(0)?.filter(|head| head.kind == Kind::Header);
         found.push(SegmentFile { seq, name: name.clone(), file, len, header });
     }
     found.sort_by_key(|found| found.seq);
@@ -125,269 +105,226 @@ fn open_all(disk: &dyn Disk, names: &[String]) -> Result<Vec<SegmentFile>, Error
         let detail = format!("it has the same segment number as {}", pair[0].name);
         return Err(Error::Format { path: disk.path(&pair[1].name), detail });
     }
-    Ok(found)
+    Ok(found.into())
 }
 
 /// Removes the last segment from the list if it was created but its first group never became durable. Returns its name.
 ///
 /// Older segments are removed only after the first group of the last segment is durable. So without older segments, the
 /// segment is unused only in a new log: it then begins at entry 0, and no record follows its header.
-fn pop_unused(disk: &dyn Disk, found: &mut Vec<SegmentFile>) -> Result<Option<String>, Error> {
-    let Some(last) = found.pop_if(|last| last.header.is_none()) else {
+fn pop_unused(disk: &dyn Disk, found: &mut VecDeque<SegmentFile>) -> Result<Option<String>, Error> {
+    let Some(last) = found.back().filter(|last| last.header.is_none()) else {
         return Ok(None);
     };
-    let path = disk.path(&last.name);
-    let tail = Scan::new(&*last.file, last.len, path.clone(), last.seq).tail(0)?;
-    if tail == Tail::Damaged || (found.is_empty() && tail == Tail::Torn) {
-        let detail = "the segment's first record is invalid, but valid records follow";
-        return Err(Error::damaged(&path, 0, detail));
-    }
-    if found.is_empty() && last.name != segment::name(last.seq, 0) {
-        let detail = "the segment's first record is invalid, and the earlier segments are gone";
-        return Err(Error::damaged(&path, 0, detail));
-    }
-    Ok(Some(last.name))
+    let is_unused = match Scan::new(&*last.file, last.len, disk.path(&last.name), last.seq).tail(0)? {
+        Tail::Damaged(_) => false,
+        Tail::Torn(_) => found.len() > 1,
+        Tail::Clean => found.len() > 1 || last.name == segment::name(last.seq, 0),
+    };
+    Ok(found.pop_back_if(|_| is_unused).map(|last| last.name))
 }
 
-struct Replay<'a> {
-    recovered: &'a mut Recovered,
+struct Replay {
+    recovered: Recovered,
+    owner: Option<u64>,
+    /// The first index whose entry the owner needs.
+    needed_from: u64,
     /// The first index whose entry the segments may still contain.
     kept_from: u64,
 }
 
-impl Replay<'_> {
-    /// Starts from the summary in the header of the oldest segment.
-    fn begin(&mut self, path: &std::path::Path, owner: u64, header: &[u8]) -> Result<(), Error> {
-        let header =
-            Header::decode(header).map_err(|detail| Error::Format { path: path.to_path_buf(), detail })?;
-        if header.owner != owner {
-            let detail = format!("the log belongs to member {:x}, this is member {owner:x}", header.owner);
-            return Err(Error::Format { path: path.to_path_buf(), detail });
+impl Replay {
+    /// Reads a segment. `next` is the one after it.
+    fn segment(
+        &mut self,
+        path: PathBuf,
+        found: SegmentFile,
+        next: Option<&SegmentFile>,
+    ) -> Result<(), Error> {
+        let SegmentFile { seq, name, file, len, header } = found;
+        let mut scan = Scan::new(&*file, len, path.clone(), seq);
+        let segment = Segment { seq, name, file: file.clone(), len, first: 0, offsets: Vec::new(), end: 0 };
+        self.recovered.index.segments.push_back(segment);
+        let mut offset = 0;
+        loop {
+            if offset > 0 || header.is_some() {
+                offset = self.chain(&mut scan, &path, offset)?;
+            }
+            let is_continued = |head: Head| offset > 0 && head.prev == self.recovered.crc;
+            if self.has_ended() || next.and_then(|next| next.header).is_some_and(is_continued) {
+                return Ok(());
+            }
+            // A segment is synced before the next one gets its name. So only the last one can have a torn tail.
+            let resumed = match (scan.tail(offset)?, next) {
+                (Tail::Damaged(at), _) | (Tail::Torn(at), Some(_)) => Some(at),
+                (Tail::Torn(at), None) if offset == 0 => Some(at),
+                (Tail::Clean, Some(next)) if offset > 0 && next.header.is_none() => return Ok(()),
+                (Tail::Clean, _) if offset == 0 || next.is_some() => None,
+                (tail, _) => {
+                    self.recovered.is_torn = tail != Tail::Clean || scan.begins_record(offset)?;
+                    return Ok(());
+                }
+            };
+            let detail = match resumed {
+                _ if offset == 0 => "the segment's first record is invalid",
+                Some(_) => "the record is invalid, but valid records follow",
+                None => "the next segment does not continue this one",
+            };
+            self.gap(Error::damaged(&path, offset, detail));
+            let Some(at) = resumed else { return Ok(()) };
+            let head = scan.check(at)?.expect("the scan has just found it");
+            self.record(&mut scan, &path, at, head)?;
+            offset = at + head.size();
         }
-        self.kept_from = next_of(header.last);
-        self.recovered.summary = header;
-        Ok(())
     }
 
-    fn segment(&mut self, path: PathBuf, found: SegmentFile, last: bool, fsync: bool) -> Result<(), Error> {
-        let mut scan = Scan::new(&*found.file, found.len, path.clone(), found.seq);
-        self.recovered.index.segments.push_back(Segment {
-            seq: found.seq,
-            name: found.name.clone(),
-            file: found.file.clone(),
-            len: found.len,
-            first: 0,
-            offsets: Vec::new(),
-            end: 0,
-        });
-        let mut offset = 0;
-        let mut synced = 0;
+    /// Reads records while each one continues the one before it. Returns the offset after the last one.
+    fn chain(&mut self, scan: &mut Scan<'_>, path: &Path, mut offset: u64) -> Result<u64, Error> {
         while let Some(head) = scan.check(offset)? {
-            if offset > 0 && head.prev != self.recovered.crc {
+            if self.has_ended() || offset > 0 && head.prev != self.recovered.crc {
                 break;
             }
-            self.record(&mut scan, &path, offset, head)?;
-            self.recovered.crc = head.crc;
-            synced = u64::from(head.synced);
+            self.record(scan, path, offset, head)?;
             offset += head.size();
         }
-        if let Some(segment) = self.recovered.index.segments.back_mut() {
-            segment.end = offset;
-        }
-        if last {
-            match scan.tail(offset)? {
-                Tail::Clean => {}
-                Tail::Torn => self.recovered.clean_tail = false,
-                Tail::Damaged => {
-                    return Err(Error::damaged(
-                        &path,
-                        offset,
-                        "the record is invalid, but valid records follow",
-                    ));
-                }
-            }
-            if fsync {
-                scan.rewrite(synced, offset)?;
-            }
-        }
-        Ok(())
+        Ok(offset)
     }
 
-    fn record(
-        &mut self,
-        scan: &mut Scan<'_>,
-        path: &std::path::Path,
-        offset: u64,
-        head: Head,
-    ) -> Result<(), Error> {
-        let Recovered { index, summary, .. } = &mut *self.recovered;
+    fn record(&mut self, scan: &mut Scan<'_>, path: &Path, offset: u64, head: Head) -> Result<(), Error> {
         if head.log_id.index == u64::MAX {
             return Err(Error::damaged(path, offset, "an impossible index"));
         }
         match head.kind {
-            Kind::Header if offset == 0 => {}
+            Kind::Header if offset == 0 => self.header(path, scan.payload(offset, head)?)?,
             Kind::Header => return Err(Error::damaged(path, offset, "a second segment header")),
-            Kind::Entry => {
-                let expected = next_of(summary.last);
-                if summary.last.is_none() {
-                    index.begin = head.log_id.index;
-                } else if head.log_id.index != expected {
-                    let detail = format!("entry {} instead of entry {expected}", head.log_id.index);
-                    return Err(Error::damaged(path, offset, detail));
-                }
-                index.set_entry_offset(head.log_id.index, offset as u32);
-                summary.last = Some(head.log_id);
+            Kind::Entry => self.entry(path, offset, head.log_id)?,
+            Kind::Vote => {
+                self.recovered.summary.set_vote(scan.payload(offset, head)?);
+                self.recovered.damage.iter_mut().for_each(|damage| damage.hides_vote = false);
             }
-            Kind::Vote => summary.set_vote(scan.payload(offset, head)?),
-            Kind::Truncate => {
-                let after = (head.tag == 1).then_some(head.log_id);
-                let after = cut_after(after, summary.purged, summary.last);
-                index.apply_truncation(next_of(after));
-                index.begin = index.begin.min(next_of(after));
-                summary.last = after;
-                self.kept_from = self.kept_from.min(next_of(summary.last));
+            Kind::Truncate => self.truncate((head.tag == 1).then_some(head.log_id)),
+            Kind::Committed => {
+                let summary = &mut self.recovered.summary;
+                summary.committed = summary.committed.max(Some(head.log_id));
             }
-            Kind::Committed => summary.committed = summary.committed.max(Some(head.log_id)),
             Kind::Purged => {
                 // The files stay for now. Unneeded ones are removed after the log is open.
-                index.forget_purged(head.log_id.index);
-                summary.purge(head.log_id);
+                self.recovered.index.forget_purged(head.log_id.index);
+                self.recovered.summary.purge(head.log_id);
             }
+        }
+        let Recovered { index, crc, unsynced, .. } = &mut self.recovered;
+        (*crc, *unsynced) = (head.crc, head.synced.into());
+        index.segments.back_mut().expect("it is being read").end = offset + head.size();
+        Ok(())
+    }
+
+    /// Takes the summary in a header, if the records before it are gone.
+    fn header(&mut self, path: &Path, payload: &[u8]) -> Result<(), Error> {
+        let is_first = self.recovered.index.segments.len() == 1;
+        let follows_gap = self.recovered.damage.as_ref().is_some_and(|it| it.hides_end || it.hides_vote);
+        if !is_first && !follows_gap {
+            return Ok(());
+        }
+        let refusal = |detail| Error::Format { path: path.to_path_buf(), detail };
+        let header = Header::decode(payload).map_err(refusal)?;
+        if let Some(owner) = self.owner.filter(|owner| *owner != header.owner) {
+            return Err(refusal(format!(
+                "the log belongs to member {:x}, this is member {owner:x}",
+                header.owner
+            )));
+        }
+        if is_first {
+            self.kept_from = next_of(header.last);
+        } else if self.hides_end() && header.last != self.recovered.summary.last {
+            self.resume_at(next_of(header.last));
+        }
+        if !self.has_ended() {
+            self.recovered.summary = header;
+            self.recovered.damage.iter_mut().for_each(|it| (it.hides_end, it.hides_vote) = (false, false));
         }
         Ok(())
     }
-}
 
-/// The bytes after the last valid record.
-#[derive(Debug, PartialEq, Eq)]
-enum Tail {
-    /// They contain no record of this segment.
-    Clean,
-    /// They contain records of the last group, which never became durable.
-    Torn,
-    /// They contain a record that was written after this place had been synced.
-    Damaged,
-}
-
-/// Reads a segment's file through a window in memory.
-struct Scan<'a> {
-    file: &'a dyn File,
-    len: u64,
-    path: PathBuf,
-    epoch: u32,
-    window: Vec<u8>,
-    start: u64,
-}
-
-impl<'a> Scan<'a> {
-    fn new(file: &'a dyn File, len: u64, path: PathBuf, seq: u64) -> Self {
-        Self { file, len, path, epoch: epoch(seq), window: Vec::new(), start: 0 }
-    }
-
-    /// The bytes at an offset. `None`: the file is too short.
-    fn bytes(&mut self, offset: u64, count: u64) -> Result<Option<&[u8]>, Error> {
-        if offset.checked_add(count).is_none_or(|end| end > self.len) {
-            return Ok(None);
+    fn entry(&mut self, path: &Path, offset: u64, log_id: LogId) -> Result<(), Error> {
+        let last = self.recovered.summary.last;
+        // Two entries of the same term with neighbouring indexes belong to the same log.
+        let continues = log_id.index == next_of(last) && last.is_none_or(|last| last.term == log_id.term);
+        if self.hides_end() && !continues {
+            self.resume_at(log_id.index);
+        } else if last.is_none() {
+            self.recovered.index.begin = log_id.index;
+        } else if log_id.index != next_of(last) {
+            let detail = format!("entry {} instead of entry {}", log_id.index, next_of(last));
+            return Err(Error::damaged(path, offset, detail));
         }
-        if offset < self.start || offset + count > self.start + self.window.len() as u64 {
-            let size = count.max(WINDOW_BYTES).min(self.len - offset);
-            self.window.clear();
-            self.window.resize(size as usize, 0);
-            self.start = offset;
-            self.file
-                .read_at(&mut self.window, offset)
-                .map_err(|error| Error::io("read", &self.path, error))?;
+        if !self.has_ended() {
+            self.recovered.index.set_entry_offset(log_id.index, offset as u32);
+            self.recovered.summary.last = Some(log_id);
+            self.recovered.damage.iter_mut().for_each(|damage| damage.hides_end = false);
         }
-        let at = (offset - self.start) as usize;
-        Ok(Some(&self.window[at..at + count as usize]))
+        Ok(())
     }
 
-    /// The head of the record at an offset, if the whole record is valid.
-    fn check(&mut self, offset: u64) -> Result<Option<Head>, Error> {
-        let epoch = self.epoch;
-        let Some(bytes) = self.bytes(offset, HEADER_BYTES as u64)? else {
-            return Ok(None);
-        };
-        let Some(head) = Head::parse(bytes.try_into().expect("as many bytes as asked for"), epoch) else {
-            return Ok(None);
-        };
-        let end = offset + head.size();
-        if end > self.len {
-            return Ok(None);
+    fn truncate(&mut self, after: Option<LogId>) {
+        let Header { purged, last, .. } = self.recovered.summary;
+        let after = if self.hides_end() { after } else { cut_after(after, purged, last) };
+        if self.hides_end() && after != last {
+            self.resume_at(next_of(after));
         }
-        // The checksum is computed in pieces. Otherwise a damaged length could make this code allocate too much memory.
-        let mut checksum = Checksum::default();
-        let mut at = offset;
-        while at < end {
-            let count = (end - at).min(WINDOW_BYTES);
-            let Some(bytes) = self.bytes(at, count)? else {
-                return Ok(None);
-            };
-            checksum.update(bytes);
-            at += count;
+        if self.has_ended() {
+            return;
         }
-        Ok((checksum.finish() == head.crc).then_some(head))
+        let Recovered { index, summary, damage, .. } = &mut self.recovered;
+        index.apply_truncation(next_of(after));
+        index.begin = index.begin.min(next_of(after));
+        summary.last = after;
+        damage.iter_mut().for_each(|damage| damage.hides_end = false);
+        self.kept_from = self.kept_from.min(next_of(after));
     }
 
-    fn payload(&mut self, offset: u64, head: Head) -> Result<&[u8], Error> {
-        let record = self.bytes(offset, head.size())?;
-        Ok(record.map_or(&[], |record| &record[HEADER_BYTES..HEADER_BYTES + head.len as usize]))
+    /// Records that any records may be missing here.
+    fn gap(&mut self, error: Error) {
+        self.recovered.damage =
+            Some(Damage { error, lacks_entries: false, hides_end: true, hides_vote: true });
     }
 
-    /// The head and payload of the record at an offset, if it is valid.
-    fn whole(&mut self, offset: u64) -> Result<Option<(Head, Vec<u8>)>, Error> {
-        let Some(head) = self.check(offset)? else {
-            return Ok(None);
-        };
-        let payload = self.payload(offset, head)?.to_vec();
-        Ok(Some((head, payload)))
-    }
-
-    /// Makes records durable that were only read so far, by writing them again. A sync alone is not enough: if the last
-    /// run ended with a failed sync, the page cache may contain bytes that are not on disk but count as written.
-    fn rewrite(&mut self, start: u64, end: u64) -> Result<(), Error> {
-        let mut offset = start;
-        while offset < end {
-            let count = (end - offset).min(WINDOW_BYTES);
-            let file = self.file;
-            let Some(bytes) = self.bytes(offset, count)? else {
-                break;
-            };
-            file.write_at(bytes, offset).map_err(|error| Error::io("write", &self.path, error))?;
-            offset += count;
+    /// Forgets the entries before a gap, behind which the log goes on at this index. Ends the reading instead, if the owner
+    /// needs some of them.
+    fn resume_at(&mut self, index: u64) {
+        if index > self.needed_from {
+            return self.recovered.damage.iter_mut().for_each(|damage| damage.lacks_entries = true);
         }
-        self.file.sync().map_err(|error| Error::io("sync", &self.path, error))
+        self.recovered.index.apply_truncation(0);
+        (self.recovered.index.begin, self.kept_from) = (index, index);
     }
 
-    /// Checks all bytes after the end of the log.
-    fn tail(&mut self, end: u64) -> Result<Tail, Error> {
-        let epoch = self.epoch.to_le_bytes();
-        let mut tail = Tail::Clean;
-        let mut offset = end.next_multiple_of(ALIGNMENT);
-        while offset + HEADER_BYTES as u64 <= self.len {
-            // Filters a whole window at once, instead of calling `check` for each possible offset.
-            let count = (self.len - offset).min(WINDOW_BYTES);
-            let Some(bytes) = self.bytes(offset, count)? else {
-                break;
-            };
-            let candidates: Vec<u64> = bytes
-                .chunks_exact(ALIGNMENT as usize)
-                .zip((offset..).step_by(ALIGNMENT as usize))
-                .filter(|(chunk, _)| chunk[4..8] == epoch)
-                .map(|(_, at)| at)
-                // The epoch is in the second 8 bytes of a head.
-                .filter_map(|at| at.checked_sub(ALIGNMENT))
-                .filter(|at| *at >= end)
-                .collect();
-            for at in candidates {
-                match self.check(at)? {
-                    Some(head) if u64::from(head.synced) > end => return Ok(Tail::Damaged),
-                    Some(_) => tail = Tail::Torn,
-                    None => {}
-                }
+    fn hides_end(&self) -> bool {
+        self.recovered.damage.as_ref().is_some_and(|damage| damage.hides_end)
+    }
+
+    fn has_ended(&self) -> bool {
+        self.recovered.damage.as_ref().is_some_and(|damage| damage.lacks_entries)
+    }
+
+    fn finish(self, disk: &dyn Disk, covered: Option<LogId>) -> Recovered {
+        let Self { mut recovered, needed_from, kept_from, .. } = self;
+        let Recovered { index, summary, damage, .. } = &mut recovered;
+        let purged = next_of(summary.purged);
+        if kept_from > purged {
+            let path = disk.path(index.segments.front().map_or("", |segment| &segment.name));
+            let error =
+                Error::damaged(&path, 0, format!("entries {purged} to {} are missing", kept_from - 1));
+            let whole = Damage { error, lacks_entries: false, hides_end: false, hides_vote: false };
+            damage.get_or_insert(whole).lacks_entries |= kept_from > needed_from;
+            if let Some(covered) = covered.filter(|_| kept_from <= needed_from) {
+                index.forget_purged(covered.index);
+                summary.purge(covered);
             }
-            offset += count.next_multiple_of(ALIGNMENT);
         }
-        Ok(tail)
+        summary.committed = summary.committed.min(summary.last);
+        (index.purged, index.last) = (summary.purged, summary.last);
+        (index.vote, index.committed) = (summary.vote.clone(), summary.committed);
+        recovered
     }
 }

@@ -15,7 +15,7 @@ use crate::record::{self, Head, Kind};
 use crate::segment::{self, Header, Segment};
 use crate::spare::{PAGE, Spares, Task};
 use crate::types::{Callback, Observer, Options};
-use crate::{Disk, Error, File, LogId};
+use crate::{Disk, Error, File, LogId, State, Synced};
 
 /// The size of the write buffer in bytes. A larger group is written in several parts.
 const BUFFER_BYTES: usize = 4 << 20;
@@ -294,8 +294,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Prepares an opened log for new records: a new log gets its first header, and after a torn tail a new segment
-    /// begins.
+    /// Prepares an opened log for new records: a new log gets its first header, and after a torn tail or damage a new
+    /// segment begins.
     pub fn begin(&mut self, fresh: bool, torn: bool) -> Result<(), Error> {
         if fresh {
             let header = self.summary.encode();
@@ -303,6 +303,7 @@ impl Writer {
         } else if torn {
             self.rotate(0)?;
         } else {
+            self.publish();
             return Ok(());
         }
         self.write_buffer()?;
@@ -331,6 +332,10 @@ impl Writer {
             }
         }
         index.shrink_ring();
+        if self.options.fsync {
+            let Header { vote, purged, last, .. } = self.summary.clone();
+            index.synced = Some(Synced { vote, state: State { purged, last } });
+        }
         drop(index);
         if !unneeded.is_empty() {
             self.run_task(Task::Retire(unneeded));

@@ -31,7 +31,8 @@ use crate::mvcc::Mvcc;
 use crate::reader::{self, Reader, Source};
 use crate::storage::Storage;
 use crate::{
-    Block, Entry, EntryBody, EntryHash, Fault, Fingerprint, LogId, Options, Refusal, Reply, Response, RowSum,
+    Block, Entry, EntryBody, EntryHash, Fault, Fingerprint, Inspection, LogId, Options, Refusal, Reply,
+    Response, RowSum,
 };
 use crate::{alarm, archived, members, prefix_quota, quota, txn};
 
@@ -98,16 +99,12 @@ impl<'a> Changes<'a> {
 }
 
 impl State {
-    /// Opens the state in `options.dir`, or creates an empty one.
+    /// Opens the state in `options.dir`, or creates an empty one. For a state with a log, see [`Inspection`].
     ///
     /// # Errors
     /// If the directory cannot be read, or does not contain a state.
     pub fn open(options: Options) -> Result<(Self, Reader), Fault> {
-        let directories = Directories::new(options);
-        let storage = directories.open()?;
-        let state = Self::load(directories, storage)?;
-        let reader = state.reader.clone();
-        Ok((state, reader))
+        Inspection::read(options, false)?.open()
     }
 
     /// Loads the state from an open database.

@@ -12,6 +12,9 @@ use crate::log_version::{WITH_AUTH, WITH_ZSTD};
 use crate::storage::Storage;
 use crate::{EntryHash, Fault, LogId, auth, members, mvcc, zstd};
 
+/// The member's own database is open too.
+const OPEN_FILES_MAX: i32 = 16;
+
 /// Describes the files of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checkpoint {
@@ -34,12 +37,21 @@ impl Checkpoint {
         Self::read(dir)
     }
 
+    /// Reads all blocks of the files in a directory, and compares them with the checksums that they got when they were written.
+    ///
+    /// # Errors
+    /// If a file is damaged or missing.
+    pub fn verify(dir: &Path) -> Result<(), Fault> {
+        let storage = Storage::open_read_only(dir, OPEN_FILES_MAX)?;
+        storage.check_files().and_then(|()| storage.verify())
+    }
+
     /// Reads from the files in a directory which state they contain.
     ///
     /// # Errors
     /// If the files are damaged or do not belong to a state.
     pub fn read(dir: &Path) -> Result<Self, Fault> {
-        let storage = Storage::open_read_only(dir)?;
+        let storage = Storage::open_read_only(dir, OPEN_FILES_MAX)?;
         let (applied, entry_hash) = mvcc::applied(&storage)?;
         let log_version = match (zstd::is_marked(&storage)?, auth::is_enabled(&storage)?) {
             (true, _) => WITH_ZSTD,

@@ -34,33 +34,47 @@ impl Directories {
         &self.options
     }
 
-    /// Opens the current state, or creates an empty one. Removes the other directories, which an install left behind.
-    pub(crate) fn open(&self) -> Result<Storage, Fault> {
-        let pointer = self.sibling(".current");
-        let named = match fs::read_to_string(&pointer) {
-            Ok(name) => Some(name),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+    /// The directory of the current state, which may not exist yet, and whether `db.current` agrees. If that file is lost or
+    /// damaged, the newest received state is the current one.
+    pub(crate) fn current(&self) -> Result<(PathBuf, bool), Fault> {
+        let (pointer, existing) = (self.sibling(".current"), self.existing()?);
+        let newest = existing.iter().flatten().max().map(|number| (self.numbered(*number), false));
+        let name = match fs::read(&pointer) {
+            Ok(name) => String::from_utf8_lossy(&name).trim_end().to_owned(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(newest
+                    .filter(|_| !self.options.dir.exists())
+                    .unwrap_or((self.options.dir.clone(), true)));
+            }
             Err(source) => return Err(Fault::Io { path: pointer, source }),
         };
-        let Some(name) = named else {
-            let storage = Storage::open(&self.options.dir, true, &self.memory)?;
-            // The Raft log drops entries that the state contains. So the state's directory must survive a power
-            // failure.
-            sync(self.parent())?;
-            self.clean(None)?;
-            return Ok(storage);
-        };
-        let number = name.trim_end().strip_prefix(&self.name()).and_then(number);
-        let Some(number) = number.filter(|number| self.numbered(*number).is_dir()) else {
-            return Err(Fault::Pointer {
-                path: pointer,
-                detail: format!("it names {:?}, which is not a state directory", name.trim_end()),
-            });
-        };
-        let storage = Storage::open(&self.numbered(number), false, &self.memory)?;
+        let named =
+            name.strip_prefix(&self.name()).and_then(number).map(|number| (self.numbered(number), true));
+        named.filter(|(dir, _)| dir.is_dir()).or(newest).ok_or_else(|| Fault::Pointer {
+            path: pointer,
+            detail: format!("it names {name:?}, which is not a state directory"),
+        })
+    }
+
+    /// Opens the current state in `dir`, or creates an empty one. Removes the other directories, which an install left behind.
+    pub(crate) fn open(&self, dir: &Path, is_damaged: bool) -> Result<Storage, Fault> {
+        let memory = if is_damaged { self.memory.without_merges() } else { self.memory.clone() };
+        let storage = Storage::open(dir, dir == self.options.dir, &memory)?;
+        // The Raft log drops entries that the state contains. So the state's directory must survive a power failure.
+        sync(self.parent())?;
         // Only after the state has opened: if it does not, the other directories may hold the only usable copy.
-        self.clean(Some(number))?;
+        self.all()?.iter().filter(|other| *other != dir).for_each(|other| remove(other));
         Ok(storage)
+    }
+
+    /// Opens a copy of a state that may be damaged.
+    pub(crate) fn open_damaged(&self, dir: &Path) -> Result<Storage, Fault> {
+        Storage::open_damaged(dir, &self.memory)
+    }
+
+    /// A directory for a short-lived copy of the state.
+    pub(crate) fn trial(&self) -> PathBuf {
+        self.sibling(".trial")
     }
 
     /// Opens the state for a restore, or creates it.
@@ -91,31 +105,17 @@ impl Directories {
 
     /// Makes a received state the current one, durably.
     pub(crate) fn make_current(&self, dir: &Path) -> Result<(), Fault> {
-        let (pointer, unfinished) = (self.sibling(".current"), self.sibling(".current.new"));
-        let name = dir.file_name().unwrap_or_default();
-        let write = || -> io::Result<()> {
-            let mut file = File::create(&unfinished)?;
-            file.write_all(name.as_encoded_bytes())?;
-            file.write_all(b"\n")?;
-            file.sync_all()?;
-            fs::rename(&unfinished, &pointer)
-        };
-        write().map_err(|source| Fault::Io { path: pointer.clone(), source })?;
-        sync(self.parent())
+        write_name(&self.sibling(".current"), dir)
     }
 
-    /// Removes all state directories except the current one.
-    fn clean(&self, current: Option<u64>) -> Result<(), Fault> {
-        for other in self.existing()? {
-            if other != current {
-                let dir = other.map_or_else(|| self.options.dir.clone(), |number| self.numbered(number));
-                remove(&dir);
-            }
-        }
-        Ok(())
+    /// The state directories that exist.
+    pub(crate) fn all(&self) -> Result<Vec<PathBuf>, Fault> {
+        let dir =
+            |number: Option<u64>| number.map_or_else(|| self.options.dir.clone(), |it| self.numbered(it));
+        Ok(self.existing()?.into_iter().map(dir).collect())
     }
 
-    /// The state directories that exist: `None` for the first one, a number for each other one.
+    /// The numbers of the state directories: `None` for the first one, a number for each other one.
     fn existing(&self) -> Result<Vec<Option<u64>>, Fault> {
         let parent = self.parent();
         let list = || -> io::Result<Vec<Option<u64>>> {
@@ -144,8 +144,7 @@ impl Directories {
     }
 
     fn parent(&self) -> &Path {
-        let parent = self.options.dir.parent();
-        parent.filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+        parent(&self.options.dir)
     }
 
     fn numbered(&self, number: u64) -> PathBuf {
@@ -166,6 +165,24 @@ pub(crate) fn remove(dir: &Path) {
         }
         _ => {}
     }
+}
+
+/// Writes the name of `target` to a file, durably and in one step.
+pub(crate) fn write_name(pointer: &Path, target: &Path) -> Result<(), Fault> {
+    let unfinished = pointer.with_added_extension("new");
+    let write = || -> io::Result<()> {
+        let mut file = File::create(&unfinished)?;
+        file.write_all(target.file_name().unwrap_or_default().as_encoded_bytes())?;
+        file.write_all(b"\n")?;
+        file.sync_all()?;
+        fs::rename(&unfinished, pointer)
+    };
+    write().map_err(|source| Fault::Io { path: pointer.to_owned(), source })?;
+    sync(parent(pointer))
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn number(suffix: &str) -> Option<u64> {

@@ -62,7 +62,8 @@ pub enum Refusal {
 }
 
 /// A failure of this member's storage or log. The member cannot trust or reach its state any more: it logs the fault
-/// and stops. Only [`Fault::IncompleteAnswer`] is different: it ends one answer, and the member continues.
+/// and stops. Only [`Fault::IncompleteAnswer`] and a [bad checksum](Fault::is_bad_checksum) in a read are different: they
+/// end one answer, and the member continues.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     /// RocksDB failed to read or write.
@@ -118,10 +119,12 @@ pub enum Fault {
 impl Fault {
     /// True if the stored data is corrupt. Other faults can be temporary, such as a lack of file descriptors.
     pub(crate) fn is_damage(&self) -> bool {
-        match self {
-            Self::Storage { source, .. } => source.kind() == rocksdb::ErrorKind::Corruption,
-            other => matches!(other, Self::Corrupt { .. }),
-        }
+        self.is_bad_checksum() || matches!(self, Self::Corrupt { .. })
+    }
+
+    /// True if RocksDB has found that a file differs from the one that it wrote.
+    pub fn is_bad_checksum(&self) -> bool {
+        matches!(self, Self::Storage { source, .. } if source.kind() == rocksdb::ErrorKind::Corruption)
     }
 }
 

@@ -7,8 +7,10 @@ use std::time::Duration;
 use crate::Fault;
 use crate::zstd::Format;
 
-/// Receives events of the compaction thread.
+/// Receives events of the compaction thread, and learns of damage.
 pub trait Observer: std::fmt::Debug + Send + Sync {
+    /// A checksum of the current state has failed for the first time. Runs before the read returns the fault.
+    fn damaged(&self, _fault: &Fault) {}
     /// Runs on the compaction thread before its work.
     fn compaction_thread_started(&self) {}
     /// One step has deleted this number of records. Commands waited for this time.
@@ -55,7 +57,7 @@ pub struct Options {
     pub zstd: bool,
     /// The format of the member's directory. `None`: no older release opens this state.
     pub format: Option<Arc<dyn Format>>,
-    /// Receives the durations of compactions.
+    /// Receives the durations of compactions, and the first damage.
     pub observer: Arc<dyn Observer>,
 }
 

@@ -20,6 +20,7 @@
 mod error;
 mod export;
 mod import;
+pub mod salvage;
 
 use snapshot::schema::Version;
 

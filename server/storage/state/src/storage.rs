@@ -6,6 +6,8 @@
 //! some point, never a mixture.
 
 mod bulk;
+mod damage;
+mod exit;
 mod pace;
 mod read;
 
@@ -26,7 +28,7 @@ pub(crate) use self::bulk::Bulk;
 pub use self::pace::Shortage;
 pub(crate) use self::read::{Cursor, DbSnapshot, OwnedDbSnapshot, Read};
 use crate::fingerprint::row_hash;
-use crate::{Activity, Fault, Options, directories};
+use crate::{Activity, Fault, Observer, Options, directories};
 
 /// The block size of indexes and filters, in bytes. Without this partitioning, the indexes and filters of large files
 /// would evict each other from the cache.
@@ -86,6 +88,8 @@ struct Inner {
     /// The bytes that were written since the merges were last known to keep up.
     unpaced_bytes: AtomicUsize,
     uses_zstd: AtomicBool,
+    /// True: a checksum has failed, or the database was replaced. Later failures are not reported.
+    is_given_up: AtomicBool,
 }
 
 /// One handle for each column, in the order of [`COLUMNS`].
@@ -114,6 +118,7 @@ pub(crate) struct Memory {
     cache: Cache,
     buffers: WriteBufferManager,
     buffers_max: usize,
+    observer: Arc<dyn Observer>,
 }
 
 impl Memory {
@@ -124,19 +129,38 @@ impl Memory {
         let buffers_max = budget / 4;
         let buffers =
             WriteBufferManager::new_write_buffer_manager_with_cache(buffers_max, false, cache.clone());
-        Self { rocksdb_compaction, open_files_max, cache, buffers, buffers_max }
+        Self {
+            rocksdb_compaction,
+            open_files_max,
+            cache,
+            buffers,
+            buffers_max,
+            observer: options.observer.clone(),
+        }
+    }
+
+    /// The same memory for a database with a damaged block. A merge that met the block would stop all writes.
+    pub(crate) fn without_merges(&self) -> Self {
+        Self { rocksdb_compaction: false, ..self.clone() }
     }
 }
 
 impl Storage {
     /// Opens the database in a directory, or creates it.
     pub(crate) fn open(dir: &Path, create: bool, memory: &Memory) -> Result<Self, Fault> {
+        Self::open_with(dir, memory, |options| options.create_if_missing(create))
+    }
+
+    fn open_with(
+        dir: &Path,
+        memory: &Memory,
+        change: impl FnOnce(&mut rocksdb::Options),
+    ) -> Result<Self, Fault> {
         // A flush waits for the disk after each MiB. So a sync of the Raft log never waits for a whole file. The binding
         // has no method for this option.
         let mut options = rocksdb::Options::default()
             .get_options_from_string("bytes_per_sync=1M; strict_bytes_per_sync=true")
             .map_err(|source| Fault::Storage { path: dir.to_owned(), source })?;
-        options.create_if_missing(create);
         options.create_missing_column_families(true);
         options.set_atomic_flush(true);
         // Otherwise the last reader of a replaced file removes it, and that may be the apply thread.
@@ -150,20 +174,29 @@ impl Storage {
         options.set_max_log_file_size(4 << 20);
         options.set_stats_dump_period_sec(0);
         options.set_paranoid_checks(true);
+        change(&mut options);
         let db = DB::open_cf_descriptors(&options, dir, columns(&memory.cache, memory.rocksdb_compaction));
         Self::wrap(db, dir, Some(memory.clone()))
     }
 
-    /// Opens the database in a directory without changing its files.
-    pub(crate) fn open_read_only(dir: &Path) -> Result<Self, Fault> {
+    /// Opens the database in a directory without changing its files. The number of open files also decides how many
+    /// RocksDB checks now.
+    pub(crate) fn open_read_only(dir: &Path, open_files_max: i32) -> Result<Self, Fault> {
         let mut options = rocksdb::Options::default();
-        options.set_max_open_files(16);
+        options.set_max_open_files(open_files_max);
         options.set_allow_concurrent_memtable_write(false);
         let cache = Cache::new_lru_cache(1 << 20);
-        Self::wrap(DB::open_cf_descriptors_read_only(&options, dir, columns(&cache, true), false), dir, None)
+        let columns = COLUMNS.map(|(column, name)| {
+            let mut options = column_options(column, &cache);
+            // A scan then reads every block, also those that have only old versions of a row.
+            options.set_max_sequential_skip_in_iterations(u64::MAX);
+            ColumnFamilyDescriptor::new(name, options)
+        });
+        Self::wrap(DB::open_cf_descriptors_read_only(&options, dir, columns, false), dir, None)
     }
 
     fn wrap(db: Result<DB, rocksdb::Error>, dir: &Path, memory: Option<Memory>) -> Result<Self, Fault> {
+        exit::skip_destructors();
         let dir = dir.to_owned();
         let db = db.map_err(|source| Fault::Storage { path: dir.clone(), source })?;
         let mut write_options = WriteOptions::default();
@@ -171,14 +204,15 @@ impl Storage {
         let db = OpenDb::new(db, |db| {
             COLUMNS.map(|(_, name)| db.cf_handle(name).expect("opening creates every column"))
         });
-        let (batch_len, unpaced_bytes, uses_zstd) = Default::default();
-        Ok(Self {
-            inner: Arc::new(Inner { db, dir, write_options, memory, batch_len, unpaced_bytes, uses_zstd }),
-        })
+        let (batch_len, unpaced_bytes, uses_zstd, is_given_up) = Default::default();
+        let inner =
+            Inner { db, dir, write_options, memory, batch_len, unpaced_bytes, uses_zstd, is_given_up };
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Closes the database and removes its files, once it is not in use any more.
     pub(crate) fn retire(self) {
+        self.give_up();
         // On a separate thread: closing a database writes to disk, and no reader should have to wait for that.
         let dir = self.inner.dir.clone();
         let retired = std::thread::Builder::new().name("state-retire".into()).spawn(move || {
@@ -245,6 +279,9 @@ impl Storage {
 
     /// Rewrites the files without deleted data. This can take long; reads and writes continue meanwhile.
     pub(crate) fn rocksdb_compaction(&self) {
+        if self.inner.is_given_up.load(Ordering::Relaxed) {
+            return;
+        }
         for (column, _) in COLUMNS {
             self.db().compact_range_cf(self.handle(column), None::<&[u8]>, None::<&[u8]>);
         }
@@ -302,7 +339,9 @@ impl Storage {
     }
 
     fn fault(&self, source: rocksdb::Error) -> Fault {
-        Fault::Storage { path: self.inner.dir.clone(), source }
+        let fault = Fault::Storage { path: self.inner.dir.clone(), source };
+        self.report_damage(&fault);
+        fault
     }
 }
 

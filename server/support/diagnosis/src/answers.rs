@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::text::{count, list, member_add, time};
+use crate::text::{count, list, member_add, printable, time};
 use crate::{Cluster, Finding, Member, State, Unchecked};
 
 /// After this time without an answer, a member is probably lost, in seconds.
@@ -17,6 +17,7 @@ const NO_MEMBER: &str = "server/docs/emergencies.md#no-member-runs";
 const RESTORE: &str = "server/docs/backups.md#restore";
 const SETTINGS: &str = "server/docs/emergencies.md#before-you-begin";
 const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
+const DAMAGE: &str = "server/docs/emergencies.md#a-file-is-damaged";
 pub(crate) const NEW_MEMBER: &str = "server/docs/three-hosts.md#one-more-member";
 pub(crate) const LOG: &str = "journalctl -u etcd -n 50 --no-pager";
 /// Without `--no-block`, the command waits until a majority of the members is up.
@@ -32,7 +33,8 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
     let members: Vec<Finding> = members.collect();
     let is_outage = outage.is_some();
     let strangers = cluster.strangers.iter().map(|endpoint| stranger(endpoint, is_outage));
-    outage.into_iter().chain(members).chain(strangers).chain(unchecked(cluster)).collect()
+    let damaged = cluster.members.iter().filter(|it| !it.damage.is_empty() && !it.is_corrupt()).map(damaged);
+    outage.into_iter().chain(members).chain(damaged).chain(strangers).chain(unchecked(cluster)).collect()
 }
 
 fn stranger(endpoint: &str, is_outage: bool) -> Finding {
@@ -112,7 +114,7 @@ fn during_outage(member: &Member, outage: &Finding) -> Option<Finding> {
             Finding::fault("answer", no_answer(member), advice).run([START, LOG])
         }
         State::NotReachable => not_reachable(member),
-        State::Corrupt => corrupt(member),
+        State::Corrupt => fenced(member, false),
     };
     Some(finding.of(member))
 }
@@ -139,7 +141,7 @@ fn beside_a_leader(cluster: &Cluster, member: &Member) -> Option<Finding> {
         }
         State::NotRunning => not_running(cluster, member),
         State::NotReachable => not_reachable(member),
-        State::Corrupt => corrupt(member),
+        State::Corrupt => fenced(member, true),
     };
     Some(finding.of(member))
 }
@@ -173,14 +175,33 @@ fn not_reachable(member: &Member) -> Finding {
     Finding::fault("settings", fact, advice).see(SETTINGS)
 }
 
-fn corrupt(member: &Member) -> Finding {
+fn fenced(member: &Member, has_leader: bool) -> Finding {
+    let cause = match member.damage.as_str() {
+        "" => "its data is damaged, or differs from the other members'".to_owned(),
+        damage => printable(damage),
+    };
+    let fact = format!("{} is fenced, and refuses all requests: {cause}", member.label());
+    let finding = match has_leader {
+        true => {
+            Finding::fault("data", fact, "It still votes. If its log names damage or a majority, replace it.")
+        }
+        false => Finding::fault(
+            "data",
+            fact,
+            "It still votes. Keep its data directory until the cluster has a leader.",
+        ),
+    };
+    finding.run([LOG]).see(CORRUPTION)
+}
+
+fn damaged(member: &Member) -> Finding {
     let fact = format!(
-        "{} refuses all requests: its data differs from another member's. All members refuse writes",
-        member.label()
+        "{} has damaged data, and fails the reads that need it: {}",
+        member.label(),
+        printable(&member.damage)
     );
-    let advice =
-        "Find out which members have the right data, and replace the others. Then run the doctor again.";
-    Finding::fault("data", fact, advice).run(["etcdctl endpoint health"]).see(CORRUPTION)
+    let advice = "No other member can serve in its place. Start the others. If there are none, stop it and salvage its data.";
+    Finding::fault("data", fact, advice).of(member).run([LOG]).see(DAMAGE)
 }
 
 /// One finding for all members that were not checked for the same reason.

@@ -87,6 +87,8 @@ pub struct Member {
     pub is_compacted: bool,
     /// The number of seconds for which it has sent no snapshot, at least.
     pub seconds_without_snapshot: Option<f64>,
+    /// The finding if its data is damaged, or was outvoted. A fenced member tells only the other members.
+    pub damage: String,
     /// True if it leads and cannot write to the archive.
     pub archive_failing: bool,
     /// Its report on the archive.
@@ -216,6 +218,7 @@ impl Member {
             hash: None,
             is_compacted: false,
             seconds_without_snapshot: None,
+            damage: String::new(),
             archive_failing: false,
             archive: None,
             waiting_requests: None,
@@ -244,7 +247,7 @@ impl Member {
         }
     }
 
-    /// Returns true if it refuses all requests, because its data differs from its leader's.
+    /// Returns true if it refuses all requests, because it is fenced.
     pub fn is_corrupt(&self) -> bool {
         matches!(&self.status, Err(error) if error == CORRUPT)
     }
@@ -253,6 +256,10 @@ impl Member {
     /// since 1970.
     pub fn add_health(&mut self, health: &insight::Health, asked: f64, answered: f64) {
         let running = health.running_nanos as f64 / 1e9;
+        self.damage.clone_from(&health.damage);
+        if health.is_fenced {
+            self.status = Err(CORRUPT.to_owned());
+        }
         self.archive_failing = health.archive_failing;
         self.archive.clone_from(&health.archive);
         self.waiting_requests = Some((health.requests_waiting, health.longest_wait_nanos as f64 / 1e9));

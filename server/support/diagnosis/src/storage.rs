@@ -191,7 +191,6 @@ fn lower_quota(cluster: &Cluster) -> Option<Finding> {
 
 /// The alarms that no other check reports.
 fn alarms(cluster: &Cluster) -> Vec<Finding> {
-    let refuses = |id: u64| cluster.members.iter().any(|member| member.id == id && member.is_corrupt());
     // Only the list of members has their peer URLs.
     let is_other = |member: &Member, id: u64| member.id != id && !member.peer_urls.is_empty();
     let was_removed = |id: u64| id != 0 && cluster.members.iter().all(|member| is_other(member, id));
@@ -199,7 +198,6 @@ fn alarms(cluster: &Cluster) -> Vec<Finding> {
         let label = label(cluster, alarm.member_id);
         let mut finding = match alarm.alarm() {
             AlarmType::Nospace => return None,
-            AlarmType::Corrupt if refuses(alarm.member_id) => return None,
             AlarmType::Corrupt if was_removed(alarm.member_id) => {
                 let fact = format!(
                     "The removed member {label} has left the alarm CORRUPT. All members refuse writes"

@@ -230,6 +230,7 @@ fn each_trouble_has_its_finding() {
             "n2",
             "refuses all",
         ),
+        (|c| c.members[1].damage = "a bad block".into(), Fault, "data", "n2", "has damaged data"),
         (
             |c| c.members.iter_mut().for_each(|m| m.seconds_without_snapshot = Some(8.0 * 86_400.0)),
             Warning,

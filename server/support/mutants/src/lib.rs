@@ -6,8 +6,10 @@
 //! compiler removes the question. With the feature, the environment variable
 //! [`VARIABLE`] names the mutant of the process.
 
+mod rule;
 mod simulation;
 
+pub use rule::{Rule, breaks};
 #[cfg(feature = "simulation")]
 pub use simulation::set_simulated;
 pub use simulation::{Simulated, simulated};

@@ -17,6 +17,8 @@ pub enum Simulated {
     LeadsWithoutQuorum,
     /// Beside etcd, a leader appends a change of the members before the last one is in effect.
     TwoChanges,
+    /// A start takes a log that has lost its end for a whole one.
+    LossUnnoticed,
 }
 
 #[cfg(feature = "simulation")]

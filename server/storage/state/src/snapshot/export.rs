@@ -19,10 +19,10 @@ const RECORDS_PER_CHECK: u32 = 1024;
 /// It needs memory for one block of the database and for the members of the cluster. It blocks neither commands nor
 /// compactions. Data that is deleted meanwhile stays on disk until the image is dropped.
 pub struct Image<'a> {
-    snapshot: DbSnapshot<'a>,
-    progress: Progress,
-    cluster: Cluster,
-    wanted: &'a dyn Fn() -> bool,
+    pub(super) snapshot: DbSnapshot<'a>,
+    pub(super) progress: Progress,
+    pub(super) cluster: Cluster,
+    pub(super) wanted: &'a dyn Fn() -> bool,
 }
 
 impl std::fmt::Debug for Image<'_> {
@@ -31,7 +31,7 @@ impl std::fmt::Debug for Image<'_> {
     }
 }
 
-type Emit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), ExportError>;
+pub(super) type Emit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), ExportError>;
 
 impl<'a> Image<'a> {
     /// An image of the current state. A visit ends early once `wanted` returns false.

@@ -41,7 +41,7 @@ impl Storage {
     /// Waits until this number of bytes may be written.
     pub(super) fn wait_to_write(&self, bytes: usize) -> Result<(), Fault> {
         let Some(memory) = &self.inner.memory else { return Ok(()) };
-        if memory.rocksdb_compaction {
+        if memory.rocksdb_compaction && !self.inner.is_given_up.load(Ordering::Relaxed) {
             std::thread::sleep(self.wait_for_merges(bytes)?);
         }
         if memory.buffers.get_usage() >= memory.buffers.get_buffer_size().min(WRITE_BUFFER_BYTES) {

@@ -4,18 +4,14 @@
 //!   at a start         compares this member with all others; it does not start if its data differs
 //!   regularly          compares the leader with all others, at its current revision
 //!   after compactions  compares the leader with all others, at the compacted revision
-//!   with heartbeats    compares this member with its leader (`raft/divergence.rs`)
-//!   in the background  compares the stored rows of all members, piece by piece (`data_check.rs`)
 //! ```
 //!
-//! The first three compare hashes of the data. Hashes can be compared only for the
+//! Hashes can be compared only for the
 //! same revision and the same compacted revision.
 //!
 //! If a check after the start finds a difference, it raises the alarm CORRUPT for
-//! the member with the wrong data. The alarm goes through the log: from then on no
-//! member accepts writes.
+//! the member with the wrong data.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -23,15 +19,16 @@ use bytes::Bytes;
 use datadir::ids::hex;
 use futures::future::join_all;
 use prost::Message;
-use proto::command::command::Op;
-use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use proto::etcdserverpb as pb;
 use proto::peer::Method;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
+use super::majority::{self, Ruling};
+use super::raise_alarm;
 use crate::base::shutdown::stopped;
-use crate::node::{Encoded, Failure, Node, calls};
+use crate::node::{Failure, Node, calls};
 
 /// The intervals of the checks that a leader makes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,9 +38,6 @@ pub struct Checks {
     /// How often the data below the last compaction is compared; `None`: never.
     pub compacted: Option<Duration>,
 }
-
-/// The pause before another attempt to raise an alarm.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// The id of another member, with its hash or the reason why there is none.
 type PeerHash = (u64, Result<pb::HashKvResponse, String>);
@@ -90,30 +84,12 @@ pub async fn initial(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the checks of a leader while this member leads. Raises the alarm if its own data differs from its leader's.
+/// Makes the checks of a leader while this member leads.
 pub async fn run(node: Node, checks: Checks, stop: watch::Receiver<bool>) {
     tokio::join!(
-        report_divergence(&node, stop.clone()),
         check_data_regularly(&node, checks.data, stop.clone()),
         check_compacted_regularly(&node, checks.compacted, stop)
     );
-}
-
-/// Raises the alarm for this member once its data differs from its leader's. From then on it refuses all clients, but
-/// can still propose the alarm.
-async fn report_divergence(node: &Node, mut stop: watch::Receiver<bool>) {
-    let mut divergence = node.raft().divergence();
-    tokio::select! {
-        found = divergence.wait_for(Option::is_some) => if found.is_err() { return },
-        () = stopped(&mut stop) => return,
-    }
-    while let Err(failure) = raise_alarm(node, node.member_id()).await {
-        warn!(%failure, "failed to raise an alarm for this member");
-        tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            () = stopped(&mut stop) => return,
-        }
-    }
 }
 
 async fn check_data_regularly(node: &Node, interval: Option<Duration>, mut stop: watch::Receiver<bool>) {
@@ -233,14 +209,10 @@ enum Verdict {
 }
 
 fn compare(leader: u64, own: &pb::HashKvResponse, peers: &[PeerHash]) -> Verdict {
-    let mut by_hash = BTreeMap::from([(own.hash, vec![leader])]);
-    let mut compared = 0;
+    let mut hashes = vec![(leader, own.hash)];
     for (id, asked) in peers {
         match asked {
-            Ok(peer) if peer.compact_revision == own.compact_revision => {
-                compared += 1;
-                by_hash.entry(peer.hash).or_default().push(*id);
-            }
+            Ok(peer) if peer.compact_revision == own.compact_revision => hashes.push((*id, peer.hash)),
             Ok(peer) => {
                 let compact_revision = peer.compact_revision;
                 warn!("peer-id" = hex(*id), compact_revision, "Skipped peer's hash: another compaction");
@@ -248,18 +220,14 @@ fn compare(leader: u64, own: &pb::HashKvResponse, peers: &[PeerHash]) -> Verdict
             Err(error) => warn!("peer-id" = hex(*id), error, "Skipped peer's hash: no response"),
         }
     }
-    if by_hash.len() == 1 {
-        return Verdict::Same { all: compared == peers.len() };
+    let (all, groups) = (hashes.len() > peers.len(), majority::group(hashes));
+    // etcd counts learners too, and does not wait for absent members.
+    let members: Vec<u64> = peers.iter().map(|(id, _)| *id).chain([leader]).collect();
+    match majority::rule(&groups, &members, &[]) {
+        _ if groups.len() == 1 => Verdict::Same { all },
+        Ruling::Outvoted(blamed) => Verdict::Differ { blamed },
+        Ruling::Split | Ruling::Open => Verdict::Differ { blamed: vec![0] },
     }
-    let members = peers.len() + 1;
-    let quorum = members / 2 + 1;
-    let Some(majority) = by_hash.iter().find(|(_, ids)| ids.len() >= quorum).map(|(hash, _)| *hash) else {
-        return Verdict::Differ { blamed: vec![0] };
-    };
-    by_hash.remove(&majority);
-    let mut blamed: Vec<u64> = by_hash.into_values().flatten().collect();
-    blamed.sort_unstable();
-    Verdict::Differ { blamed }
 }
 
 async fn own_hash(node: &Node, revision: i64) -> Result<pb::HashKvResponse, Failure> {
@@ -284,16 +252,6 @@ async fn peer_hashes(node: &Node, revision: i64) -> Vec<PeerHash> {
         }
     }))
     .await
-}
-
-/// Raises the alarm CORRUPT for a member. 0: it is unknown which member has the wrong data.
-pub(crate) async fn raise_alarm(node: &Node, member_id: u64) -> Result<(), Failure> {
-    let request = pb::AlarmRequest {
-        action: AlarmAction::Activate as i32,
-        member_id,
-        alarm: pb::AlarmType::Corrupt as i32,
-    };
-    node.propose(Encoded::new(Op::Alarm(request))).await.map(drop)
 }
 
 #[cfg(test)]

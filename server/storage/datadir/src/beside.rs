@@ -61,7 +61,10 @@ impl Waiting {
 }
 
 /// Gives a file a second name, or copies it if the file system has no links. Its content is then on disk.
-pub(crate) fn link(from: &Path, to: &Path) -> anyhow::Result<()> {
+///
+/// # Errors
+/// When the disk fails.
+pub fn link(from: &Path, to: &Path) -> anyhow::Result<()> {
     let linked = fs::hard_link(fs::canonicalize(from)?, to).or_else(|_| fs::copy(from, to).map(drop));
     linked.and_then(|()| fs::File::open(to)?.sync_all()).with_context(|| format!("write {}", to.display()))
 }

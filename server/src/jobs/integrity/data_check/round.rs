@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::data_check::{Piece, Round, Table};
 
+use super::super::majority::{self, Ruling};
 use super::pieces::{Outcome, compare};
 
 /// The effect of a piece on its round.
@@ -26,10 +27,7 @@ pub(super) struct Difference {
     pub groups: Vec<Vec<u64>>,
     /// The error of a member that cannot read the row.
     pub damage: Option<String>,
-    /// The members outside the majority of the voters. Empty: there is no majority.
-    pub wrong: Vec<u64>,
-    /// The members that get an alarm. 0: all voters answered, and there is no majority.
-    pub alarms: Vec<u64>,
+    pub ruling: Ruling,
 }
 
 /// A new round.
@@ -37,26 +35,31 @@ pub(super) fn begin(members: &[u64]) -> Round {
     Round { compared: members.to_vec(), ..Round::default() }
 }
 
-/// Moves a round on by the pieces of the members that answered. The first one is the leader's.
-pub(super) fn advance(round: &mut Round, pieces: &[(u64, Piece)], members: &[u64], voters: &[u64]) -> Step {
+/// Moves a round on by the pieces of the members that answered. The first one is the leader's. `members` has no
+/// fenced ones. `voters` has all voters, and then the fenced ones among them.
+pub(super) fn advance(
+    round: &mut Round,
+    pieces: &[(u64, Piece)],
+    members: &[u64],
+    (voters, fenced): (&[u64], &[u64]),
+) -> Step {
     let answered = |id: &u64| pieces.iter().any(|(other, _)| other == id);
-    let [(_, own), _, ..] = pieces else { return Step::Waits };
+    // A lone member compares nothing, but its read checks the checksums.
+    let Some((_, own)) = pieces.first().filter(|_| pieces.len() >= members.len().min(2)) else {
+        return Step::Waits;
+    };
     let until = match compare(pieces, &round.from, round.exact) {
         Outcome::Differs { key, groups, damage } => {
-            let votes = |group: &[u64]| group.iter().filter(|id| voters.contains(id)).count();
-            let right = groups.iter().find(|group| votes(group) > voters.len() / 2);
-            let others = groups.iter().filter(|group| Some(*group) != right);
-            let others: Vec<u64> = others.flatten().copied().collect();
-            let (wrong, alarms) = match right {
-                Some(_) => (others.clone(), others.clone()),
-                None if voters.iter().all(answered) => (vec![], vec![0]),
-                None => (vec![], vec![]),
+            let ruling = majority::rule(&groups, voters, fenced);
+            let others = match &ruling {
+                Ruling::Outvoted(wrong) => wrong.clone(),
+                Ruling::Split | Ruling::Open => groups.concat(),
             };
             round.compared.retain(answered);
             round.suspects.retain(|id| members.contains(id) && !answered(id));
             round.suspects.extend(others);
             round.from = key.clone();
-            return Step::Differs(Difference { key, groups, damage, wrong, alarms });
+            return Step::Differs(Difference { key, groups, damage, ruling });
         }
         // Otherwise a member with wrong data would be forgotten during its restart.
         _ if round.suspects.iter().any(|id| members.contains(id) && !answered(id)) => return Step::Waits,
@@ -93,48 +96,25 @@ mod tests {
         Round { exact: true, ..begin(THREE) }
     }
 
-    /// The wrong members and the alarms.
-    fn verdict(texts: &[&'static str], voters: &[u64]) -> (Vec<u64>, Vec<u64>) {
-        match advance(&mut exact(), &pieces(texts), &[1, 2, 3, 4, 5], voters) {
-            Step::Differs(Difference { wrong, alarms, .. }) => (wrong, alarms),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn the_majority_of_the_voters_is_right() {
-        assert_eq!(verdict(&["a1", "a1", "a2"], THREE), (vec![3], vec![3]));
-        assert_eq!(verdict(&["a2", "a1", "a1"], THREE), (vec![1], vec![1]));
-        assert_eq!(verdict(&["a1", "a2", "a3"], THREE), (vec![], vec![0]));
-        assert_eq!(verdict(&["a1", "a2"], &[1, 2]), (vec![], vec![0]));
-        assert_eq!(verdict(&["a1", "a2", "a2"], &[1]), (vec![2, 3], vec![2, 3]), "learners have no vote");
-    }
-
-    #[test]
-    fn nobody_gets_an_alarm_while_absent_voters_could_decide() {
-        assert_eq!(verdict(&["a1", "a2"], THREE), (vec![], vec![]));
-        assert_eq!(verdict(&["a1", "a1", "a2"], &[1, 2, 3, 4, 5]), (vec![], vec![]));
-    }
-
     #[test]
     fn a_round_continues_without_an_absent_member_and_remembers_it() {
         let mut round = begin(THREE);
-        assert_eq!(advance(&mut round, &pieces(&["a1"]), THREE, THREE), Step::Waits);
-        assert_eq!(advance(&mut round, &pieces(&["a1", "a1"]), THREE, THREE), Step::Continues);
-        let steps = [(); 3].map(|()| advance(&mut round, &pieces(&["", "", ""]), THREE, THREE));
+        assert_eq!(advance(&mut round, &pieces(&["a1"]), THREE, (THREE, &[])), Step::Waits);
+        assert_eq!(advance(&mut round, &pieces(&["a1", "a1"]), THREE, (THREE, &[])), Step::Continues);
+        let steps = [(); 3].map(|()| advance(&mut round, &pieces(&["", "", ""]), THREE, (THREE, &[])));
         assert_eq!(steps, [Step::Continues, Step::Continues, Step::Ends]);
         assert_eq!(round.compared, [1, 2]);
     }
 
     #[test]
-    fn a_round_stays_at_a_difference_until_the_member_agrees_or_is_removed() {
+    fn a_round_stays_at_a_difference_until_the_member_agrees_or_is_fenced() {
         let mut round = exact();
-        advance(&mut round, &pieces(&["a1 b1", "a1 b1", "a1 b2"]), THREE, THREE);
+        advance(&mut round, &pieces(&["a1 b1", "a1 b1", "a1 b2"]), THREE, (THREE, &[]));
         assert_eq!((&round.from[..], &round.suspects[..]), (&b"b"[..], &[3][..]));
         let two = pieces(&["b1", "b1"]);
-        assert_eq!(advance(&mut round, &two, THREE, THREE), Step::Waits);
-        assert_eq!(advance(&mut round.clone(), &two, &[1, 2], &[1, 2]), Step::Continues);
-        assert_eq!(advance(&mut round, &pieces(&["b1", "b1", "b1"]), THREE, THREE), Step::Continues);
+        assert_eq!(advance(&mut round, &two, THREE, (THREE, &[])), Step::Waits);
+        assert_eq!(advance(&mut round.clone(), &two, &[1, 2], (THREE, &[3])), Step::Continues);
+        assert_eq!(advance(&mut round, &pieces(&["b1", "b1", "b1"]), THREE, (THREE, &[])), Step::Continues);
         assert!(round.suspects.is_empty());
     }
 
@@ -142,7 +122,7 @@ mod tests {
     fn rows_behind_the_last_key_wait_for_the_next_round() {
         for (texts, table) in [(["b1 c", "b1 c"], Table::Index), (["b1", "b1 c"], Table::Records)] {
             let mut round = Round { last: Some("b".into()), ..begin(THREE) };
-            advance(&mut round, &pieces(&texts), THREE, THREE);
+            advance(&mut round, &pieces(&texts), THREE, (THREE, &[]));
             assert_eq!(round.table(), table, "{texts:?}");
         }
     }

@@ -3,10 +3,10 @@
 //! The pieces have different lengths, because a slow member reads less. Only the rows before the end of the shortest one
 //! are compared.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use proto::data_check::{Part, Piece};
+
+use super::super::majority::group;
 
 /// The result of a comparison.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,15 +61,6 @@ pub(super) fn compare(pieces: &[(u64, Piece)], from: &Bytes, exact: bool) -> Out
 
 fn part_before<'a>(piece: &'a Piece, at: usize, until: Option<&Bytes>) -> Option<&'a Part> {
     piece.parts.get(at).filter(|part| until.is_none_or(|until| part.key < until))
-}
-
-/// Groups members by a value.
-fn group(values: impl Iterator<Item = (u64, Option<u64>)>) -> Vec<Vec<u64>> {
-    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (id, value) in values {
-        groups.entry(value).or_default().push(id);
-    }
-    groups.into_values().collect()
 }
 
 #[cfg(test)]

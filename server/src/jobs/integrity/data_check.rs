@@ -4,12 +4,13 @@
 //!   leader    marker in the log ─► asks all members for a piece ─► round::advance ─► pause ─► …
 //!   member    keeps its rows at the marker ─► hashes the piece        │ a row differs
 //!                                                                     ▼
-//!                                        alarm CORRUPT; the members outside the majority refuse clients
+//!                                                the members outside the majority are fenced
 //! ```
 //!
 //! Invariants
 //!  1. Only pieces that were read after the same log entry are compared.
-//!  2. Only an answer can cause an alarm. A member that is slow, absent or of an older release is left out of a piece.
+//!  2. Only an answer can cause a fence or an alarm. A member that is slow, absent, fenced or of an older release is left
+//!     out of a piece. A member whose checksum fails fences itself.
 //!  3. A member reads one piece at a time, and keeps the rows of a marker only for that piece.
 
 mod pieces;
@@ -22,21 +23,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use datadir::ids::hex;
-use futures::future::join_all;
-use prost::Message;
 use proto::data_check::request::Task;
 use proto::data_check::{Piece, Progress, Read, Request, Round, Span, Table, Verdict};
-use proto::etcdserverpb::{AlarmMember, AlarmType};
 use proto::peer::Method;
 use state::Moment;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info, warn};
 
 use crate::base::clock::unix_time;
 use crate::base::shutdown::stopped;
 use crate::config::flags::Flags;
-use crate::jobs::corruption::raise_alarm;
 use crate::node::long_read::blocking;
 use crate::node::{Encoded, Failure, Invalid, Node};
 use crate::observe::metrics::METRICS;
@@ -117,7 +114,7 @@ impl Check {
                 () = sleep_until(next_tick.into()) => self.collect_marked(),
             }
             let tick = self.node.settings().timeouts.election;
-            let takes_part = is_on && self.node.reader().members().len() > 1;
+            let takes_part = is_on && !self.is_fenced(self.node.member_id());
             if !takes_part {
                 // Otherwise the metrics would show the suspects of this round for ever.
                 self.progress.set(Progress { round: None, ..self.progress.get().clone() }).await;
@@ -148,10 +145,11 @@ impl Check {
 
     /// Compares one piece. Returns the pause before the next one.
     async fn step(&mut self) -> anyhow::Result<Duration> {
-        let members: Vec<u64> = self.node.reader().members().iter().map(|member| member.id).collect();
+        let all: Vec<u64> = self.node.reader().members().iter().map(|member| member.id).collect();
+        let members: Vec<u64> = all.iter().copied().filter(|id| !self.is_fenced(*id)).collect();
         let mut progress = self.progress.get().clone();
         let mut round = progress.round.take().unwrap_or_else(|| round::begin(&members));
-        let needs_marker = self.node.status().applied != self.applied_before;
+        let needs_marker = members.len() > 1 && self.node.status().applied != self.applied_before;
         let moment = Arc::new(self.common_moment(needs_marker).await?);
         if round.last.is_none() {
             let (moment, table) = (moment.clone(), round.table());
@@ -167,13 +165,14 @@ impl Check {
         }
         self.applied_before = moment.applied();
         pieces.retain(|(_, piece)| !piece.too_late);
-        match round::advance(&mut round, &pieces, &members, &self.node.raft().voters()) {
+        let (voters, fenced) = super::voters(&self.node);
+        match round::advance(&mut round, &pieces, &members, (&voters, &fenced)) {
             Step::Waits => return Ok(pause.max(self.node.settings().request_timeout())),
             Step::Continues => {
                 self.progress.set(Progress { round: Some(round), ..progress }).await;
             }
             Step::Ends => {
-                let missed = members.iter().filter(|id| !round.compared.contains(id));
+                let missed = all.iter().filter(|id| !round.compared.contains(id));
                 let missed = missed.map(|id| hex(*id)).collect::<Vec<_>>().join(",");
                 info!(
                     bytes = round.cost,
@@ -221,7 +220,7 @@ impl Check {
         let task =
             Read { index: moment.applied(), span: Some(span.clone()), time_ms: time.as_millis() as u64 };
         let (own, mut pieces) = tokio::join!(
-            read(moment.clone(), span, Instant::now() + time),
+            read(&self.node, moment.clone(), span, Instant::now() + time),
             self.tell(members, Some(Task::Read(task)))
         );
         pieces.insert(0, (self.node.member_id(), own?));
@@ -231,20 +230,10 @@ impl Check {
     /// Sends the progress and a task to these members, except for this one. Returns the answers.
     async fn tell(&self, members: &[u64], task: Option<Task>) -> Vec<(u64, Piece)> {
         let request = Request { progress: Some(self.progress.get().clone()), task };
-        let (node, body) = (&self.node, &bytes::Bytes::from(request.encode_to_vec()));
-        let calls = members.iter().filter(|id| **id != node.member_id()).map(|id| async move {
-            let call = node.raft().call(*id, Method::DataCheck, body.clone());
-            let answer = async {
-                anyhow::Ok(Piece::decode(timeout(node.settings().request_timeout(), call).await??)?)
-            };
-            let log =
-                |error: &_| debug!(member_id = hex(*id), %error, "a member is left out of the data check");
-            Some((*id, answer.await.inspect_err(log).ok()?))
-        });
-        join_all(calls).await.into_iter().flatten().collect()
+        super::ask(&self.node, members, Method::DataCheck, &request).await
     }
 
-    /// Logs a difference, stops the members with wrong data, and raises their alarms.
+    /// Logs a difference, and acts on it.
     async fn report(&mut self, difference: Difference, table: Table, moment: Arc<Moment>) {
         let (index, mut key) = (moment.applied(), difference.key.clone());
         if difference.damage.is_some() && key.ends_with(&[0]) {
@@ -255,46 +244,11 @@ impl Check {
         if let Some(damage) = &difference.damage {
             place = format!("damaged data after {place}: {damage}");
         }
-        let Difference { groups, wrong, alarms, .. } = &difference;
-        if self.logged.as_ref() != Some(&difference) {
-            let names = |ids: &Vec<u64>| ids.iter().map(|id| hex(*id)).collect::<Vec<_>>().join(",");
-            let groups: Vec<_> = groups.iter().map(names).collect();
-            match wrong.is_empty() {
-                true => error!(
-                    place,
-                    index,
-                    ?groups,
-                    "members have different stored data, and there is no majority"
-                ),
-                false => error!(
-                    place,
-                    index,
-                    member_id = names(wrong),
-                    "a member's stored data differs from the majority's"
-                ),
-            }
-        }
         let verdict = Verdict { index, place };
-        self.tell(wrong, Some(Task::Verdict(verdict.clone()))).await;
-        for &member_id in alarms {
-            let alarm = AlarmMember { member_id, alarm: AlarmType::Corrupt as i32 };
-            if !self.node.reader().alarms().contains(&alarm)
-                && let Err(failure) = raise_alarm(&self.node, member_id).await
-            {
-                warn!(member_id = hex(member_id), %failure, "failed to raise an alarm");
-            }
+        if self.logged.as_ref() != Some(&difference) {
+            super::log(&difference.ruling, &difference.groups, &verdict);
         }
-        if wrong.contains(&self.node.member_id()) {
-            self.accept(&verdict);
-            // A leader would send its wrong state to members that fall behind.
-            let voters = self.node.raft().voters();
-            let successor = groups.iter().flatten().find(|id| voters.contains(id) && !wrong.contains(id));
-            if let Some(to) = successor
-                && let Err(failure) = self.node.raft().transfer_leader(*to).await
-            {
-                warn!(%failure, "a leader with wrong data failed to hand over");
-            }
-        }
+        super::enforce(&self.node, &difference.ruling, verdict).await;
         self.logged = Some(difference);
     }
 
@@ -305,8 +259,8 @@ impl Check {
             self.progress.set(progress).await;
         }
         match task {
-            None => {}
-            Some(Task::Verdict(verdict)) => self.accept(&verdict),
+            // `node::calls` takes verdicts.
+            None | Some(Task::Verdict(_)) => {}
             Some(Task::Read(Read { index, span, time_ms })) => {
                 let span = span.filter(|span| Table::try_from(span.table).is_ok());
                 let span = span.ok_or(Invalid::NotImplemented("this table"))?;
@@ -314,7 +268,7 @@ impl Check {
                 let applied = timeout(time / 2, self.node.raft().wait_applied(index)).await;
                 applied.map_err(|_elapsed| Failure::ApplyTimedOut)??;
                 return match self.moment_at(index).await? {
-                    Some(moment) => read(Arc::new(moment), span, began + time).await,
+                    Some(moment) => read(&self.node, Arc::new(moment), span, began + time).await,
                     None => Ok(Piece { too_late: true, ..Piece::default() }),
                 };
             }
@@ -342,17 +296,13 @@ impl Check {
         self.marked.take_if(|(_, since)| since.elapsed() > 2 * self.node.settings().request_timeout());
     }
 
-    /// Makes this member refuse clients, because its data is wrong.
-    fn accept(&self, Verdict { index, place }: &Verdict) {
-        if !self.node.status().diverged {
-            error!(place, index, "this member's stored data differs from the majority's");
-            self.node.raft().set_diverged(*index);
-        }
+    fn is_fenced(&self, member: u64) -> bool {
+        self.node.raft().is_fenced(member)
     }
 }
 
 /// Reads a piece on a thread that may wait for the disk. It ends early at the deadline.
-async fn read(moment: Arc<Moment>, span: Span, deadline: Instant) -> Result<Piece, Failure> {
+async fn read(node: &Node, moment: Arc<Moment>, span: Span, deadline: Instant) -> Result<Piece, Failure> {
     let piece = blocking(move || {
         let began = Instant::now();
         let piece = moment.piece(&span, || Instant::now() < deadline)?;
@@ -360,7 +310,8 @@ async fn read(moment: Arc<Moment>, span: Span, deadline: Instant) -> Result<Piec
     });
     let piece = piece.await.map_err(unreadable)?;
     METRICS.own.data_check_read_bytes.inc_by(piece.cost);
-    Ok(piece)
+    // The read may have raised the fence. The others then have nothing to decide.
+    if node.raft().is_fenced(node.member_id()) { Err(state::Refusal::Corrupt.into()) } else { Ok(piece) }
 }
 
 /// A failed read of the check does not end the member: it has changed nothing, and no client gets its result.

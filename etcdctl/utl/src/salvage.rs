@@ -1,0 +1,98 @@
+//! `snapshot salvage`: writes a snapshot file with all that is left in a damaged data directory.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use datadir::Places;
+use gocli::failure::Failure;
+use gocli::output::{self, line};
+
+use crate::archive::commands::workspace;
+
+/// The help text.
+pub const ABOUT: &str =
+    "Writes a snapshot file with all that is left in the data directory of a stopped member. The
+directory stays unchanged. The command prints one line for each lost part. If anything is lost,
+it writes the file only with --accept-loss.
+
+Use it for the last copy of the data. A member of a cluster that has a leader is replaced instead.
+The folder of the new file needs free space of three times the size of the data.";
+
+/// The flags and arguments of `snapshot salvage`.
+#[derive(Debug, clap::Args)]
+pub struct Salvage {
+    #[arg(long, value_name = "string", help = "the member's --wal-dir, if it has one")]
+    wal_dir: Option<PathBuf>,
+    #[arg(long, value_name = "bool", value_parser = gotext::parse_bool)]
+    #[arg(help = "write the file even if it lacks data")]
+    accept_loss: Option<bool>,
+    #[arg(value_name = "<data-dir> <filename>")]
+    words: Vec<OsString>,
+}
+
+impl Salvage {
+    /// Prints the losses, and writes the file.
+    ///
+    /// # Errors
+    /// If the file exists, the member runs, nothing is left, or a loss lacks consent.
+    pub fn run(self) -> Result<(), Failure> {
+        let [dir, to] = &self.words[..] else {
+            return Err(Failure::args("snapshot salvage needs a data directory and the name of a new file"));
+        };
+        let (dir, to) = (Path::new(dir), Path::new(to));
+        if to.exists() {
+            return Err(Failure::general(format!("{} exists already", to.display())));
+        }
+        let places = Places::of(dir, &self.wal_dir.unwrap_or_else(|| dir.join("member").join("wal")));
+        let _lock = lock(dir, &places)?;
+        let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let scratch = workspace(parent)?;
+        let file = scratch.path().join("salvaged.db");
+        let recovery::Salvage { revision, keys, losses } = recovery::salvage(&places, scratch.path(), &file)
+            .map_err(|error| Failure::general(format!("cannot salvage {}: {error:#}", dir.display())))?;
+        let mut out = Vec::new();
+        losses.iter().for_each(|loss| line!(out, "lost: {loss}"));
+        line!(out, "left: {keys} keys at revision {revision}");
+        output::write(&out)?;
+        if !losses.is_empty() && self.accept_loss != Some(true) {
+            return Err(Failure::general(
+                "data is lost, so no file was written: look for another member, a backup or an archive that has it, or repeat the command with --accept-loss",
+            ));
+        }
+        snapshot::file::append_digest(&file)
+            .and_then(|()| File::open(&file)?.sync_all())
+            .and_then(|()| fs::rename(&file, to))
+            .and_then(|()| File::open(parent)?.sync_all())
+            .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))?;
+        let advice = if losses.is_empty() {
+            ""
+        } else {
+            ". Clients may know later revisions: restore it with --bump-revision=1000000000 --mark-compacted"
+        };
+        output::write(format!("Snapshot saved at {}{advice}\n", to.display()).as_bytes())
+    }
+}
+
+/// Keeps the member from starting, without a write to its lock file.
+fn lock(dir: &Path, places: &Places) -> Result<Option<File>, Failure> {
+    let refusal = |reason: &str| Err(Failure::general(format!("{} {reason}", dir.display())));
+    if !places.member.is_dir() {
+        return refusal("is not a data directory: name the directory that contains the folder member");
+    }
+    if snapshot::directory::is_database(&places.member.join("snap").join("db")).unwrap_or(false) {
+        return refusal("has a database of etcd: restore member/snap/db with --skip-hash-check");
+    }
+    if datadir::DataDir::awaits_start(dir) {
+        return refusal(
+            "has files of an earlier release, or its first start was interrupted: start the server on a copy first",
+        );
+    }
+    let file = File::open(places.member.join("lock")).ok();
+    match file.as_ref().map(File::try_lock_shared) {
+        Some(Err(fs::TryLockError::WouldBlock)) => {
+            refusal("is in use by another process: stop the member first")
+        }
+        _ => Ok(file),
+    }
+}

@@ -1,0 +1,66 @@
+//! A log that was read, but not opened. Its owner decides whether to open it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::index::Piece;
+use crate::recovery::{self, Damage, Recovered};
+use crate::{Disk, Entry, Error, LogId, State};
+
+/// The content of a log's directory. Reading it changes nothing.
+pub struct Inspection {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) recovered: Recovered,
+    pub(crate) has_new_vote: bool,
+}
+
+impl Inspection {
+    /// Reads all segments. The log must belong to `owner`, if there is one. The owner has the effects of all entries up to
+    /// `covered` elsewhere: if some of them are damaged, they all count as purged.
+    ///
+    /// # Errors
+    /// When a file cannot be read, or no run of this log can have written it. [`Inspection::damage`] has other damage.
+    pub fn read(disk: Arc<dyn Disk>, owner: Option<u64>, covered: Option<LogId>) -> Result<Self, Error> {
+        Ok(Self { recovered: recovery::recover(&*disk, owner, covered)?, disk, has_new_vote: false })
+    }
+
+    /// Whether the directory has a segment.
+    pub fn exists(&self) -> bool {
+        !self.recovered.index.segments.is_empty()
+    }
+
+    /// The first and the last id of the log.
+    pub fn state(&self) -> State {
+        State { purged: self.recovered.summary.purged, last: self.recovered.summary.last }
+    }
+
+    /// The last vote that was found.
+    pub fn vote(&self) -> Option<Bytes> {
+        self.recovered.summary.vote.clone()
+    }
+
+    /// The last damage that was found.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.recovered.damage.as_ref()
+    }
+
+    /// Replaces the vote by one that the owner knows from elsewhere. The log stores it when it opens.
+    pub fn set_vote(&mut self, vote: Bytes) {
+        self.recovered.index.vote = Some(vote.clone());
+        (self.recovered.summary.vote, self.has_new_vote) = (Some(vote), true);
+    }
+
+    /// The first entries of a range, with about `bytes_max` bytes. Empty: the log lacks the first one.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
+        match self.recovered.index.piece(range.start, range.end, bytes_max, |name| self.disk.path(name)) {
+            Some(Piece::Disk(run)) => run.read(),
+            Some(Piece::Memory(entries)) => Ok(entries),
+            None => Ok(Vec::new()),
+        }
+    }
+}

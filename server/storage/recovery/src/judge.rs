@@ -1,0 +1,118 @@
+//! Decides whether the log, the record of its end and the state fit together. It does no I/O.
+
+use bytes::Bytes;
+use mutants::Rule;
+use prost::Message;
+use raftformat::{VoteRecord, state_index};
+use raftlog::{Inspection, LogId};
+
+use crate::{LogEnd, in_the_log};
+
+/// What the stored data lacks. The numbers of entries begin at 1.
+#[derive(Debug, thiserror::Error)]
+pub enum Lack {
+    /// The entries between the state and the log.
+    #[error(
+        "the state ends at entry {applied}, but the raft log begins only after entry {purged}: files of the state are damaged or lost"
+    )]
+    State {
+        /// The state's last entry.
+        applied: u64,
+        /// The last purged entry.
+        purged: u64,
+    },
+    /// Entries in the middle of the log, which the state does not have.
+    #[error(transparent)]
+    Entries(raftlog::Error),
+    /// The whole log.
+    #[error(
+        "the raft log is empty, although this member had one: it was removed or lost, or its disk is not mounted"
+    )]
+    Log,
+    /// The last entries or the last vote.
+    #[error(
+        "the raft log has lost its end: it ends at entry {found} and term {term}, but it had reached entry {recorded} and term {recorded_term}"
+    )]
+    End {
+        /// Its last entry.
+        found: u64,
+        /// The term of its last vote.
+        term: u64,
+        /// The last entry by the record.
+        recorded: u64,
+        /// The term of the last vote by the record.
+        recorded_term: u64,
+    },
+    /// Records that may have been the last entries or the last vote.
+    #[error("{0}; it may hide the last entries or the last vote")]
+    Unknown(raftlog::Error),
+}
+
+impl Lack {
+    /// Whether a member can go on without it, and destroys nothing that is left.
+    pub fn may_be_forced(&self) -> bool {
+        !matches!(self, Self::State { .. } | Self::Entries(_))
+    }
+}
+
+/// Checks that a member with this log and a state up to `applied` has all that it acknowledged. If only the record has the last
+/// vote, the log takes it.
+///
+/// # Errors
+/// The part that is lost.
+pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) -> Result<(), Lack> {
+    let (damage, last) = (log.damage().cloned(), log.state().last);
+    if let Some(damage) =
+        damage.as_ref().filter(|it| it.lacks_entries || mutants::breaks(Rule::IgnoreHarmless))
+    {
+        return Err(Lack::Entries(damage.error.clone()));
+    }
+    reaches_log(applied, log.state().purged)?;
+    // A member that has just received its state also has no entries, but it has a vote.
+    let is_blank = last.is_none() && log.vote().is_none() && damage.is_none();
+    if !log.exists() && end.is_some() || is_blank && applied.index > 0 {
+        return Err(Lack::Log);
+    }
+    let Some(LogEnd { synced, is_closed }) = end else {
+        return damage
+            .filter(|it| it.hides_end || it.hides_vote)
+            .map_or(Ok(()), |it| Err(Lack::Unknown(it.error)));
+    };
+    // After a regular stop, the record knows the very end.
+    let has_all = *is_closed && last.max(in_the_log(applied)) == synced.state.last;
+    let hides_vote = damage.as_ref().is_some_and(|damage| damage.hides_vote);
+    let is_newer = |vote: &Bytes| term_of(Some(vote)) > term_of(log.vote().as_ref()) || log.vote().is_none();
+    if let Some(vote) = synced.vote.clone().filter(|vote| (has_all || hides_vote) && is_newer(vote)) {
+        log.set_vote(vote);
+    }
+    if has_all {
+        return Ok(());
+    }
+    let (term, recorded_term) = (term_of(log.vote().as_ref()), term_of(synced.vote.as_ref()));
+    if reach(term, last) < reach(recorded_term, synced.state.last) {
+        let [found, recorded] = [last, synced.state.last].map(|id| id.map_or(0, |id| state_index(id.index)));
+        return Err(Lack::End { found, term, recorded, recorded_term });
+    }
+    let is_unknown =
+        |it: &raftlog::Damage| it.hides_end || it.hides_vote && last.is_some_and(|last| last.term > term);
+    damage.filter(is_unknown).map_or(Ok(()), |damage| Err(Lack::Unknown(damage.error)))
+}
+
+/// Checks that the log continues the state.
+pub(crate) fn reaches_log(applied: state::LogId, purged: Option<LogId>) -> Result<(), Lack> {
+    let (applied, purged) = (applied.index, purged.map_or(0, |purged| state_index(purged.index)));
+    if applied < purged { Err(Lack::State { applied, purged }) } else { Ok(()) }
+}
+
+/// How far a log has come. This never falls, whichever release writes the log: a leader replaces only entries of earlier
+/// terms. Those need no evidence, because a leader counts only the acknowledgements of its own entries.
+fn reach(term: u64, last: Option<LogId>) -> (u64, Option<u64>) {
+    (term, last.filter(|last| last.term == term).map(|last| last.index))
+}
+
+fn term_of(vote: Option<&Bytes>) -> u64 {
+    vote.and_then(|vote| VoteRecord::decode(vote.clone()).ok()).map_or(0, |vote| vote.term)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,159 @@
+//! Writes a snapshot with all that is left in a data directory, and lists what is lost. It changes no file there.
+//!
+//! ```text
+//!   state ─► copy ─► whole? ──────────────────────────────────┬─► later entries of the log ─► snapshot
+//!                      └─► the log has all entries: no state ─┤
+//!                      └─► readable rows ─► a new state ──────┘
+//! ```
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use datadir::beside::DATABASE;
+use datadir::{Cause, Format, Places};
+use raftformat::state_index;
+use raftlog::{Inspection, RealDisk};
+use snapshot::bbolt::{Database, Source};
+use snapshot::directory::{Syncing, write_database};
+use state::snapshot::salvage::{Remains, Salvaged};
+use state::snapshot::{ExportError, Sent};
+use state::{LogId, Options, State};
+
+use crate::{LogEnd, in_the_log, judge, position, waiting};
+
+/// The bytes of log entries in memory.
+const READ_BYTES: usize = 8 << 20;
+
+/// The content of the snapshot.
+#[derive(Debug)]
+pub struct Salvage {
+    /// Its revision.
+    pub revision: i64,
+    /// The number of its keys.
+    pub keys: u64,
+    /// One line for each lost part.
+    pub losses: Vec<String>,
+}
+
+/// Writes the snapshot to the new file `out`, without a digest. `scratch` is an empty directory.
+///
+/// # Errors
+/// When nothing is left, or the snapshot cannot be written.
+pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Salvage> {
+    let mut losses = Vec::new();
+    let fence =
+        Format::of(&places.member).fence().ok().flatten().filter(|fence| fence.cause != Cause::Damage);
+    losses.extend(fence.map(|fence| format!("data that only the other members have: {}", fence.reason)));
+    let end = LogEnd::read(&places.member, 0);
+    let (options, applied) = begin(places, scratch, end.as_ref(), &mut losses)?;
+    let (mut state, reader) = State::open(options)?;
+    let follows_loss = !losses.is_empty();
+    match applied {
+        Some(applied) => {
+            let cause = replay(places, &mut state, end.as_ref(), applied).err();
+            let revision = reader.view().revision();
+            losses.extend(cause.map(|cause| format!("any writes after revision {revision}: {cause:#}")));
+            if follows_loss && state.applied() > applied {
+                losses.push(format!(
+                    "certainty about the entries after entry {}: they were applied again without the lost parts",
+                    applied.index
+                ));
+            }
+        }
+        None if end.is_some_and(|end| end.is_closed) => {}
+        None => losses.push(format!(
+            "any writes after revision {}: the state has lost its position in the log",
+            reader.view().revision()
+        )),
+    }
+    ensure!(
+        state.applied().index > 0,
+        "nothing is left: {}",
+        losses.first().map_or("there is no data", String::as_str)
+    );
+    let keys = reader.image(&|| true, |image| {
+        let rows = Salvaged::new(image);
+        write(&rows, out, Syncing::AtTheEnd)
+            .map(|()| rows.losses().map(|loss| loss.to_string()).collect::<Vec<_>>())
+    })??;
+    let view = reader.view();
+    let left = view.keys() - keys.len() as u64;
+    losses.extend(keys);
+    Ok(Salvage { revision: view.revision(), keys: left, losses })
+}
+
+/// Makes the best state in `scratch` that the log's entries can follow. Also returns its last entry, if that is known.
+fn begin(
+    places: &Places,
+    scratch: &Path,
+    end: Option<&LogEnd>,
+    losses: &mut Vec<String>,
+) -> anyhow::Result<(Options, Option<LogId>)> {
+    let options = |dir: &Path| Options { open_files_max: datadir::storage_files_max(), ..Options::new(dir) };
+    let (stored, new) = (options(&places.state), options(&scratch.join("state")));
+    let is_complete =
+        |applied| read_log(places, applied).is_ok_and(|mut log| judge(&mut log, end, applied).is_ok());
+    let applied = |remains: &Option<Remains>| remains.as_ref().and_then(Remains::applied);
+    let mut remains = Remains::by_manifest(&stored, scratch)?;
+    if let Ok(Some(waiting)) = waiting(places, applied(&remains).unwrap_or_default()) {
+        let (applied, image) = (position(&waiting), Database::open(&places.beside_etcd().join(DATABASE))?);
+        state::snapshot::follow(new.clone(), &image, Sent { applied, roster: waiting.roster })?;
+        return Ok((new, Some(applied)));
+    }
+    // A damaged manifest hides the newest table files.
+    if !applied(&remains).is_some_and(is_complete) {
+        let rebuilt = Remains::by_tables(&stored, scratch)?;
+        if remains.is_none() || applied(&rebuilt) > applied(&remains) {
+            remains = rebuilt;
+        }
+    }
+    let applied = applied(&remains);
+    if let Some(whole) = remains.take_if(|remains| remains.is_whole()) {
+        return Ok((options(&whole.close().0), applied));
+    }
+    let has_only_the_log = applied.is_some_and(|applied| applied.index == 0) || is_complete(LogId::default());
+    let Some(remains) = remains.filter(|_| !has_only_the_log) else {
+        return Ok((new, Some(LogId::default())));
+    };
+    let file = scratch.join("remains.db");
+    write(&remains, &file, Syncing::Never)?;
+    losses.extend(remains.close().1.iter().map(ToString::to_string));
+    state::snapshot::continue_from(new.clone(), &Database::open(&file)?)?;
+    fs::remove_file(&file)?;
+    Ok((new, applied))
+}
+
+/// Applies the entries after `applied`, up to the first gap. Like `--force-new-cluster`, it counts them all as committed. The
+/// error is the reason why later entries may be lost.
+fn replay(places: &Places, state: &mut State, end: Option<&LogEnd>, applied: LogId) -> anyhow::Result<()> {
+    let mut log = read_log(places, applied)?;
+    let lack = judge(&mut log, end, applied).err();
+    loop {
+        let next = state.applied().index;
+        let entries = log.entries(next..u64::MAX, READ_BYTES)?;
+        // A received state can be ahead of old entries that were never committed.
+        if entries.first().is_none_or(|first| first.log_id.term < state.applied().term) {
+            break;
+        }
+        for entry in entries {
+            let index = state_index(entry.log_id.index);
+            let entry =
+                raftformat::to_state(entry).with_context(|| format!("entry {index} has an unknown kind"))?;
+            state.apply_some(&mut std::iter::once(entry), usize::MAX, &|_| false)?;
+        }
+    }
+    let has_all =
+        end.is_some_and(|end| end.is_closed && end.synced.state.last == in_the_log(state.applied()));
+    lack.filter(|_| !has_all).map_or(Ok(()), |lack| Err(lack.into()))
+}
+
+fn read_log(places: &Places, applied: LogId) -> Result<Inspection, raftlog::Error> {
+    Inspection::read(Arc::new(RealDisk::for_inspection(&places.wal, false)), None, in_the_log(applied))
+}
+
+fn write(rows: &impl Source<Error = ExportError>, path: &Path, syncing: Syncing) -> anyhow::Result<()> {
+    Ok(write_database(rows, path, syncing, &mut |_| {})
+        .with_context(|| format!("write {}", path.display()))??)
+}

@@ -1,0 +1,129 @@
+//! Reads the stored state, and changes nothing. RocksDB deletes each file that its manifest does not name, so the owner must
+//! first compare the state with its log.
+
+use std::path::{Path, PathBuf};
+
+use crate::directories::{self, Directories};
+use crate::manifest::{self, Manifest};
+use crate::storage::{Column, Storage};
+use crate::{Fault, LogId, Options, Reader, State, alarm, auth, lease, members, mvcc, prefix_quota};
+
+/// A state that was read, but not opened.
+pub struct Inspection {
+    directories: Directories,
+    dir: PathBuf,
+    /// False: `db.current` does not name `dir`.
+    is_named: bool,
+    repair: Repair,
+    content: Content,
+}
+
+/// The change that the directory needs before RocksDB opens it.
+enum Repair {
+    None,
+    /// It has no data.
+    Discard,
+    /// The fault is in this manifest, or in the file that names it.
+    Manifest(Manifest, Fault),
+}
+
+#[derive(Default)]
+struct Content {
+    applied: LogId,
+    damage: Option<Fault>,
+}
+
+impl Inspection {
+    /// Reads all that a start needs from the state in `options.dir`. `verifies`: also all other blocks.
+    ///
+    /// # Errors
+    /// If the state would not open.
+    pub fn read(options: Options, verifies: bool) -> Result<Self, Fault> {
+        let open_files_max = options.open_files_max;
+        let read = |dir: &Path| Content::read(dir, open_files_max, verifies);
+        let directories = Directories::new(options);
+        let (dir, is_named) = directories.current()?;
+        let (content, repair) = match read(&dir) {
+            Ok(content) => (content, Repair::None),
+            Err(_) if dir == directories.options().dir && manifest::tables(&dir)?.is_empty() => {
+                (Content::default(), Repair::Discard)
+            }
+            Err(fault) => {
+                let trial = directories.trial();
+                let opens = |manifest: Manifest| {
+                    Some((manifest.copy_to(&trial).and_then(|()| read(&trial)).ok()?, manifest))
+                };
+                let found = Manifest::all(&dir).into_iter().flatten().find_map(opens);
+                directories::remove(&trial);
+                let Some((content, manifest)) = found else { return Err(fault) };
+                (content, Repair::Manifest(manifest, fault))
+            }
+        };
+        Ok(Self { directories, dir, is_named, repair, content })
+    }
+
+    /// The last entry that the state contains.
+    pub fn applied(&self) -> LogId {
+        self.content.applied
+    }
+
+    /// The first block that does not match its checksum, if all were read.
+    pub fn damage(&self) -> Option<&Fault> {
+        self.content.damage.as_ref()
+    }
+
+    /// Opens the state, or creates an empty one. The files of later entries are then gone.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn open(self) -> Result<(State, Reader), Fault> {
+        let Self { directories, dir, is_named, repair, content } = self;
+        match repair {
+            Repair::None => {}
+            Repair::Discard => manifest::discard(&dir)?,
+            Repair::Manifest(manifest, fault) => {
+                let (path, applied_index) = (manifest.path.display(), content.applied.index);
+                tracing::warn!(%path, %fault, applied_index, "the state goes on from the valid part of its manifest");
+                manifest.repair()?;
+            }
+        }
+        if !is_named {
+            tracing::warn!(dir = %dir.display(), "db.current is lost or damaged: the newest state is the current one");
+            directories.make_current(&dir)?;
+        }
+        let storage = directories.open(&dir, content.damage.is_some())?;
+        if content.damage.is_some() {
+            storage.give_up();
+        }
+        let state = State::load(directories, storage)?;
+        let reader = state.reader.clone();
+        Ok((state, reader))
+    }
+}
+
+impl Content {
+    fn read(dir: &Path, open_files_max: i32, verifies: bool) -> Result<Self, Fault> {
+        let storage = Storage::open_read_only(dir, open_files_max)?;
+        storage.check_files()?;
+        let applied = mvcc::Progress::read(&storage)?.applied;
+        if applied.index == 0 && storage.scan(Column::Rev, b"", None).next().is_some() {
+            return Err(Fault::Corrupt {
+                what: "state",
+                detail: "it has records, but no position in the log".to_owned(),
+            });
+        }
+        // The same reads as in `State::load`.
+        storage.verify_column(Column::Pages)?;
+        storage.verify_column(Column::Meta)?;
+        lease::Table::load(&storage)?;
+        alarm::Table::load(&storage)?;
+        auth::Store::load(&storage, applied.index)?;
+        prefix_quota::Table::load(&storage)?;
+        members::Table::load(&storage)?;
+        let damage = match verifies.then(|| storage.verify()) {
+            Some(Err(fault)) if !fault.is_bad_checksum() => return Err(fault),
+            verified => verified.and_then(Result::err),
+        };
+        Ok(Self { applied, damage })
+    }
+}

@@ -1,0 +1,67 @@
+//! Finds damaged files of a database, and opens a database that has some.
+
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use rocksdb::DB;
+
+use super::{COLUMNS, Column, Memory, Storage};
+use crate::Fault;
+
+impl Storage {
+    /// Checks that each table file exists and has its size. RocksDB opens most of them only for the first read.
+    pub(crate) fn check_files(&self) -> Result<(), Fault> {
+        for file in self.db().live_files().map_err(|e| self.fault(e))? {
+            let path = self.inner.dir.join(file.name.trim_start_matches('/'));
+            let len = fs::metadata(&path).map_err(|source| Fault::Io { path: path.clone(), source })?.len();
+            if len != file.size as u64 {
+                let detail = format!("{} has {len} bytes instead of {}", path.display(), file.size);
+                return Err(Fault::Corrupt { what: "table file", detail });
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads all blocks, which compares them with their checksums.
+    pub(crate) fn verify(&self) -> Result<(), Fault> {
+        COLUMNS.iter().try_for_each(|(column, _)| self.verify_column(*column))
+    }
+
+    pub(crate) fn verify_column(&self, column: Column) -> Result<(), Fault> {
+        self.snapshot().for_each_row(column, |_, _| Ok(()))
+    }
+
+    /// Opens a copy of a database. A table file that is missing or damaged fails only the reads that need it.
+    pub(crate) fn open_damaged(dir: &Path, memory: &Memory) -> Result<Self, Fault> {
+        Self::open_with(dir, &memory.without_merges(), |options| options.set_paranoid_checks(false))
+    }
+
+    /// Writes a new manifest for the table files in a copy of a database. Moves the damaged ones to the folder `lost`.
+    pub(crate) fn rebuild_manifest(dir: &Path) -> Result<(), Fault> {
+        let mut options = rocksdb::Options::default();
+        options.set_max_open_files(64);
+        DB::repair(&options, dir).map_err(|source| Fault::Storage { path: dir.to_owned(), source })
+    }
+
+    /// Records that the owner knows of a damaged block.
+    pub(crate) fn give_up(&self) {
+        self.inner.is_given_up.store(true, Ordering::Relaxed);
+    }
+
+    /// At the first failed checksum: stops the merges, and tells the observer.
+    pub(super) fn report_damage(&self, fault: &Fault) {
+        let Some(memory) = self.inner.memory.as_ref().filter(|_| fault.is_bad_checksum()) else { return };
+        if self.inner.is_given_up.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        memory.observer.damaged(fault);
+        for (column, name) in COLUMNS {
+            if let Err(error) =
+                self.db().set_options_cf(self.handle(column), &[("disable_auto_compactions", "true")])
+            {
+                tracing::warn!(%error, column = name, "cannot stop the merges of a damaged database");
+            }
+        }
+    }
+}

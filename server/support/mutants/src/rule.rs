@@ -1,0 +1,23 @@
+//! Mutants that break one rule about damaged files. The tests in `tests/it/damage` must notice them.
+
+/// A rule of `server/docs/decisions/0030-damaged-files.md`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// A start opens the state for writing only after it has read the log.
+    JudgeFirst,
+    /// A start compares the log with the record of its end.
+    NoticeLoss,
+    /// A copy of the state is compared with its checksums.
+    VerifyCopies,
+    /// Damage fences its own member, and raises no alarm.
+    FenceAlone,
+    /// Damage that costs nothing blocks no start.
+    IgnoreHarmless,
+}
+
+/// Whether this process breaks the rule.
+#[must_use]
+pub fn breaks(rule: Rule) -> bool {
+    cfg!(feature = "armed") && std::env::var(crate::VARIABLE).is_ok_and(|name| name == format!("{rule:?}"))
+        || rule == Rule::NoticeLoss && crate::simulated(crate::Simulated::LossUnnoticed)
+}
