@@ -354,6 +354,12 @@ impl Cluster {
         }
     }
 
+    /// Stops a running member with SIGTERM.
+    pub async fn terminate(&mut self, at: usize) -> Result<()> {
+        self.may_die(at);
+        self.inner[at].terminate().await.map(drop)
+    }
+
     /// Starts a member that is down, and waits until it is ready, as far as that is possible without its peers.
     pub async fn start_again(&mut self, at: usize) -> Result<()> {
         self.spawn(at)?;

@@ -151,6 +151,11 @@ impl Disk {
         self.switches().set_failing(failing);
     }
 
+    /// The disk begins to fail with the first sync after this many further ones.
+    pub fn fail_after(&self, syncs: u64) {
+        self.switches().fail_after(syncs);
+    }
+
     /// The number of requests that wait because the disk hangs.
     pub fn waiting(&self) -> usize {
         self.switches().waiting()

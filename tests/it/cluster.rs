@@ -6,7 +6,7 @@ mod data_check;
 mod disaster;
 mod discovery;
 mod disk_hang;
-mod divergence;
+pub mod divergence;
 mod failover;
 mod group_commit;
 mod leadership;

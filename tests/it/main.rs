@@ -12,6 +12,7 @@ mod calls;
 mod cluster;
 mod completion;
 mod crash;
+mod damage;
 mod decode;
 mod descriptors;
 mod differential;

@@ -122,6 +122,14 @@ func TestChart(t *testing.T) {
 	r.install(t, with(values{}))
 	r.has(t, 3)
 
+	t.Log("kubectl scale --replicas=0, and back")
+	for _, replicas := range []int32{0, 3} {
+		r.set.Spec.Replicas = &replicas
+		r.scale(t)
+	}
+	r.awaitReady(t)
+	r.has(t, 3)
+
 	t.Log("lose a volume")
 	r.members[0].stop()
 	r.deleteVolume(t, 0)

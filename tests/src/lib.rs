@@ -16,6 +16,7 @@ mod client;
 mod cluster;
 mod disk;
 mod faulty;
+pub mod files;
 mod http;
 mod member;
 mod network;

@@ -9,6 +9,6 @@ run() {
     cp "$target/debug/etcd" "$target/debug/etcd-mutants"
     cargo build --workspace --bin etcd --examples
     export MUTANT_ETCD_BIN=${UNDER_TEST:-$target/debug/etcd-mutants}
-    programs | each --only the_mutant_other_value --only a_long_history rust --ignored
+    programs | each --only the_mutant_other_value --only catches_its_mutant --only a_long_history rust --ignored
     check mutants "$target/debug/jepsen" mutants --seed "$SEED" --program "$MUTANT_ETCD_BIN" --out "${logs:?}/runs"
 }

@@ -3,6 +3,7 @@
 
 # The output has the failure, and the exit status is that of a failed run.
 notices() { { "$1" --seeds 1..300 --mutant "$2" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
+notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*had acknowledged'; }
 
 run() {
     local mutants=(late-answer-confirms late-answer-dropped impatient-candidate leads-without-quorum) mutant crate fast=()
@@ -17,6 +18,7 @@ run() {
     check "random seeds" "$sim" --seeds "$seeds" --budget 80
     check "random seeds with etcd's protocol" "$sim" --seeds "$seeds" --budget 40 --beside-etcd
     check "the term of a member right after its start" "$sim" --seeds 157185435 --beside-etcd
+    check "the mutant loss-unnoticed" notices_loss "$sim"
     mutant=${mutants[SEED % ${#mutants[@]}]}
     check "the mutant $mutant" notices "$sim" "$mutant"
 }

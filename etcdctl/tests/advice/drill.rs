@@ -23,6 +23,7 @@ fn the_printed_advice_brings_the_cluster_back_with_all_its_data() {
     drill.delete_by_mistake();
     drill.lose_all_members();
     drill.fill_the_quota();
+    drill.salvage_the_last_copy();
     let left_out = drill.guide.left_out();
     assert!(left_out.is_empty(), "the drill must run every block of the guide: {left_out:#?}");
 }
@@ -114,6 +115,21 @@ impl Drill {
         (1..=3).for_each(|host| self.lose(host));
         let chapter = self.follow_the_doctor(1, "no-member-runs");
         self.hosts.run(1, &self.guide.block(chapter, 0));
+        self.restore();
+    }
+
+    fn salvage_the_last_copy(&mut self) {
+        self.hosts.repeat(1, "ETCDCTL_ENDPOINTS=https://10.0.0.1:2379 etcdctl get quota");
+        (2..=3).for_each(|host| self.lose(host));
+        self.hosts
+            .run(1, "systemctl kill etcd; rm /root/restore.db /var/lib/etcd/member/snap/state/*/MANIFEST-*");
+        self.hosts.run(1, &self.guide.block("a-file-is-damaged", 0));
+        self.restore();
+    }
+
+    /// Restores all members from the file on the first host.
+    fn restore(&mut self) {
+        let chapter = "no-member-runs";
         for host in 2..=3 {
             let [from, to] = [1, host].map(|host| self.hosts.path(host, "root/restore.db"));
             std::fs::copy(from, to).expect("copied");
@@ -133,7 +149,7 @@ impl Drill {
         self.hosts.run(1, "etcdctl del large");
         self.hosts.run(1, &self.guide.block(chapter, 1));
         self.hosts.run(1, &self.guide.block(chapter, 0));
-        // This chapter has no other block. `tests/it/cluster/divergence.rs` causes the alarm CORRUPT.
+        // This chapter has no other block. `tests/it/cluster/data_check.rs` causes the alarm CORRUPT.
         self.hosts.run(1, &self.guide.block("a-member-reports-corruption", 0));
         self.write("quota");
         self.check(3);

@@ -19,13 +19,14 @@ use server::base::simulation::{self, Work};
 use server::node::{Prefixes, Settings};
 use server::process::simulated::{self, ApplyObserver, Member, Parts};
 use server::raft::peer::dial::Dialer;
-use server::raft::{RaftConfig, Timeouts, etcd};
+use server::raft::{Fence, RaftConfig, Timeouts, etcd};
 use server::watch;
 use state::{Block, Entry, EntryBody, Fingerprint, LogId, Reply};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
 use crate::beside_etcd;
+use crate::damage::Damage;
 use crate::disk::Unsynced;
 use crate::interpose;
 use crate::mutant::Mutant;
@@ -114,6 +115,8 @@ pub struct Host {
     dir: PathBuf,
     run: u32,
     disk: FakeDisk,
+    /// The damage of the log, until a start has accepted or refused it.
+    damage: Option<Damage>,
     local: Nanos,
     stepped: Nanos,
     process: Option<Process>,
@@ -134,6 +137,8 @@ impl Host {
     pub fn new(id: Id, dir: &Path, seed: u64, now: Nanos) -> std::io::Result<Self> {
         let dir = dir.join(format!("m{id}"));
         fs::create_dir_all(dir.join("0"))?;
+        // Only a fence would be stored there.
+        fs::write(dir.join("0/quorate-format"), "")?;
         Ok(Self {
             id,
             rate: 1.0,
@@ -146,6 +151,7 @@ impl Host {
             dir,
             run: 0,
             disk: FakeDisk::new(seed),
+            damage: None,
             local: now,
             stepped: now,
             process: None,
@@ -256,6 +262,8 @@ impl Host {
             receive_dir: dir.join("receive"),
             timeouts,
             wal_dir: dir.join("wal"),
+            log_end_dir: Some(dir.clone()),
+            fence: Fence::default(),
             fsync: true,
             preference: common.plan.preference(self.id),
             replication_threads: 0,
@@ -306,7 +314,8 @@ impl Host {
         let watches =
             watch::Options { queue_bytes_max: 4 << 10, inbox_bytes_max: 8 << 10, ..Default::default() };
         let beside_etcd = self.beside_etcd.then(|| (dir.join("etcd"), beside_etcd::rules(timeouts)));
-        Parts { raft, beside_etcd, settings, state, disk, log, watches, observer }
+        let places = datadir::Places { state: dir.join("db"), wal: dir.join("wal"), member: dir };
+        Parts { raft, beside_etcd, settings, state, places, disk, log, watches, observer }
     }
 
     /// Runs the process until the simulated time `now`. If the process has ended, gives the reason.
@@ -332,7 +341,26 @@ impl Host {
             tokio::time::sleep_until(until).await;
         });
         self.disk_busy_until = self.disk_busy_until.max(now + LONGEST.take());
+        self.damage.take_if(|_| process.member.lock().is_some());
         simulation::ended().or_else(|| process.failed.lock().take())
+    }
+
+    /// Whether the record of the log's end has all that the running member has synced. Otherwise a loss may go unnoticed.
+    pub fn has_recorded_its_log(&self) -> bool {
+        let recorded = recovery::LogEnd::read(&self.dir.join(self.run.to_string()), self.id);
+        let synced = self.member_even_if_paused().and_then(|member| member.log.synced());
+        !self.armed && recorded.is_some_and(|end| Some(end.synced) == synced)
+    }
+
+    /// Damages a file in the log of the stopped member.
+    pub fn damage_log(&mut self, random: &mut StdRng) -> std::io::Result<()> {
+        self.damage = Some(Damage::inject(&self.disk, random)?);
+        Ok(())
+    }
+
+    /// After a failed start: brings a damaged file back. Gives false if there is none.
+    pub fn undo_damage(&mut self) -> anyhow::Result<bool> {
+        Ok(self.damage.take().map(|damage| damage.undo(&self.disk)).transpose()?.is_some())
     }
 
     /// Ends the process immediately. It starts again at `boots_at`.

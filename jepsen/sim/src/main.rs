@@ -12,6 +12,7 @@
 
 mod beside_etcd;
 mod client;
+mod damage;
 mod disk;
 mod host;
 mod interpose;

@@ -29,6 +29,8 @@ pub enum Mutant {
     LeadsWithoutQuorum,
     /// Beside etcd, a leader appends a change of the members before the last one is in effect.
     TwoChanges,
+    /// A start takes a log that has lost its end for a whole one.
+    LossUnnoticed,
 }
 
 impl Mutant {
@@ -42,6 +44,7 @@ impl Mutant {
             Self::UncommittedReadIndex => Some(Simulated::UncommittedReadIndex),
             Self::LeadsWithoutQuorum => Some(Simulated::LeadsWithoutQuorum),
             Self::TwoChanges => Some(Simulated::TwoChanges),
+            Self::LossUnnoticed => Some(Simulated::LossUnnoticed),
             _ => None,
         }
     }

@@ -122,6 +122,8 @@ pub enum Fault {
     Messages,
     /// In etcd's protocol: a client asks for the last step of the move.
     FinishAdoption,
+    /// A process is killed, and a file of its log is damaged. If it refuses to start, the file comes back later.
+    Damage,
 }
 
 const SUDDEN: [Fault; 16] = [
@@ -198,6 +200,9 @@ impl Plan {
             {
                 faults.extend(random.random_bool(chance).then_some((fault, 1 + others / part)));
             }
+        }
+        if wanted.seed.is_multiple_of(4) {
+            faults.push((Fault::Damage, 1 + faults.iter().map(|(_, weight)| weight).sum::<u32>() / 3));
         }
         if let Some(fault) = wanted.fault {
             faults = vec![(fault, 1)];

@@ -204,7 +204,7 @@ impl<'a> World<'a> {
                 bail!("m{id}: a task panicked: {}", panic.replace('\n', " "));
             }
             if let Some(why) = ended {
-                if !host.armed {
+                if !host.undo_damage()? && !host.armed {
                     bail!("m{id} ended by itself: {why}");
                 }
                 self.crash(id, Death::PowerCut)?;

@@ -71,6 +71,9 @@ impl Served {
     ) {
         let shared = Arc::clone(&self.shared);
         let request = move || {
+            if syncs {
+                shared.switches.count_sync();
+            }
             let result = match shared.switches.is_failing() {
                 true => {
                     shared.switches.refuse();

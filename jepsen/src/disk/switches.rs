@@ -15,6 +15,8 @@ pub struct Switches {
     /// Bytes that still fit on a full disk.
     free_space: AtomicU64,
     failing: AtomicBool,
+    /// The syncs that succeed before the disk fails. `None`: all.
+    syncs_left: Mutex<Option<u64>>,
     refused: AtomicU64,
     sync_time_ns: AtomicU64,
     hang: Mutex<Hang>,
@@ -62,6 +64,19 @@ impl Switches {
 
     pub fn set_failing(&self, failing: bool) {
         self.failing.store(failing, Ordering::Relaxed);
+    }
+
+    pub fn fail_after(&self, syncs: u64) {
+        *self.syncs_left.lock().expect("the lock is not poisoned") = Some(syncs);
+    }
+
+    /// Counts a sync before it is done. If it is one too many, the disk fails from now on.
+    pub fn count_sync(&self) {
+        let mut left = self.syncs_left.lock().expect("the lock is not poisoned");
+        if *left == Some(0) {
+            self.set_failing(true);
+        }
+        *left = left.and_then(|left| left.checked_sub(1));
     }
 
     pub fn set_sync_time(&self, time: Duration) {

@@ -1,10 +1,10 @@
-//! Flips bits or zeroes sectors in the files of a stopped member.
+//! Damages the files of a stopped member.
 //!
-//! The member may refuse to start, or repair itself from the others, but it
-//! must not serve wrong data. At the end it is replaced, as an operator would
-//! do. Each time another kind of state file is damaged, so that a short run
-//! covers all kinds. The last quarter of a log is not damaged: a log with a
-//! broken record at its end looks like a log whose last write did not complete.
+//! The member may refuse to start, or go on, but it must not serve wrong data, or vote without what it acknowledged. It gets a
+//! second start, because a refusal must not destroy the evidence. Each time another kind of state file is damaged, so that a
+//! short run covers all kinds.
+//!
+//! A member that starts with a damaged log stays in the cluster. All others are replaced, as an operator would do.
 
 use std::fs::File;
 use std::io::Read;
@@ -84,8 +84,15 @@ impl Corrupt {
         Ok((Vec::new(), false))
     }
 
-    /// Zeroes a sector or flips a bit, where the file is not empty; describes the damage.
-    fn damage(&self, path: &Path, torn: bool, rng: &mut StdRng) -> Result<Option<String>> {
+    /// Zeroes a sector or flips a bit, where the file is not empty; describes the damage. If the member `knows_its_end`, the
+    /// end of a log may be hit too, or the whole file.
+    fn damage(
+        &self,
+        path: &Path,
+        torn: bool,
+        knows_its_end: bool,
+        rng: &mut StdRng,
+    ) -> Result<Option<String>> {
         let mut bytes = Vec::new();
         File::open(path)?.read_to_end(&mut bytes)?;
         let mut sectors: Vec<Range<usize>> = Vec::new();
@@ -95,7 +102,8 @@ impl Corrupt {
                 sectors.push(sector);
             }
         }
-        if self.files == Files::Log {
+        // etcd takes damage there for a write that did not complete.
+        if self.files == Files::Log && !knows_its_end {
             sectors.truncate(sectors.len() * 3 / 4);
         }
         if sectors.is_empty() {
@@ -104,6 +112,12 @@ impl Corrupt {
         let file = File::options().write(true).open(path).with_context(|| path.display().to_string())?;
         let sector = one_of(&sectors, rng).clone();
         let start = sector.start;
+        if self.files == Files::Log && knows_its_end && rng.random_bool(0.5) {
+            return Ok(Some(match torn {
+                true => file.set_len(start as u64).map(|()| format!("cut at {start}"))?,
+                false => std::fs::remove_file(path).map(|()| "removed".to_owned())?,
+            }));
+        }
         if torn {
             file.write_all_at(&vec![0; sector.len()], start as u64)?;
             return Ok(Some(format!("sector at {start} zeroed")));
@@ -133,17 +147,28 @@ impl Nemesis for Corrupt {
             // are damaged.
             timeout(FLUSH_MAX, write_files(cluster, at)).await.ok();
         }
+        // After a kill, a member does not know the last second of its log.
+        let knows_its_end =
+            self.files == Files::Log && cluster.program().is_ours() && cluster.awake().contains(&at);
+        let knows_its_end = knows_its_end && cluster.terminate(at).await.is_ok();
         cluster.kill(at).await?;
         let mut broken = Vec::new();
         let (paths, torn) = self.choose(&cluster.data_dir(at), rng)?;
         for path in paths {
-            if let Some(how) = self.damage(&path, torn, rng)? {
+            if let Some(how) = self.damage(&path, torn, knows_its_end, rng)? {
                 let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
                 broken.push(format!("{name}: {how}"));
             }
         }
         anyhow::ensure!(!broken.is_empty(), "member {at} has no file to damage");
-        let started = match cluster.try_start(at, START_MAX).await? {
+        let mut refusal = cluster.try_start(at, START_MAX).await?;
+        if refusal.is_some() {
+            refusal = cluster.try_start(at, START_MAX).await?;
+        } else if knows_its_end {
+            self.hit = None;
+            cluster.start_again(at).await?;
+        }
+        let started = match refusal {
             Some(why) => format!("it refuses to start: {why}"),
             None => "it starts".to_owned(),
         };

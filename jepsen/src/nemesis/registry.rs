@@ -103,9 +103,11 @@ pub const NAMES: &[(&str, &str, Make)] = &[
         Box::new(Unsynced::new(&[Whom::One, Whom::Leader, Whom::Majority, Whom::All]))
     }),
     ("unsynced-all", "all machines crash at once", || Box::new(Unsynced::new(&[Whom::All]))),
-    ("corrupt-log", "flipped bits and zeroed sectors in the log of a stopped member", || {
-        Box::new(Corrupt::new(Files::Log))
-    }),
+    (
+        "corrupt-log",
+        "flipped bits, zeroed sectors, cut and removed files in the log of a stopped member",
+        || Box::new(Corrupt::new(Files::Log)),
+    ),
     ("corrupt-data", "flipped bits and zeroed sectors in the state of a stopped member", || {
         Box::new(Corrupt::new(Files::Data))
     }),

@@ -2,6 +2,7 @@
 
 mod files;
 mod members;
+mod procedures;
 
 use jepsen::disk::{Disk, NameSync};
 use tests::skipped;

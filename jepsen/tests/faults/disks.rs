@@ -151,7 +151,7 @@ async fn etcd_works_on_simulated_disks_too() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_logs_are_detected_and_the_member_is_replaced() -> Result<()> {
+async fn damaged_logs_lose_no_write() -> Result<()> {
     let (_turn, mut cluster) = cluster(3).await?;
     put_some(&cluster, "k", 300).await?;
     let mut nemesis = super::nemesis("corrupt-log");
@@ -163,7 +163,7 @@ async fn damaged_logs_are_detected_and_the_member_is_replaced() -> Result<()> {
 
 /// This nemesis once damaged only RocksDB's MANIFEST, because other files did not exist yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_state_files_of_every_kind_are_detected_and_the_member_is_replaced() -> Result<()> {
+async fn damaged_state_files_of_every_kind_give_no_wrong_data() -> Result<()> {
     let (_turn, mut cluster) = cluster(3).await?;
     put_some(&cluster, "k", 300).await?;
     let mut nemesis = super::nemesis("corrupt-data");
@@ -176,9 +176,10 @@ async fn damaged_state_files_of_every_kind_are_detected_and_the_member_is_replac
         let kind = kinds.into_iter().find(|kind| broken.contains(kind)).unwrap_or("another");
         let torn = what.contains("zeroed");
         seen.insert((kind, torn));
-        // A damaged OPTIONS file has no effect: the server does not read it.
-        ensure!(kind == "OPTIONS" || what.contains("it refuses"), "{what}");
-        ensure!(kind == "OPTIONS" || what.contains("member/snap/state/db"), "the path is missing: {what}");
+        ensure!(
+            what.ends_with("it starts") || what.contains("snapshot salvage"),
+            "there is no advice: {what}"
+        );
     }
     ensure!(seen.len() == 8, "{seen:?}");
     has_recovered(&mut cluster).await
@@ -189,7 +190,10 @@ async fn damage_and_replace(cluster: &mut Cluster, nemesis: &mut dyn Nemesis, se
     let before: Vec<u64> = cluster.member_list().await?.iter().map(|member| member.id).collect();
     let fault = nemesis.begin(cluster, &mut StdRng::seed_from_u64(seed)).await?;
     println!("{}: {}", fault.kind, fault.what);
-    ensure!(fault.what.contains("flipped") || fault.what.contains("zeroed"), "{fault:?}");
+    ensure!(
+        ["flipped", "zeroed", "cut at", "removed"].iter().any(|how| fault.what.contains(how)),
+        "{fault:?}"
+    );
     // If a member serves data, it must be correct.
     for at in cluster.awake() {
         let client = cluster.client(at);
@@ -200,10 +204,8 @@ async fn damage_and_replace(cluster: &mut Cluster, nemesis: &mut dyn Nemesis, se
     }
     nemesis.end(cluster).await?;
     let after = cluster.member_list().await?;
-    ensure!(
-        after.len() == 3 && after.iter().any(|member| !before.contains(&member.id)),
-        "no member was replaced"
-    );
+    let stays = fault.kind == "corrupt-log" && fault.what.ends_with("it starts");
+    ensure!(after.len() == 3 && after.iter().all(|member| before.contains(&member.id)) == stays, "{fault:?}");
     has_all(cluster, "k", 300).await?;
     Ok(fault.what)
 }

@@ -10,15 +10,14 @@ use anyhow::{Context, Result, bail, ensure};
 use proto::etcdserverpb as pb;
 use tests::{Client, Cluster, Member, Program, Shape, eventually, skipped};
 use tokio::task::JoinSet;
-use tonic::Code;
 
 use super::catch_up::{ENTRIES, fill};
 use super::divergence::{
-    alarms, await_alarms, change_database, change_value, database, heartbeats_notice_a_copied_value,
+    alarms, await_fence, change_database, change_value, database, heartbeats_notice_a_copied_value,
     set_check_interval,
 };
 use super::metrics::metric;
-use super::{move_leader, put_eventually, refused, shape};
+use super::{move_leader, put_eventually, shape};
 use crate::program;
 
 /// With this interval, one round follows the other.
@@ -88,9 +87,11 @@ async fn clean_round(cluster: &Cluster, at: usize, name: &str) -> Result<()> {
     no_alarm(cluster, at).await
 }
 
+/// Checks that the cluster has no alarm, and this member no fence.
 async fn no_alarm(cluster: &Cluster, at: usize) -> Result<()> {
     let alarms = eventually("the alarms", || alarms(cluster, at)).await?;
     ensure!(alarms.is_empty(), "{alarms:x?}");
+    ensure!(!cluster[at].log().contains("this member is fenced"), "{}", cluster[at].log_tail());
     Ok(())
 }
 
@@ -100,13 +101,6 @@ async fn logs(member: &Member, texts: &[&str]) -> Result<()> {
         let found = member.log().lines().any(|line| texts.iter().all(|text| line.contains(text)));
         ensure!(found, "no line has {texts:?}");
         Ok(())
-    })
-    .await
-}
-
-async fn refuses_clients(cluster: &Cluster, at: usize) -> Result<()> {
-    eventually("the member refuses clients", || async {
-        refused(cluster.client(at).get_serializable("k").await, Code::DataLoss, "etcdserver: corrupt cluster")
     })
     .await
 }
@@ -123,10 +117,10 @@ async fn finds(
     cluster[wrong].terminate().await?;
     change(&cluster[wrong])?;
     cluster[wrong].spawn()?;
-    await_alarms(cluster, leader, &[id]).await?;
+    await_fence(&cluster[wrong]).await?;
     let leader = cluster.leader_among(&cluster.others(&[wrong])).await?;
     logs(&cluster[leader], &["differs from the majority's", &format!("{id:x}"), place]).await?;
-    refuses_clients(cluster, wrong).await?;
+    no_alarm(cluster, leader).await?;
     Ok(wrong)
 }
 
@@ -165,24 +159,19 @@ async fn a_changed_value_stops_its_member_until_the_member_is_removed() -> Resul
     let wrong = finds(&mut cluster, |member| change_value(member, "k"), r#"of key \"k\""#).await?;
     drop(writers);
     let other = cluster.others(&[wrong])[0];
-    let member_id = alarms(&cluster, other).await?[0];
-    above(&cluster, other, SUSPECTS, 0.0).await?;
+    let name = cluster[wrong].name().to_owned();
+    let members =
+        eventually("the members", || async { Ok(cluster.client(other).members(true).await?) }).await?;
+    let member_id = members.members.iter().find(|member| member.name == name).context("the member")?.id;
 
-    // Neither a restart nor disarming helps.
-    let action = pb::alarm_request::AlarmAction::Deactivate.into();
-    let disarm = pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Corrupt.into() };
+    // A restart does not help. The others compare their data meanwhile.
     cluster[wrong].kill().await?;
-    cluster.client(other).maintenance.alarm(disarm).await?;
     cluster[wrong].spawn()?;
-    await_alarms(&cluster, other, &[member_id]).await?;
-    refuses_clients(&cluster, wrong).await?;
+    await_fence(&cluster[wrong]).await?;
+    clean_round(&cluster, other, ROUNDS).await?;
 
     cluster[wrong].kill().await?;
     cluster.remove(member_id, other).await?;
-    above(&cluster, other, ROUNDS, metric(&cluster, other, ROUNDS)?).await?;
-    let report = crate::doctor::examine(&cluster.endpoints()[other], &[])?.report.to_string();
-    ensure!(report.contains("has left the alarm CORRUPT"), "{report}");
-    cluster.client(other).maintenance.alarm(disarm).await?;
     clean_round(&cluster, other, COMPLETE).await?;
     cluster.finish().await
 }
@@ -224,16 +213,22 @@ fn flip(member: &Member) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_doctor_reports_a_member_that_stops_at_a_damaged_file() -> Result<()> {
+async fn the_doctor_reports_a_member_with_a_damaged_file() -> Result<()> {
     let mut cluster = start(shape(3)).await?;
     move_leader(&mut cluster, 0).await?;
     cluster[2].terminate().await?;
     set_check_interval(&mut cluster[2], "0");
     flip(&cluster[2])?;
     cluster[2].start_again().await?;
-    let examination = crate::doctor::examine(&cluster.endpoints()[0], &[])?.troubles()?;
-    ensure!(examination.contains(&"fault answer m2".to_owned()), "{examination:?}");
-    cluster[2].wait_exit(Duration::from_secs(20)).await?;
+    // The hash for the first examination reads the file.
+    eventually("the doctor names the member", || async {
+        let examination = crate::doctor::examine(&cluster.endpoints()[0], &[])?.troubles()?;
+        ensure!(examination == ["fault data m2"], "{examination:?}");
+        Ok(())
+    })
+    .await?;
+    await_fence(&cluster[2]).await?;
+    cluster[2].kill().await?;
     cluster.finish().await
 }
 
@@ -241,15 +236,20 @@ async fn the_doctor_reports_a_member_that_stops_at_a_damaged_file() -> Result<()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_a_file_is_found() -> Result<()> {
     let mut cluster = start(shape(3)).await?;
-    let wrong = finds(&mut cluster, flip, "damaged data after revision").await?;
-    cluster[wrong].kill().await?;
+    cluster[2].terminate().await?;
+    flip(&cluster[2])?;
+    cluster[2].spawn()?;
+    await_fence(&cluster[2]).await?;
+    logs(&cluster[2], &["this member's data is damaged", ".sst"]).await?;
+    put_eventually(&cluster, 0, "k", "later").await?;
+    clean_round(&cluster, 0, ROUNDS).await?;
+    cluster[2].kill().await?;
     cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_changed_value_is_outvoted_and_hands_over() -> Result<()> {
     let mut cluster = start(shape(3)).await?;
-    let id = cluster.id(0).await?;
     move_leader(&mut cluster, 1).await?;
     cluster[2].terminate().await?;
     set_check_interval(&mut cluster[2], "0");
@@ -262,16 +262,34 @@ async fn a_leader_with_a_changed_value_is_outvoted_and_hands_over() -> Result<()
     move_leader(&mut cluster, 0).await?;
     logs(&cluster[0], &["there is no majority", r#"of key \"k\""#]).await?;
     no_alarm(&cluster, 0).await?;
+    above(&cluster, 0, SUSPECTS, 0.0).await?;
 
     cluster[2].terminate().await?;
     set_check_interval(&mut cluster[2], OFTEN);
     cluster[2].start_again().await?;
-    await_alarms(&cluster, 1, &[id]).await?;
-    refuses_clients(&cluster, 0).await?;
+    await_fence(&cluster[0]).await?;
     cluster.leader_among(&[1, 2]).await?;
+    no_alarm(&cluster, 1).await?;
     ensure!(cluster.client(1).get("k").await?.is_some_and(|found| found.value == "right"));
     cluster[0].kill().await?;
     cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_without_a_majority_raise_the_alarm() -> Result<()> {
+    let mut cluster = start(shape(2)).await?;
+    cluster[1].terminate().await?;
+    change_value(&cluster[1], "k")?;
+    cluster[1].spawn()?;
+    eventually("an alarm", || async {
+        ensure!(alarms(&cluster, 0).await? == [0], "there is none for an unknown member");
+        Ok(())
+    })
+    .await?;
+    let refusal = cluster.client(0).put("k", "later").await.err().context("a write is accepted")?;
+    ensure!(refusal.message() == "etcdserver: corrupt cluster", "{refusal}");
+    cluster.hide_logs();
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

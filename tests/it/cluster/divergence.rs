@@ -7,28 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
 use proto::command::{Command, command::Op};
-use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest, alarm_request::AlarmAction};
+use proto::etcdserverpb::{AlarmRequest, PutRequest};
 use proto::mvccpb::KeyValue;
 use rocksdb::{DB, IteratorMode};
 use state::{Entry, EntryBody, LogId, Options, State};
-use tests::{Cluster, Member, Program, eventually};
+use tests::{Cluster, Member, Program, eventually, files};
 use tonic::Code;
 
 use super::{put_eventually, refused, shape};
 use crate::doctor;
-
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let to = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy(&entry.path(), &to)?,
-            false => drop(fs::copy(entry.path(), to)?),
-        }
-    }
-    Ok(())
-}
 
 /// Applies a put that is not in the log to a state.
 fn falsify(dir: &Path) -> Result<()> {
@@ -53,47 +40,23 @@ async fn a_member_that_diverged_is_detected_and_refuses_requests() -> Result<()>
     cluster[diverged].terminate().await?;
     let db = cluster[diverged].data_dir().join("member/snap/state/db");
     let before = cluster.dir().join("before");
-    copy(&db, &before)?;
+    files::copy(&db, &before)?;
     cluster[diverged].start_again().await?;
     put_eventually(&cluster, diverged, "b", "2").await?;
     cluster[diverged].terminate().await?;
-    fs::remove_dir_all(&db)?;
-    copy(&before, &db)?;
+    files::copy(&before, &db)?;
     falsify(&db)?;
     cluster[diverged].spawn()?;
 
-    // All members show the alarm, and refuse writes.
-    eventually("an alarm", || async {
-        let alarms =
-            cluster.client(other).maintenance.alarm(AlarmRequest::default()).await?.into_inner().alarms;
-        ensure!(
-            alarms == [AlarmMember { member_id: diverged_id, alarm: AlarmType::Corrupt as i32 }],
-            "{alarms:?}"
-        );
-        Ok(())
-    })
-    .await?;
+    cluster[diverged].logs("this member's data differs from the majority's").await?;
+    await_fence(&cluster[diverged]).await?;
     let examination = doctor::examine(&cluster.endpoints()[other], &[])?.troubles()?;
     ensure!(examination == [format!("fault data m{diverged}")], "{examination:?}");
-    let text = "etcdserver: corrupt cluster";
-    refused(cluster.client(other).put("c", "3").await, Code::DataLoss, text)?;
-    ensure!(cluster.client(other).get("b").await?.is_some(), "the others still answer");
-    // The diverged member must refuse reads, if it serves at all.
-    match cluster.client(diverged).get("never").await {
-        Err(status) => {
-            ensure!(status.code() == Code::DataLoss || status.code() == Code::Unavailable, "{status}")
-        }
-        Ok(found) => ensure!(false, "a member that diverged answered {found:?}"),
-    }
+    put_eventually(&cluster, other, "c", "3").await?;
+    ensure!(alarms(&cluster, other).await?.is_empty(), "one member stops the cluster");
 
     // The member is replaced as after the loss of its disk: removed, wiped and added.
     cluster.remove(diverged_id, other).await?;
-    let disarm = AlarmRequest {
-        action: AlarmAction::Deactivate as i32,
-        member_id: diverged_id,
-        alarm: AlarmType::Corrupt as i32,
-    };
-    cluster.client(other).maintenance.alarm(disarm).await?;
     cluster[diverged].wait_exit(Duration::from_secs(30)).await?;
     cluster[diverged].wipe()?;
     eventually("a member can be added", || async { Ok(cluster.client(other).put("c", "3").await?) }).await?;
@@ -160,12 +123,12 @@ pub async fn alarms(cluster: &Cluster, at: usize) -> Result<Vec<u64>> {
     Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
 }
 
-/// Waits until exactly these members have an alarm.
-pub async fn await_alarms(cluster: &Cluster, at: usize, ids: &[u64]) -> Result<()> {
-    eventually("an alarm", || async {
-        let alarms = alarms(cluster, at).await?;
-        ensure!(alarms == ids, "{alarms:x?}");
-        Ok(())
+/// Waits until a member refuses clients, and reports its fence.
+pub async fn await_fence(member: &Member) -> Result<()> {
+    eventually("a fence", || async {
+        ensure!(member.metric("quorate_member_fenced")? == 1.0, "the metric is 0");
+        let read = member.connect().await?.get_serializable("k").await;
+        refused(read, Code::DataLoss, "etcdserver: corrupt cluster")
     })
     .await
 }
@@ -179,19 +142,19 @@ pub async fn heartbeats_notice(
 ) -> Result<()> {
     let leader = cluster.leader().await?;
     let follower = cluster.others(&[leader])[0];
-    let id = cluster.id(follower).await?;
     put_eventually(cluster, follower, "k", "right").await?;
     cluster[follower].terminate().await?;
     set_check_interval(&mut cluster[follower], "0");
     change(&mut cluster[follower])?;
     cluster[follower].start_again().await?;
-    eventually("an alarm", || async {
-        // The alarm refuses the last put.
-        cluster.client(leader).kv.put(put.clone()).await.ok();
-        ensure!(alarms(cluster, leader).await? == [id], "no alarm for the follower");
+    eventually("the follower is outvoted", || async {
+        cluster.client(leader).kv.put(put.clone()).await?;
+        ensure!(cluster[follower].log().contains("this member's data differs from the majority's"));
         Ok(())
     })
     .await?;
+    await_fence(&cluster[follower]).await?;
+    ensure!(alarms(cluster, leader).await?.is_empty(), "one member stops the cluster");
     ensure!(cluster[follower].log().contains(r#""part":"rows""#), "{}", cluster[follower].log_tail());
     cluster[follower].kill().await
 }

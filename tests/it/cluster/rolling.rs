@@ -23,7 +23,8 @@ const FILLERS: usize = 100;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     let released = std::env::var_os("RELEASED_ETCD_BIN").context("RELEASED_ETCD_BIN is not set")?;
-    let shape = Shape { program: Program::at(released.into(), true), ..three_members() }.with_tls();
+    let released = Program::at(released.into(), true);
+    let shape = Shape { program: released.clone(), ..three_members() }.with_tls();
     let shape = shape.arg("--bcrypt-cost=4").arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10");
     let mut cluster = Cluster::start(shape).await?;
     // The clients are the users that their certificates name.
@@ -58,6 +59,15 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     }
     cluster[2].kill().await?;
     load.wait_for_writes(50).await?;
+    upgrade(&mut cluster, 2).await?;
+    serves_under(&mut cluster, 2, &load).await?;
+    // A member goes back. The old build does not update the record of the log's end, which must then prove no loss.
+    cluster[2].terminate().await?;
+    cluster[2].options_mut().program = released;
+    cluster[2].start_again().await?;
+    serves_under(&mut cluster, 2, &load).await?;
+    transfer_state(&mut cluster, 0, 2).await?;
+    cluster[2].kill().await?;
     upgrade(&mut cluster, 2).await?;
     serves_under(&mut cluster, 2, &load).await?;
 

@@ -11,7 +11,8 @@
 //!
 //! From format 2 on, the cluster also has a quota and users, so its log has version 3. In `log-5` it also has a limit
 //! for a prefix, and its log and its archive have a write that this limit refused. In `format-4`, `m0` had
-//! `--compress-state`.
+//! `--compress-state`. In `log-8` it also had `--compress-writes`. `format-3` has only `m0`, a killed lone member with
+//! etcd's protocol, and `data.txt`.
 
 use std::fmt::Write;
 use std::fs;
@@ -36,13 +37,16 @@ use crate::script::{grant, three_members};
 use crate::snapshot::{stream, watched};
 
 /// The names of the files, and the formats of their data directories. A file's number is its place here, from 1.
-const FILES: [(&str, u32); 4] = [("format-1", 1), ("format-2", 2), ("log-5", 2), ("format-4", 4)];
+const FILES: [(&str, u32); 5] =
+    [("format-1", 1), ("format-2", 2), ("log-5", 2), ("format-4", 4), ("log-8", 4)];
 /// The first file with users, a quota of the cluster and the archive.
 const WITH_ARCHIVE: usize = 2;
 /// The first file with a limit for a prefix.
 const WITH_LIMIT: usize = 3;
 /// The first file with `--compress-state`.
 const WITH_ZSTD: usize = 4;
+/// The first file with `--compress-writes`.
+const WITH_COMPRESSION: usize = 5;
 const QUOTA: i64 = 3 << 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,17 +69,33 @@ async fn data_of_format_4_opens_whole() -> Result<()> {
     opens_whole(4).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_log_version_8_opens_whole() -> Result<()> {
+    opens_whole(5).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_format_3_opens_whole() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (expected, revision) = unpack("format-3", dir.path(), 3)?;
+    for _ in 0..2 {
+        let mut member = Member::start_with(lone(Program::ours(), dir.path())).await?;
+        let client = member.connect().await?;
+        same(&eventually("the data", || describe(&client, revision)).await?, &expected)?;
+        client.put("new", "").await?;
+        member.kill().await?;
+    }
+    Ok(())
+}
+
 async fn opens_whole(number: usize) -> Result<()> {
     if !program().is_ours() {
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
     let (dir, archive) = (dir.path(), dir.path().join("archive"));
-    run(Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(fixture(number)).arg("-C").arg(dir))?;
-    let identity = fs::read_to_string(dir.join("m0/member/quorate-format"))?;
-    ensure!(identity.starts_with(&format!("format {}\n", FILES[number - 1].1)), "{identity}");
-    let expected = fs::read_to_string(dir.join("data.txt"))?;
-    let revision: i64 = expected.lines().next().context("the first line is the revision")?.parse()?;
+    let (name, format) = FILES[number - 1];
+    let (expected, revision) = unpack(name, dir, format)?;
 
     restores(&dir.join("snapshot.db"), &[], &expected, revision).await.context("the snapshot")?;
     if number >= WITH_ARCHIVE {
@@ -146,6 +166,9 @@ async fn write_stored_data() -> Result<()> {
     if number >= WITH_ZSTD {
         cluster[0].options_mut().args.push("--compress-state".to_owned());
     }
+    if number >= WITH_COMPRESSION {
+        cluster[0].options_mut().args.push("--compress-writes".to_owned());
+    }
     start_all(&mut cluster).await?;
     move_leader(&mut cluster, 0).await?;
     let client = cluster.client(0);
@@ -175,6 +198,13 @@ async fn write_stored_data() -> Result<()> {
         client.put("limited/kept", [0; 600]).await?;
         is_limited(&client).await?;
     }
+    if number >= WITH_COMPRESSION {
+        let logged = || cluster[1].metric("etcd_disk_wal_write_bytes_total");
+        let before = logged()?;
+        client.put("compressed", "managedFields".repeat(10_000)).await?;
+        cluster.client(1).get("compressed").await?;
+        ensure!(logged()? - before < 50_000.0, "the put is not compressed");
+    }
     let revision = change_keys(&client, 2).await?;
 
     fs::write(dir.join("data.txt"), describe(&client, revision).await?)?;
@@ -194,10 +224,47 @@ async fn write_stored_data() -> Result<()> {
     ensure!(timeout(Duration::from_millis(500), client.kv.clone().put(put)).await.is_err());
     cluster[0].kill().await?;
     cluster.hide_logs();
+    pack(dir, &fixture(FILES[number - 1].0))
+}
+
+/// Writes `format-3`, from a directory of etcd.
+#[ignore = "writes a file in testdata with the servers in REAL_ETCD_BIN and RELEASED_ETCD_BIN"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_format_3() -> Result<()> {
+    let released = std::env::var_os("RELEASED_ETCD_BIN").context("RELEASED_ETCD_BIN is not set")?;
+    let dir = tempfile::tempdir()?;
+    let mut member = Member::start_with(lone(Program::etcd().context("REAL_ETCD_BIN")?, dir.path())).await?;
+    let revision = change_keys(&member.connect().await?, 1).await?;
+    member.connect().await?.kv.compact(pb::CompactionRequest { revision, physical: true }).await?;
+    member.terminate().await?;
+    let options = lone(Program::at(released.into(), true), dir.path()).arg("--adopt-reversibly");
+    let mut member = Member::start_with(options).await?;
+    let client = member.connect().await?;
+    fs::write(dir.path().join("data.txt"), describe(&client, change_keys(&client, 2).await?).await?)?;
+    member.kill().await?;
+    pack(dir.path(), &fixture("format-3"))
+}
+
+fn lone(program: Program, dir: &Path) -> Options {
+    let peer_url = Some("http://127.77.0.1:11380".to_owned());
+    Options { data_dir: Some(dir.join("m0")), peer_url, ..Options::new(program) }
+}
+
+/// Returns the text of `data.txt`, and its revision.
+fn unpack(name: &str, dir: &Path, format: u32) -> Result<(String, i64)> {
+    run(Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(fixture(name)).arg("-C").arg(dir))?;
+    let identity = fs::read_to_string(dir.join("m0/member/quorate-format"))?;
+    ensure!(identity.starts_with(&format!("format {format}\n")), "{identity}");
+    let expected = fs::read_to_string(dir.join("data.txt"))?;
+    let revision = expected.lines().next().context("the first line is the revision")?.parse()?;
+    Ok((expected, revision))
+}
+
+fn pack(dir: &Path, file: &Path) -> Result<()> {
     let mut tar = Command::new("tar");
     // The diagnostic output of RocksDB and the reserved space are large, and no part of the data.
     tar.args(["--exclude=LOG", "--exclude=LOG.old.*", "--exclude=reserve"]);
-    run(tar.args(["--sparse", "--sort=name", "-czf"]).arg(fixture(number)).arg("-C").arg(dir).arg("."))
+    run(tar.args(["--sparse", "--sort=name", "-czf"]).arg(file).arg("-C").arg(dir).arg("."))
 }
 
 /// Puts, overwrites and deletes keys, with leases and in a transaction. Returns the last revision.
@@ -301,8 +368,8 @@ async fn kill_all(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn fixture(number: usize) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("it/testdata/stored/{}.tar.gz", FILES[number - 1].0))
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("it/testdata/stored/{name}.tar.gz"))
 }
 
 fn run(command: &mut Command) -> Result<()> {

@@ -59,6 +59,8 @@ enum Event {
     Killed(Nanos),
     /// Like [`Event::Killed`], or the process restarts and the next leader is killed. Writes may stop too.
     LeaderKilled(Nanos),
+    /// The process is killed, and its log is damaged, as soon as it has recorded the log's end.
+    Damaged,
     /// The links from the host are as wide as before.
     Widens,
     /// The links to the host, or those from it, get new delays.
@@ -149,6 +151,7 @@ impl World<'_> {
             }
             Fault::FinishAdoption => return Ok(self.send_own(id, Ask::FinishAdoption)),
             Fault::Kill => self.kill(id, until)?,
+            Fault::Damage => self.schedule.events.push((self.now, id, Event::Damaged)),
             Fault::KillLeader => {
                 let Some((_, leader)) = self.last_leader else { return Ok(false) };
                 let mut at = self.now;
@@ -397,6 +400,12 @@ impl World<'_> {
                 Event::PowerFails => {}
                 Event::Killed(until) => self.kill(id, until)?,
                 Event::LeaderKilled(until) => self.kill_leader(id, until)?,
+                Event::Damaged if host.has_recorded_its_log() => {
+                    self.crash(id, Death::Kill)?;
+                    self.hosts.get_mut(&id).expect("it is there").damage_log(&mut self.random)?;
+                }
+                Event::Damaged if host.is_up() => self.schedule.events.push((now, id, event)),
+                Event::Damaged => {}
                 Event::Widens => {
                     for other in self.hosts.keys() {
                         self.common.net.change(id, *other, |route| route.byte_time = 0);

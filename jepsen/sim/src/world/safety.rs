@@ -28,7 +28,7 @@ impl World<'_> {
                 let status = member.node.status();
                 oracle.status(host.id, status.term, status.committed);
                 oracle.compare_log(host.id, &member.log);
-                if status.diverged {
+                if status.is_fenced {
                     oracle.violated(format!("m{} reports that its data differs from the others", host.id));
                 }
             }

@@ -1,0 +1,64 @@
+//! Damaged files cost no write, and stop only their own member (`server/docs/decisions/0030-damaged-files.md`).
+
+mod harm;
+mod lone;
+mod members;
+mod rules;
+mod writes;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use recovery::LogEnd;
+use tests::{Member, Program, eventually, files};
+
+/// The content of each file in a directory.
+fn content(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
+    files::list(dir)?.into_iter().map(|name| Ok((name.clone(), std::fs::read(dir.join(name))?))).collect()
+}
+
+fn is_unchanged(dir: &Path, before: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
+    let after = content(dir)?;
+    let changed = before.keys().chain(after.keys()).filter(|name| before.get(*name) != after.get(*name));
+    ensure!(*before == after, "these files have changed: {:?}", changed.collect::<Vec<_>>());
+    Ok(())
+}
+
+/// Starts a member. False: it has refused, has changed nothing, and has printed the command that saves its data.
+async fn starts(member: &mut Member) -> Result<bool> {
+    let before = content(&member.data_dir())?;
+    member.spawn()?;
+    let Err(error) = member.ready().await else { return Ok(true) };
+    ensure!(member.exited()?.is_some_and(|status| status.code() == Some(1)), error);
+    let command = format!("etcdutl snapshot salvage {}", member.data_dir().display());
+    ensure!(member.log().contains(&command), "it gives no advice: {}", member.log_tail());
+    is_unchanged(&member.data_dir(), &before).map_err(|changed| changed.context(error))?;
+    Ok(false)
+}
+
+/// Kills a member after it has recorded the end of its log. Before that, a lost end looks like a power cut.
+async fn kill_at_rest(member: &mut Member) -> Result<()> {
+    let last = member.connect().await?.status().await?.raft_applied_index;
+    eventually("the member records the end of its log", || async {
+        let end = LogEnd::read(&member.data_dir().join("member"), 0).and_then(|end| end.synced.state.last);
+        ensure!(end.is_some_and(|end| end.index + 1 >= last), "{end:?}");
+        Ok(())
+    })
+    .await?;
+    member.kill().await
+}
+
+/// Waits until a member that must not go on has ended with this text.
+async fn ends_with(member: &mut Member, text: &str) -> Result<()> {
+    let status = member.wait_exit(Duration::from_secs(60)).await?;
+    ensure!(!status.success() && member.log().contains(text), "{status}: {}", member.log_tail());
+    Ok(())
+}
+
+/// Runs our `etcdutl snapshot salvage` on the directory of a member.
+fn salvage(member: &Member, to: &Path, flags: &[&str]) -> Result<std::process::Output> {
+    let mut command = std::process::Command::new(Program::etcdutl());
+    Ok(command.args(["snapshot", "salvage"]).arg(member.data_dir()).arg(to).args(flags).output()?)
+}

@@ -1,0 +1,104 @@
+//! The sweep for a lone member, whose directory is the last copy.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use tests::{Member, Options, Program, files};
+use tonic::Code;
+
+use super::harm::cases;
+use super::writes::{PREFIX, Writes};
+use super::{kill_at_rest, starts};
+
+/// A stopped member with several table files and segments. Its log is purged.
+pub struct Lone {
+    pub member: Member,
+    pub writes: Writes,
+    /// A copy of its directory from before the last writes.
+    pub older: PathBuf,
+}
+
+impl Lone {
+    /// `is_killed`: the last writes are only in the log.
+    pub async fn new(options: Options, is_killed: bool) -> Result<Self> {
+        let options = options.arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10");
+        let mut member = Member::start_with(options).await?;
+        let (mut writes, older) = (Writes::default(), member.dir().join("older"));
+        for numbers in [0..1200, 1000..2400] {
+            writes.put(&member.connect().await?, numbers).await?;
+            member.terminate().await?;
+            if !older.exists() {
+                files::copy(&member.data_dir(), &older)?;
+            }
+            member.start_again().await?;
+        }
+        let client = member.connect().await?;
+        writes.put(&client, 2300..2500).await?;
+        writes.delete(&client, 7).await?;
+        match is_killed {
+            true => kill_at_rest(&mut member).await?,
+            false => drop(member.terminate().await?),
+        }
+        Ok(Self { member, writes, older })
+    }
+
+    /// Starts the member, and checks that it has one of the three right results.
+    async fn outcome(&mut self) -> Result<String> {
+        let Self { member, writes, .. } = self;
+        let dir = member.data_dir();
+        let mut tables = files::list(&dir)?;
+        tables.retain(|file| file.extension() == Some("sst".as_ref()));
+        let outcome = if starts(member).await? {
+            let status = match member.connect().await?.list(PREFIX).await {
+                Ok(list) => {
+                    member.kill().await?;
+                    return writes.are_in(&list).map(|()| "serves all".to_owned());
+                }
+                Err(status) => status,
+            };
+            ensure!(status.code() == Code::DataLoss, "{status}");
+            ensure!(member.metric("quorate_data_damaged")? == 1.0, "it does not report the damage");
+            member.connect().await?.put("later", "").await.context("the last member must go on")?;
+            let request =
+                proto::etcdserverpb::DeleteRangeRequest { key: "later".into(), ..Default::default() };
+            member.connect().await?.kv.delete_range(request).await?;
+            kill_at_rest(member).await?;
+            ensure!(tables.iter().all(|table| dir.join(table).exists()), "a table file is deleted");
+            "reports damage"
+        } else {
+            "refuses"
+        };
+        let losses = writes.are_salvaged_from(member).await.context(outcome)?;
+        Ok(format!("{outcome}; {} losses in the salvage, first {:?}", losses.len(), losses.first()))
+    }
+}
+
+async fn sweep(is_killed: bool) -> Result<()> {
+    let mut lone = Lone::new(Options::new(Program::ours()), is_killed).await?;
+    let (dir, sound) = (lone.member.data_dir(), lone.member.dir().join("sound"));
+    files::copy(&dir, &sound)?;
+    let mut failures = Vec::new();
+    for case in cases(&sound, &lone.older, 8)? {
+        files::copy(&sound, &dir)?;
+        case.inject(&dir, &lone.older)?;
+        match lone.outcome().await {
+            Ok(outcome) => println!("{case:?}: {outcome}"),
+            Err(error) => failures.push(format!("{case:?}: {error:#}")),
+        }
+        if lone.member.runs() {
+            lone.member.kill().await?;
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_damage_after_a_stop_goes_unnoticed() -> Result<()> {
+    sweep(false).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_damage_after_a_kill_goes_unnoticed() -> Result<()> {
+    sweep(true).await
+}

@@ -1,0 +1,222 @@
+//! One scenario for each rule, which must fail with the mutant that breaks the rule, and further cases.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb as pb;
+use tests::{Cluster, Member, Options, Program, Shape, eventually, files};
+use tonic::Code;
+
+use super::harm::flip_largest;
+use super::lone::Lone;
+use super::writes::{PREFIX, Writes};
+use super::{ends_with, kill_at_rest, starts};
+use crate::cluster::divergence::{alarms, await_fence, change_value, set_check_interval};
+use crate::cluster::move_leader;
+
+fn ours() -> Options {
+    Options::new(Program::ours())
+}
+
+/// Three members with short logs, of which member 0 leads. They run no background check.
+async fn three(options: Options) -> Result<Cluster> {
+    let shape =
+        Shape::new(options.program, 3).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10");
+    let mut cluster = Cluster::prepare(shape).await?;
+    for at in 0..3 {
+        cluster[at].options_mut().env.extend(options.env.clone());
+        set_check_interval(&mut cluster[at], "0");
+    }
+    cluster.start_all().await?;
+    move_leader(&mut cluster, 0).await?;
+    Ok(cluster)
+}
+
+async fn a_refused_start_changes_nothing(options: Options) -> Result<()> {
+    let Lone { mut member, writes, .. } = Lone::new(options, true).await?;
+    let (log, away) = (member.data_dir().join("member/wal"), member.dir().join("away"));
+    fs::rename(&log, &away)?;
+    ensure!(!starts(&mut member).await?, "it starts without its log");
+    ensure!(!log.exists(), "it has made a new log");
+    fs::rename(&away, &log)?;
+    member.start_again().await?;
+    writes.are_served_by(&member.connect().await?).await
+}
+
+async fn a_lost_end_of_the_log_is_noticed(options: Options) -> Result<()> {
+    let (mut member, mut writes) = (Member::start_with(options).await?, Writes::default());
+    writes.put(&member.connect().await?, 0..100).await?;
+    kill_at_rest(&mut member).await?;
+    let (log, older) = (member.data_dir().join("member/wal"), member.dir().join("older"));
+    files::copy(&log, &older)?;
+    member.start_again().await?;
+    writes.put(&member.connect().await?, 100..200).await?;
+    kill_at_rest(&mut member).await?;
+    files::copy(&older, &log)?;
+    ensure!(!starts(&mut member).await?, "it starts without acknowledged writes");
+    ensure!(writes.are_salvaged_from(&member).await?[0].starts_with("any writes after revision 101"));
+
+    member.options_mut().args.push("--force-new-cluster".into());
+    member.start_again().await?;
+    member.logs("--force-new-cluster accepts a loss").await?;
+    ensure!(member.connect().await?.count(PREFIX).await? == 100);
+    Ok(())
+}
+
+async fn damage_does_not_travel(options: Options) -> Result<()> {
+    let (mut cluster, mut writes) = (three(options).await?, Writes::default());
+    cluster[2].terminate().await?;
+    for numbers in [0..1500, 1500..3000] {
+        writes.put(&cluster.client(0), numbers).await?;
+        for at in [0, 1] {
+            cluster[at].terminate().await?;
+        }
+        cluster[0].spawn()?;
+        cluster[1].start_again().await?;
+    }
+    // Only the damaged member has a log that the last one accepts.
+    cluster[1].terminate().await?;
+    cluster[0].terminate().await?;
+    flip_largest(&cluster[0].data_dir(), "sst")?;
+    cluster[0].spawn()?;
+    cluster[2].spawn()?;
+    cluster[2].logs("refused a damaged state").await?;
+    cluster[0].logs("this member's data is damaged").await?;
+    cluster[1].start_again().await?;
+    writes.are_served_by(&cluster.client(2)).await?;
+    await_fence(&cluster[0]).await?;
+    cluster[0].kill().await?;
+    cluster.finish().await
+}
+
+async fn a_wrong_member_is_fenced_alone(options: Options) -> Result<()> {
+    let mut cluster = three(options).await?;
+    cluster.client(2).put("k", "right").await?;
+    for at in [2, 1, 0] {
+        cluster[at].terminate().await?;
+        set_check_interval(&mut cluster[at], "1s");
+    }
+    change_value(&cluster[2], "k")?;
+    (0..3).try_for_each(|at| cluster[at].spawn())?;
+    await_fence(&cluster[2]).await?;
+    // It remembers the fence, and the others have a quorum only with it.
+    cluster[2].kill().await?;
+    cluster[1].kill().await?;
+    cluster[2].spawn()?;
+    eventually("a put", || async { Ok(cluster.client(0).put("later", "").await?) }).await?;
+    await_fence(&cluster[2]).await?;
+    ensure!(alarms(&cluster, 0).await?.is_empty());
+    cluster[2].kill().await?;
+    cluster[1].start_again().await?;
+    cluster.finish().await
+}
+
+async fn damage_that_costs_nothing_blocks_nothing(options: Options) -> Result<()> {
+    let (mut member, mut writes) = (Member::start_with(options).await?, Writes::default());
+    member.connect().await?.put("old", "AN-APPLIED-VALUE").await?;
+    writes.put(&member.connect().await?, 0..100).await?;
+    member.terminate().await?;
+    let log = member.data_dir().join("member/wal");
+    let segment = log.join(&files::list(&log)?[0]);
+    let mut bytes = fs::read(&segment)?;
+    let at = bytes.windows(7).position(|bytes| bytes == b"APPLIED").context("the log has the value")?;
+    bytes[at] ^= 1;
+    fs::write(segment, bytes)?;
+    for _ in 0..2 {
+        member.start_again().await?;
+        let client = member.connect().await?;
+        ensure!(client.get("old").await?.is_some_and(|kv| kv.value == "AN-APPLIED-VALUE"));
+        writes.are_served_by(&client).await?;
+        writes.put(&client, 100..110).await?;
+        member.kill().await?;
+    }
+    Ok(())
+}
+
+/// Defines a test for a scenario, and one that runs it with the mutant of its rule.
+macro_rules! rules {
+    ($($rule:ident: $scenario:ident,)*) => {$(
+        mod $scenario {
+            use super::*;
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn holds() -> Result<()> {
+                $scenario(ours()).await
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs a server with the feature `mutants`, named by MUTANT_ETCD_BIN"]
+            async fn catches_its_mutant() -> Result<()> {
+                let program = std::env::var_os("MUTANT_ETCD_BIN").context("MUTANT_ETCD_BIN is not set")?;
+                let mut options = Options::new(Program::at(program.into(), true));
+                $scenario(options.clone()).await.context("without the mutant")?;
+                options.env.push(("QUORATE_MUTANT".into(), stringify!($rule).into()));
+                println!("{:#}", $scenario(options).await.err().context("the mutant passes")?);
+                Ok(())
+            }
+        }
+    )*};
+}
+
+rules! {
+    JudgeFirst: a_refused_start_changes_nothing,
+    NoticeLoss: a_lost_end_of_the_log_is_noticed,
+    VerifyCopies: damage_does_not_travel,
+    FenceAlone: a_wrong_member_is_fenced_alone,
+    IgnoreHarmless: damage_that_costs_nothing_blocks_nothing,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_image_that_a_leader_has_seen_never_starts_again() -> Result<()> {
+    let (mut cluster, mut writes) = (three(ours()).await?, Writes::default());
+    let image = cluster.dir().join("image");
+    cluster[2].terminate().await?;
+    files::copy(&cluster[2].data_dir(), &image)?;
+    cluster[2].start_again().await?;
+    // With member 1 down, each write needs the acknowledgement of member 2.
+    cluster[1].kill().await?;
+    writes.put(&cluster.client(0), 0..20).await?;
+    cluster[1].start_again().await?;
+    cluster[2].kill().await?;
+    files::copy(&image, &cluster[2].data_dir())?;
+    cluster[2].spawn()?;
+    ends_with(&mut cluster[2], "which it had acknowledged").await?;
+    ensure!(!starts(&mut cluster[2]).await?, "it has forgotten the fence");
+    writes.are_served_by(&cluster.client(1)).await?;
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lone_member_finds_damage_by_itself_and_sends_no_snapshot_of_it() -> Result<()> {
+    let Lone { mut member, .. } = Lone::new(ours(), false).await?;
+    flip_largest(&member.data_dir(), "sst")?;
+    set_check_interval(&mut member, "1s");
+    member.start_again().await?;
+    member.logs("this member's data is damaged").await?;
+    let client = member.connect().await?;
+    let error = crate::snapshot::stream(&client).await.err().context("it has sent a snapshot")?;
+    ensure!(error.downcast_ref::<tonic::Status>().is_some_and(|it| it.code() == Code::DataLoss), error);
+    eventually("a put", || async { Ok(client.put("later", "").await?) }).await?;
+    let report = crate::doctor::examine(&member.client_url(), &[])?.report.to_string();
+    ensure!(report.contains("has damaged data") && report.contains("a-file-is-damaged"), "{report}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_raises_no_alarm_at_its_quota() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 1)).await?;
+    let flags = ["--serve-as-learner", "--quota-backend-bytes=100000"];
+    let learner = cluster.add_learner(Program::ours(), &flags).await?;
+    cluster[learner].start_again().await?;
+    Writes::default().put(&cluster.client(0), 0..400).await?;
+    eventually("the learner refuses a write", || async {
+        let put = pb::PutRequest { key: "k".into(), value: vec![0; 200_000].into(), ..Default::default() };
+        let status = cluster.client(learner).kv.put(put).await.err().context("it accepts it")?;
+        ensure!(status.code() == Code::ResourceExhausted, "{status}");
+        Ok(())
+    })
+    .await?;
+    cluster.client(0).put("k", "v").await?;
+    ensure!(alarms(&cluster, 0).await?.is_empty());
+    cluster.finish().await
+}
