@@ -14,9 +14,13 @@ use anyhow::{Result, ensure};
 use recovery::LogEnd;
 use tests::{Member, Program, eventually, files};
 
-/// The content of each file in a directory.
+/// The content of each file in a directory, except for the lock, which has the number of the last process.
 fn content(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
-    files::list(dir)?.into_iter().map(|name| Ok((name.clone(), std::fs::read(dir.join(name))?))).collect()
+    files::list(dir)?
+        .into_iter()
+        .filter(|name| !name.ends_with("member/lock"))
+        .map(|name| Ok((name.clone(), std::fs::read(dir.join(name))?)))
+        .collect()
 }
 
 fn is_unchanged(dir: &Path, before: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
@@ -26,11 +30,18 @@ fn is_unchanged(dir: &Path, before: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
     Ok(())
 }
 
-/// Starts a member. False: it has refused, has changed nothing, and has printed the command that saves its data.
+/// A running member logs this when it finds a damaged block.
+const FINDING: &str = "this member's data is damaged";
+
+/// Starts a member. False: it has refused, has changed nothing, and has printed the command that saves its data. True: it is
+/// ready, or has ended at an entry that needs a damaged block.
 async fn starts(member: &mut Member) -> Result<bool> {
     let before = content(&member.data_dir())?;
     member.spawn()?;
     let Err(error) = member.ready().await else { return Ok(true) };
+    if !member.runs() && member.log().contains(FINDING) {
+        return Ok(true);
+    }
     ensure!(member.exited()?.is_some_and(|status| status.code() == Some(1)), error);
     let command = format!("etcdutl snapshot salvage {}", member.data_dir().display());
     ensure!(member.log().contains(&command), "it gives no advice: {}", member.log_tail());

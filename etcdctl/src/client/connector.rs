@@ -2,6 +2,7 @@
 //!
 //! The errors name the cause in plain words.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::future::Future;
 use std::io;
@@ -17,6 +18,8 @@ use http::Uri;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use proto::health::HealthCheckRequest;
+use proto::health::health_client::HealthClient;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -35,6 +38,8 @@ use crate::globals::Settings;
 
 /// The size limit of a response to [`Connector::get`].
 const BODY_BYTES_MAX: usize = 16 << 20;
+/// The wait for the first bytes of a server before it gets a request. Other endpoints have mostly answered by then.
+const SILENCE_MAX: Duration = Duration::from_millis(300);
 
 /// The settings that all connections of a client share.
 #[derive(Clone, Debug)]
@@ -106,7 +111,13 @@ impl Connector {
         let (outcome, mut first) = oneshot::channel();
         let dialer = Dialer { connector: self.clone(), endpoint: endpoint.clone(), outcome: Some(outcome) };
         let connected = transport.connect_with_connector(dialer).await;
-        let first = if connected.is_ok() { first.await.ok() } else { first.try_recv().ok() };
+        let first = match &connected {
+            Ok(channel) => tokio::select! {
+                first = &mut first => first.ok(),
+                never = prompt(channel.clone()) => match never {},
+            },
+            Err(_) => first.try_recv().ok(),
+        };
         match (first, connected) {
             // The dialer's reason is more precise than the library's error.
             (Some(Err(why)), _) => Err(why),
@@ -238,6 +249,13 @@ impl Connector {
         };
         ConnectError::WrongProtocol(format!("the server closed the connection{advice}"))
     }
+}
+
+/// Sends a request to a server that stays silent. A fenced member sends nothing before the first one.
+async fn prompt(channel: Channel) -> Infallible {
+    tokio::time::sleep(SILENCE_MAX).await;
+    HealthClient::new(channel).check(HealthCheckRequest::default()).await.ok();
+    std::future::pending().await
 }
 
 /// Connects over TCP. An empty host means localhost.

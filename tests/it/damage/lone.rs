@@ -1,14 +1,13 @@
 //! The sweep for a lone member, whose directory is the last copy.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use tests::{Member, Options, Program, files};
-use tonic::Code;
 
 use super::harm::cases;
 use super::writes::{PREFIX, Writes};
-use super::{kill_at_rest, starts};
+use super::{FINDING, kill_at_rest, starts};
 
 /// A stopped member with several table files and segments. Its log is purged.
 pub struct Lone {
@@ -43,27 +42,18 @@ impl Lone {
     }
 
     /// Starts the member, and checks that it has one of the three right results.
-    async fn outcome(&mut self) -> Result<String> {
+    async fn outcome(&mut self, damaged: &Path) -> Result<String> {
         let Self { member, writes, .. } = self;
-        let dir = member.data_dir();
-        let mut tables = files::list(&dir)?;
-        tables.retain(|file| file.extension() == Some("sst".as_ref()));
         let outcome = if starts(member).await? {
-            let status = match member.connect().await?.list(PREFIX).await {
-                Ok(list) => {
-                    member.kill().await?;
-                    return writes.are_in(&list).map(|()| "serves all".to_owned());
-                }
-                Err(status) => status,
+            let error = match async { anyhow::Ok(member.connect().await?.list(PREFIX).await?) }.await {
+                Ok(list) => return writes.are_in(&list).map(|()| "serves all".to_owned()),
+                Err(error) => error,
             };
-            ensure!(status.code() == Code::DataLoss, "{status}");
-            ensure!(member.metric("quorate_data_damaged")? == 1.0, "it does not report the damage");
-            member.connect().await?.put("later", "").await.context("the last member must go on")?;
-            let request =
-                proto::etcdserverpb::DeleteRangeRequest { key: "later".into(), ..Default::default() };
-            member.connect().await?.kv.delete_range(request).await?;
-            kill_at_rest(member).await?;
-            ensure!(tables.iter().all(|table| dir.join(table).exists()), "a table file is deleted");
+            ensure!(member.log().contains(FINDING), "it does not report the damage: {error:#}");
+            ensure!(member.data_dir().join(damaged).exists(), "the damaged file is deleted");
+            if member.runs() {
+                member.kill().await?;
+            }
             "reports damage"
         } else {
             "refuses"
@@ -81,7 +71,7 @@ async fn sweep(is_killed: bool) -> Result<()> {
     for case in cases(&sound, &lone.older, 8)? {
         files::copy(&sound, &dir)?;
         case.inject(&dir, &lone.older)?;
-        match lone.outcome().await {
+        match lone.outcome(&case.file).await {
             Ok(outcome) => println!("{case:?}: {outcome}"),
             Err(error) => failures.push(format!("{case:?}: {error:#}")),
         }

@@ -10,7 +10,7 @@ use tonic::Code;
 use super::harm::flip_largest;
 use super::lone::Lone;
 use super::writes::{PREFIX, Writes};
-use super::{ends_with, kill_at_rest, starts};
+use super::{FINDING, ends_with, kill_at_rest, starts};
 use crate::cluster::divergence::{alarms, await_fence, change_value, set_check_interval};
 use crate::cluster::move_leader;
 
@@ -81,7 +81,7 @@ async fn damage_does_not_travel(options: Options) -> Result<()> {
     cluster[0].spawn()?;
     cluster[2].spawn()?;
     cluster[2].logs("refused a damaged state").await?;
-    cluster[0].logs("this member's data is damaged").await?;
+    cluster[0].logs(FINDING).await?;
     cluster[1].start_again().await?;
     writes.are_served_by(&cluster.client(2)).await?;
     await_fence(&cluster[0]).await?;
@@ -192,11 +192,12 @@ async fn a_lone_member_finds_damage_by_itself_and_sends_no_snapshot_of_it() -> R
     flip_largest(&member.data_dir(), "sst")?;
     set_check_interval(&mut member, "1s");
     member.start_again().await?;
-    member.logs("this member's data is damaged").await?;
+    member.logs(FINDING).await?;
     let client = member.connect().await?;
     let error = crate::snapshot::stream(&client).await.err().context("it has sent a snapshot")?;
     ensure!(error.downcast_ref::<tonic::Status>().is_some_and(|it| it.code() == Code::DataLoss), error);
     eventually("a put", || async { Ok(client.put("later", "").await?) }).await?;
+    ensure!(member.metric("quorate_data_damaged")? == 1.0);
     let report = crate::doctor::examine(&member.client_url(), &[])?.report.to_string();
     ensure!(report.contains("has damaged data") && report.contains("a-file-is-damaged"), "{report}");
     Ok(())

@@ -326,11 +326,12 @@ async fn hash(contacts: &mut [Contact], until: Instant) -> Option<String> {
                 let (value, compacted) = (hash.hash, hash.compact_revision);
                 contact.member.hash = Some(Hash { value, revision, compacted });
             }
-            // A member stops if it reads a damaged file.
+            // A member that reads a damaged block fences itself, and closes its connections. etcd may stop.
             Err(error) if error.is_end_of_member() => {
                 contact.lose_status(&error);
-                contact.member.status =
-                    Err(format!("it stopped while it read its data, which may be damaged: {error}"));
+                contact.member.status = Err(format!(
+                    "it stopped answering while it read its data, which may be damaged: {error}"
+                ));
             }
             Err(error) => contact.miss("the data on", &error),
         }

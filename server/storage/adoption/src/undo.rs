@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use datadir::beside::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
 use datadir::{DataDir, Identity, NewDirs};
 use prost::Message;
 use raftformat::{VoteRecord, log_options, state_index};
@@ -18,7 +19,6 @@ use state::LogId;
 use state::etcd_log::FOUNDING_TERM;
 
 use crate::entries;
-use datadir::beside::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
 
 const BY_SNAPSHOT: &str = "to go back, save a snapshot, and restore it for etcd";
 
@@ -28,7 +28,10 @@ const BY_SNAPSHOT: &str = "to go back, save a snapshot, and restore it for etcd"
 /// When the member runs, the way back is closed, or the disk fails. No data is lost.
 pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
     let member = data_dir.join("member");
-    if DataDir::complete_giving_back(data_dir, wal_dir)? || is_database(&member.join("snap").join("db"))? {
+    let db = member.join("snap").join("db");
+    // Some file systems and copies turn our marker into an empty file, on which etcd would start without data.
+    let is_empty = fs::metadata(&db).is_ok_and(|db| db.len() == 0);
+    if DataDir::complete_giving_back(data_dir, wal_dir)? || !is_empty && is_database(&db)? {
         return Ok(());
     }
     let owner = fs::metadata(member.join("quorate-format"))

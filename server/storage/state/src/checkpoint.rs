@@ -42,8 +42,7 @@ impl Checkpoint {
     /// # Errors
     /// If a file is damaged or missing.
     pub fn verify(dir: &Path) -> Result<(), Fault> {
-        let storage = Storage::open_read_only(dir, OPEN_FILES_MAX)?;
-        storage.check_files().and_then(|()| storage.verify())
+        Storage::verify_files(dir, OPEN_FILES_MAX)
     }
 
     /// Reads from the files in a directory which state they contain.

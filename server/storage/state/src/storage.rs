@@ -182,12 +182,22 @@ impl Storage {
     /// Opens the database in a directory without changing its files. The number of open files also decides how many
     /// RocksDB checks now.
     pub(crate) fn open_read_only(dir: &Path, open_files_max: i32) -> Result<Self, Fault> {
+        Self::open_read_only_with(dir, open_files_max, |_| {})
+    }
+
+    fn open_read_only_with(
+        dir: &Path,
+        open_files_max: i32,
+        change: impl Fn(&mut BlockBasedOptions),
+    ) -> Result<Self, Fault> {
         let mut options = rocksdb::Options::default();
         options.set_max_open_files(open_files_max);
         options.set_allow_concurrent_memtable_write(false);
         let cache = Cache::new_lru_cache(1 << 20);
         let columns = COLUMNS.map(|(column, name)| {
-            let mut options = column_options(column, &cache);
+            let (mut options, mut table) = (column_options(column, &cache), table_options(column, &cache));
+            change(&mut table);
+            options.set_block_based_table_factory(&table);
             // A scan then reads every block, also those that have only old versions of a row.
             options.set_max_sequential_skip_in_iterations(u64::MAX);
             ColumnFamilyDescriptor::new(name, options)
@@ -353,7 +363,7 @@ fn columns(cache: &Cache, compaction: bool) -> impl Iterator<Item = ColumnFamily
     })
 }
 
-fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
+fn table_options(column: Column, cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
@@ -368,6 +378,10 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);
     }
+    table
+}
+
+fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
     let mut options = rocksdb::Options::default();
     if column == Column::Rev {
         // After a snapshot, RocksDB rewrites each file that it has only moved so far, even one without deleted data. Most
@@ -375,7 +389,7 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
         options =
             options.get_options_from_string("bottommost_file_compaction_delay=3600").expect("a known option");
     }
-    options.set_block_based_table_factory(&table);
+    options.set_block_based_table_factory(&table_options(column, cache));
     options.set_compression_type(DBCompressionType::Lz4);
     if column == Column::Pages {
         // Each new key writes a row here, and only a start reads them. So the rows are sorted only for a flush.

@@ -12,6 +12,33 @@ use support::digest::Digest;
 use support::generate::Generator;
 use support::world::{End, World, check_range, crash_image};
 
+/// Regression: no scan reads the filters, so their damage went unnoticed.
+#[test]
+fn a_wrong_bit_anywhere_in_a_table_file_fails_the_verification() {
+    let (mut generator, mut world) = (Generator::new(1), World::new(8 << 20));
+    for _ in 0..60 {
+        let body = generator.entry(&world.model);
+        world.append(vec![body]);
+    }
+    // RocksDB reads more of a file in the first level when it opens it.
+    world.reader().defragment().expect("merged");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let files = dir.path().join("files");
+    world.reader().checkpoint(&files).expect("a checkpoint");
+    let paths = std::fs::read_dir(&files).expect("a folder").map(|file| file.expect("a file").path());
+    for path in paths.filter(|path| path.extension() == Some("sst".as_ref())) {
+        let mut bytes = std::fs::read(&path).expect("read");
+        for at in (0..bytes.len()).rev().step_by(53).take(40) {
+            for is_sound in [false, true] {
+                bytes[at] ^= 1;
+                std::fs::write(&path, &bytes).expect("written");
+                assert!(is_sound || Checkpoint::verify(&files).is_err(), "byte {at} of {}", path.display());
+            }
+        }
+    }
+    Checkpoint::verify(&files).expect("sound files");
+}
+
 /// A checkpoint contains all applied entries, and its description matches its files.
 #[test]
 fn a_checkpoint_describes_its_files() {

@@ -26,7 +26,7 @@ use crate::manifest::{self, Manifest};
 use crate::members::Cluster;
 use crate::mvcc::{FIRST_REVISION, Progress, Record};
 use crate::storage::{Column, Storage};
-use crate::{Fault, LogId, Options, Revision};
+use crate::{Checkpoint, Fault, LogId, Options, Revision};
 
 /// The value of a record whose own value is lost.
 const STAND_IN: &[u8] = b"quorate: this value was lost in a damaged file";
@@ -113,7 +113,7 @@ impl Remains {
 
     /// Whether the copy opens as a state, and has no damage.
     pub fn is_whole(&self) -> bool {
-        self.has_manifest && self.applied().is_some() && self.storage.verify().is_ok()
+        self.has_manifest && self.applied().is_some() && Checkpoint::verify(&self.dir).is_ok()
     }
 
     /// Closes the copy. Returns its directory, and the losses that reading it as a [`Source`] has found.

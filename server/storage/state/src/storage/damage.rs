@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use rocksdb::DB;
+use rocksdb::{BlockBasedTablePinningTier, DB};
 
 use super::{COLUMNS, Column, Memory, Storage};
 use crate::Fault;
@@ -23,7 +23,16 @@ impl Storage {
         Ok(())
     }
 
-    /// Reads all blocks, which compares them with their checksums.
+    /// Reads all files of the database in a directory, also their filters, and changes nothing.
+    pub(crate) fn verify_files(dir: &Path, open_files_max: i32) -> Result<(), Fault> {
+        // No scan reads a filter. But RocksDB reads the blocks that it must keep in memory when it opens a file.
+        let storage = Self::open_read_only_with(dir, open_files_max, |table| {
+            table.set_partition_pinning_tier(BlockBasedTablePinningTier::All);
+        })?;
+        storage.check_files().and_then(|()| storage.verify())
+    }
+
+    /// Reads all blocks with rows, which compares them with their checksums.
     pub(crate) fn verify(&self) -> Result<(), Fault> {
         COLUMNS.iter().try_for_each(|(column, _)| self.verify_column(*column))
     }
