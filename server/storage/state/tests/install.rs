@@ -21,7 +21,8 @@ fn a_wrong_bit_anywhere_in_a_table_file_fails_the_verification() {
         world.append(vec![body]);
     }
     // RocksDB reads more of a file in the first level when it opens it.
-    world.reader().defragment().expect("merged");
+    world.reader().flush().expect("flushed");
+    world.reader().rocksdb_compaction();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let files = dir.path().join("files");
     world.reader().checkpoint(&files).expect("a checkpoint");
