@@ -151,10 +151,10 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
 
     let initialized = dir.founding().is_some();
     let founding = founding(&config, &mut dir, &dialer, &peers.http).await?;
+    describe(&config, &founding);
     let stored = parts::inspect(&config, &dir, &founding)?;
     dir.prepare()?;
     dir.set_marker(config.flags.db_marker == DbMarker::File);
-    describe(&config, &founding);
     start_profiles(&config);
     spans::start(&config.flags)?;
 
@@ -190,6 +190,8 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     tokio::pin!(removed);
     tokio::select! {
         () = publish::publish(&node, &config) => {}
+        // It would never apply its own entry. Its client port gives the reason for the refusals.
+        () = std::future::ready(()), if node.raft().fence().is_stuck() => {}
         never = missing::wait(cluster, dialer.connection_errors().clone()) => match never {},
         end = signals.next() => return member.end(end).await,
         () = &mut removed => return member.end(End::Removed).await,

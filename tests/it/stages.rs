@@ -71,8 +71,10 @@ fn a_check_fails_at_its_first_error() {
 fn a_stage_runs_each_ignored_test() {
     let ignored = lines_of(r"git grep -h -A2 '^#\[ignore' -- '*.rs' | grep -oP 'fn \K\w+'");
     let chosen = lines_of(r"grep -h -e --ignored tests/stages/*.sh | grep -oP -e '--only \K\w+'");
-    // This one writes test data.
-    for name in ignored.iter().filter(|name| *name != "write_stored_data") {
+    // These write test data.
+    for name in
+        ignored.iter().filter(|name| !["write_stored_data", "write_format_3"].contains(&name.as_str()))
+    {
         assert!(chosen.iter().any(|part| name.contains(part)), "no stage runs {name}");
     }
 }

@@ -37,7 +37,9 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
         return Err(Failure::from(state::Refusal::Corrupt).into());
     }
     let for_every_member = compares || matches!(method, Method::Status | Method::Health | Method::Seal);
-    if !for_every_member && !node.is_leader() {
+    // Such a leader may have wrong leases. The caller asks its successor.
+    let is_wrong = || node.raft().fence().finding().is_some_and(|finding| finding.cause > Cause::Damage);
+    if !for_every_member && (!node.is_leader() || is_wrong()) {
         return Err(Status::new(Code::FailedPrecondition, NOT_LEADER));
     }
     let answered = async {

@@ -130,7 +130,7 @@ fn update_own(node: &Node) {
     let cause = node.raft().fence().finding().map(|finding| finding.cause);
     own.data_differs
         .set(i64::from(cause == Some(Cause::Outvoted) || node.raft().divergence().borrow().is_some()));
-    own.data_damaged.set(i64::from(cause == Some(Cause::Damage)));
+    own.data_damaged.set(i64::from(cause.is_some_and(Cause::is_damage)));
     own.fenced.set(i64::from(status.is_fenced));
     own.disk_full.set(i64::from(node.quota().is_disk_full()));
     own.log_disk_hangs.set(i64::from(node.raft().disk_hangs()));

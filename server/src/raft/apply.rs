@@ -12,6 +12,7 @@ use std::time::Instant;
 use std::vec;
 
 use bytes::Bytes;
+use datadir::Cause;
 use mutants::Mutant;
 use openraft::storage::ApplyResponder;
 use raftlog::Log;
@@ -95,13 +96,16 @@ impl Applier {
         log: &Log,
         timing: Timing,
     ) -> anyhow::Result<(Self, Thread)> {
-        if !machine.awaits_import() {
-            replay(&mut machine, &mut sink, log)?;
+        let is_stuck = status.fence.is_stuck();
+        if !machine.awaits_import() && !is_stuck {
+            replay(&mut machine, &mut sink, log).inspect_err(|error| {
+                error.downcast_ref().into_iter().for_each(|fault| record_if_stuck(&machine, &status, fault));
+            })?;
         }
         status.set_committed(machine.applied().index);
         status.set_applied(machine.applied().index);
         let (jobs, inbox) = mpsc::channel(JOBS_MAX);
-        let mut worker = Worker { machine, sink, status, peers, inbox, timing };
+        let mut worker = Worker { machine, sink, status, peers, inbox, timing, is_stuck };
         worker.publish_membership();
         let running = threads::start("apply", async move {
             let _guard = AbortOnPanic;
@@ -208,6 +212,18 @@ fn replay(machine: &mut impl Machine, sink: &mut impl ApplySink, log: &Log) -> a
     Ok(())
 }
 
+/// After an entry has failed: lets the next start go on without the state, if the other members can use this one's votes. This
+/// process must end, because the state in memory is half changed.
+fn record_if_stuck(machine: &impl Machine, status: &Shared, fault: &Fault) {
+    let members = machine.membership().and_then(|(_, opaque)| codec::decode_membership(&opaque).ok());
+    if fault.is_bad_checksum()
+        && machine.is_native()
+        && members.is_some_and(|all| all.voter_ids().count() > 1)
+    {
+        status.fence.raise(Cause::Stuck, fault);
+    }
+}
+
 struct Worker<M, S> {
     machine: M,
     sink: S,
@@ -215,6 +231,8 @@ struct Worker<M, S> {
     peers: Peers,
     inbox: mpsc::Receiver<Job>,
     timing: Timing,
+    /// True: all entries are skipped, until a state replaces this one.
+    is_stuck: bool,
 }
 
 impl<M: Machine, S: ApplySink> Worker<M, S> {
@@ -224,6 +242,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             let mut next = Some(job);
             while let Some(job) = next.take() {
                 match job {
+                    Job::Apply(batch, _) if self.is_stuck => skip(batch),
                     Job::Apply(batch, permit) => next = self.apply_queued(batch, permit),
                     Job::Position(done) => answer(done, self.position()),
                     Job::Persist { behind_max, done } => {
@@ -240,6 +259,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                         self.sink.replaced(position.applied);
                         self.status.fingerprints.replaced();
                         self.status.fence.lift();
+                        self.is_stuck = false;
                         self.status.forwarded.entries_skipped();
                         self.status.set_committed(position.applied.index);
                         self.publish_membership();
@@ -299,7 +319,10 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let applied = match self.machine.apply(entries, &awaited) {
             Ok(applied) => applied,
             Err(fault @ Fault::EtcdEntry { .. }) => super::etcd::stop(&fault),
-            Err(fault) => fatal(&fault),
+            Err(fault) => {
+                record_if_stuck(&self.machine, &self.status, &fault);
+                fatal(&fault)
+            }
         };
         let took = began.elapsed();
         self.timing.record(&applied.replies, took);
@@ -383,6 +406,15 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             Err(fault) => fatal(&fault),
         });
         Ok(())
+    }
+}
+
+/// Answers the proposers of entries that are committed, but not applied here.
+fn skip(batch: Batch) {
+    for (_, waiter) in batch {
+        if let Some(Waiter::Local(responder) | Waiter::ForMember(responder)) = waiter {
+            responder.send(state::Reply { revision: 0, result: Err(state::Refusal::Corrupt) });
+        }
     }
 }
 

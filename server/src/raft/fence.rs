@@ -3,6 +3,7 @@
 //! | cause | serves clients | votes and acknowledges | leads |
 //! |---|---|---|---|
 //! | a checksum of the state fails | only if no voter without a fence answers | yes | only to hand over, unless it serves |
+//! | a log entry needs the damaged block | no: it applies nothing more | yes, after a restart | only to hand over |
 //! | a majority has other data | no | yes | only to hand over |
 //! | its fingerprint differs from the leader's, and no majority has decided | no | yes | only to hand over |
 //! | the log is lost | no | no: the process ends | no |
@@ -59,6 +60,11 @@ impl Fence {
     /// The reason why this member's data is damaged or wrong.
     pub fn finding(&self) -> Option<datadir::Fence> {
         self.shared.finding.lock().clone()
+    }
+
+    /// True if the member applies no entries, because one needs a damaged block.
+    pub fn is_stuck(&self) -> bool {
+        self.finding().is_some_and(|finding| finding.cause == Cause::Stuck)
     }
 
     /// True while the member refuses clients.
@@ -124,7 +130,7 @@ impl Fence {
 
 fn log(datadir::Fence { cause, reason }: &datadir::Fence) {
     match cause {
-        Cause::Damage => error!(reason, "this member's data is damaged; {}", if_damaged()),
+        Cause::Damage | Cause::Stuck => error!(reason, "this member's data is damaged; {}", if_damaged()),
         Cause::Outvoted => error!(reason, "this member's data differs from the majority's; {}", if_damaged()),
         // The member stops with this reason.
         Cause::LostLog => {}

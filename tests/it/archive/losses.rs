@@ -39,6 +39,8 @@ async fn a_member_with_an_empty_disk_keeps_and_names_the_earlier_branch() -> Res
     let old = SystemTime::now() - Duration::from_secs(31 * 86_400);
     files.iter().try_for_each(|file| File::open(file)?.set_modified(old))?;
     member.wipe()?;
+    // A longer time would not have passed yet: the pause may be a leap of the clock.
+    member.options_mut().args.push("--archive-keep=30m".into());
     member.start_again().await?;
 
     member.logs("removed old objects from the archive").await?;

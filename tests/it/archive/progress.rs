@@ -69,6 +69,7 @@ async fn uploads_go_on_while_the_removal_hangs() -> Result<()> {
     ensure!(std::process::Command::new("mkfifo").arg(&pipe).status()?.success());
     let writer = File::options().read(true).write(true).open(&pipe)?;
     writer.set_modified(SystemTime::now() - Duration::from_secs(31 * 86_400))?;
+    member.options_mut().args.push("--archive-keep=30m".into());
     member.start_again().await?;
     let descriptors = format!("/proc/{}/fd", member.pid().context("it runs")?.as_raw_nonzero());
     eventually("the removal reads the pipe", || async {

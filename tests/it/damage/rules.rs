@@ -37,6 +37,8 @@ async fn a_refused_start_changes_nothing(options: Options) -> Result<()> {
     let (log, away) = (member.data_dir().join("member/wal"), member.dir().join("away"));
     fs::rename(&log, &away)?;
     ensure!(!starts(&mut member).await?, "it starts without its log");
+    member.options_mut().args.push("--force-new-cluster".into());
+    ensure!(!starts(&mut member).await?, "a wrong --wal-dir would cost writes");
     ensure!(!log.exists(), "it has made a new log");
     fs::rename(&away, &log)?;
     member.start_again().await?;
@@ -200,6 +202,97 @@ async fn a_lone_member_finds_damage_by_itself_and_sends_no_snapshot_of_it() -> R
     ensure!(member.metric("quorate_data_damaged")? == 1.0);
     let report = crate::doctor::examine(&member.client_url(), &[])?.report.to_string();
     ensure!(report.contains("has damaged data") && report.contains("a-file-is-damaged"), "{report}");
+    Ok(())
+}
+
+/// Regression: the member ended at this entry after each start, so the cluster lost its vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_cannot_apply_an_entry_still_votes() -> Result<()> {
+    let (mut cluster, mut writes) = (three(ours()).await?, Writes::default());
+    writes.put(&cluster.client(2), 0..200).await?;
+    cluster[2].terminate().await?;
+    flip_largest(&cluster[2].data_dir(), "sst")?;
+    cluster[2].start_again().await?;
+    let compare = pb::Compare {
+        target: pb::compare::CompareTarget::Value.into(),
+        result: pb::compare::CompareResult::NotEqual.into(),
+        key: PREFIX.into(),
+        range_end: "l".into(),
+        target_union: Some(pb::compare::TargetUnion::Value("other".into())),
+    };
+    let delete = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+    let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }];
+    cluster.client(0).kv.txn(pb::TxnRequest { compare: vec![compare], success, failure: vec![] }).await?;
+    ends_with(&mut cluster[2], FINDING).await?;
+    cluster[2].start_again().await?;
+    await_fence(&cluster[2]).await?;
+
+    // Only the stuck member has the last entries, so it must lead, and hand over.
+    cluster[1].kill().await?;
+    writes.put(&cluster.client(0), 200..500).await?;
+    cluster[0].kill().await?;
+    cluster[1].start_again().await?;
+    writes.put(&cluster.client(1), 500..510).await?;
+    writes.are_served_by(&cluster.client(1)).await?;
+    ensure!(cluster[2].terminate().await?.code() != Some(1), "{}", cluster[2].log_tail());
+    writes.are_salvaged_from(&cluster[2]).await?;
+    cluster.hide_logs();
+    Ok(())
+}
+
+/// Regression: the table files of a restore were lost with the manifest, because they do not name their column.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_directory_is_salvaged_without_its_manifest() -> Result<()> {
+    let (source, mut writes) = (Member::start_with(ours()).await?, Writes::default());
+    writes.put(&source.connect().await?, 0..100).await?;
+    let (mut member, file) = (Member::prepare(ours())?, source.dir().join("snapshot"));
+    fs::write(&file, crate::snapshot::stream(&source.connect().await?).await?)?;
+    ensure!(member.restore(&Program::etcdutl(), &file).output()?.status.success());
+    member.start_again().await?;
+    let client = member.connect().await?;
+    writes.delete(&client, 5).await?;
+    writes.put(&client, 90..110).await?;
+    let revision = client.status().await?.header.unwrap_or_default().revision;
+    client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await?;
+    member.terminate().await?;
+    let dir = member.data_dir();
+    for file in files::list(&dir)?.iter().filter(|file| file.to_string_lossy().contains("MANIFEST")) {
+        fs::remove_file(dir.join(file))?;
+    }
+    let losses = writes.are_salvaged_from(&member).await?;
+    ensure!(losses.is_empty(), "{losses:?}");
+    Ok(())
+}
+
+/// Regression: the reads of the older table files failed too, so no key was left.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_table_file_costs_only_its_own_keys() -> Result<()> {
+    let (mut member, mut writes) = (Member::prepare(ours())?, Writes::default());
+    for numbers in [0..150, 150..250] {
+        member.start_again().await?;
+        writes.put(&member.connect().await?, numbers).await?;
+        member.terminate().await?;
+    }
+    let dir = member.data_dir();
+    let mut tables = files::list(&dir)?;
+    tables.retain(|file| file.extension() == Some("sst".as_ref()));
+    tables.retain(|file| fs::metadata(dir.join(file)).is_ok_and(|file| file.len() > 40_000));
+    fs::remove_file(dir.join(tables.last().context("a file with records")?))?;
+    fs::remove_dir_all(dir.join("member/wal"))?;
+    let losses = writes.are_salvaged_from(&member).await?;
+    ensure!(losses.iter().filter(|loss| loss.starts_with("key ")).count() == 100, "{losses:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_salvage_refuses_the_log_of_another_member() -> Result<()> {
+    let mut members = [Member::start_with(ours()).await?, Member::start_with(ours()).await?];
+    for member in &mut members {
+        member.terminate().await?;
+    }
+    let flag = format!("--wal-dir={}", members[1].data_dir().join("member/wal").display());
+    let output = super::salvage(&members[0], &members[0].dir().join("file"), &[&flag, "--accept-loss"])?;
+    ensure!(String::from_utf8_lossy(&output.stderr).contains("belongs to member"), "{output:?}");
     Ok(())
 }
 

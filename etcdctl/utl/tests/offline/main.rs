@@ -245,6 +245,7 @@ fn help_is_golden() {
         "snapshot list",
         "snapshot export",
         "snapshot verify",
+        "snapshot salvage",
         "hashkv",
         "defrag",
         "migrate",

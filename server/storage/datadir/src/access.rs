@@ -16,9 +16,7 @@ const IF_ETCDS: &str = "if etcd has run on it, take a snapshot of that member wi
 
 /// Adds the owner and the next step to an error, if its cause is a missing permission.
 pub(super) fn explain(error: anyhow::Error, data_dir: &Path, wal_dir: &Path) -> anyhow::Error {
-    let causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
-    let denied = causes.into_iter().any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
-    let first_denied = if denied { first_denied(data_dir, wal_dir) } else { None };
+    let first_denied = if is_denied(&error) { first_denied(data_dir, wal_dir) } else { None };
     let Some((place, owner)) = first_denied else { return error };
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let (owner, user) = (name(&passwd, owner), name(&passwd, geteuid().as_raw()));
@@ -34,6 +32,12 @@ pub(super) fn explain(error: anyhow::Error, data_dir: &Path, wal_dir: &Path) -> 
         "{} belongs to {owner}, and this process, which runs as {user}, may not use it: {advice}",
         place.display()
     ))
+}
+
+/// Whether a missing permission has caused an error.
+pub(super) fn is_denied(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// The first directory or file, from the top, that this process may not read or write, and the id of its owner.

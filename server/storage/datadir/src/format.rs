@@ -45,10 +45,19 @@ pub struct Fence {
 pub enum Cause {
     /// A checksum of the state fails. All values that can be read are right.
     Damage,
+    /// A log entry needs a damaged block, so the state stays behind.
+    Stuck,
     /// A majority of the voters has other data.
     Outvoted,
     /// The log lacks entries that the member has acknowledged.
     LostLog,
+}
+
+impl Cause {
+    /// Whether a checksum of the state has failed.
+    pub fn is_damage(self) -> bool {
+        self <= Self::Stuck
+    }
 }
 
 /// The format of an opened directory, for the time in which its member runs.

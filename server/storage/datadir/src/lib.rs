@@ -114,7 +114,8 @@ impl DataDir {
         Self::complete_giving_back(data_dir, wal_dir)?;
         taking_over::cancel_unless_blocked(&member)?;
         let damaged = |error| anyhow!("{error:#}; {}", Places::of(data_dir, wal_dir).if_damaged());
-        let restored = match read_founding(&member).map_err(damaged)? {
+        let unreadable = |error| if access::is_denied(&error) { error } else { damaged(error) };
+        let restored = match read_founding(&member).map_err(unreadable)? {
             None => {
                 restoring::return_log(&member, wal_dir)?;
                 RestoredDir::find(&member, wal_dir, adopts)?

@@ -28,6 +28,11 @@ impl Places {
         self.state.with_file_name("etcd")
     }
 
+    /// The member's id. `None`: its file is missing or damaged.
+    pub fn member_id(&self) -> Option<u64> {
+        Some(crate::read_founding(&self.member).ok()??.identity.member_id)
+    }
+
     /// Advice for a member that cannot trust its own files. Error messages end with it.
     pub fn if_damaged(&self) -> String {
         let absolute = |path: &Path| quoted(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));

@@ -104,7 +104,7 @@ impl RestoredDir {
         }
         if logs.is_empty() {
             return Err(used(&format!(
-                "there is no log in {} (if the log is elsewhere, set --wal-dir)",
+                "there is no log in {} (if the log is elsewhere, set --wal-dir; a restore needs the same flag)",
                 wal_dir.display()
             )));
         }
@@ -497,7 +497,8 @@ mod tests {
             fs::write(member.join(IDENTITY_FILE), text).unwrap();
             let open = || DataDir::open(root.path(), &wal);
             let killed = steps::killed_after(changes, || drop(open()));
-            let dir = open().unwrap();
+            let mut dir = open().unwrap();
+            dir.prepare().unwrap();
             assert_eq!(dir.founding(), Some(&founding));
             assert_eq!(names(&member.join("snap")), ["db", "state"], "{changes}");
             for path in entries {

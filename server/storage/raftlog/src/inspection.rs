@@ -31,6 +31,11 @@ impl Inspection {
         !self.recovered.index.segments.is_empty()
     }
 
+    /// The member that has written the log, if it [exists](Inspection::exists).
+    pub fn owner(&self) -> u64 {
+        self.recovered.summary.owner
+    }
+
     /// The first and the last id of the log.
     pub fn state(&self) -> State {
         State { purged: self.recovered.summary.purged, last: self.recovered.summary.last }

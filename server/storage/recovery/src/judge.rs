@@ -26,7 +26,7 @@ pub enum Lack {
     Entries(raftlog::Error),
     /// The whole log.
     #[error(
-        "the raft log is empty, although this member had one: it was removed or lost, or its disk is not mounted"
+        "the raft log is empty, although this member had one: first check --wal-dir, and that its disk is mounted"
     )]
     Log,
     /// The last entries or the last vote.
@@ -49,9 +49,9 @@ pub enum Lack {
 }
 
 impl Lack {
-    /// Whether a member can go on without it, and destroys nothing that is left.
+    /// Whether a member can go on without it, and destroys nothing that is left. A whole log may only be elsewhere.
     pub fn may_be_forced(&self) -> bool {
-        !matches!(self, Self::State { .. } | Self::Entries(_))
+        matches!(self, Self::End { .. } | Self::Unknown(_))
     }
 }
 

@@ -73,7 +73,7 @@ pub fn inspect_on(
     if mutants::breaks(Rule::JudgeFirst) {
         state::State::open(options.clone()).ok();
     }
-    let was_damaged = fence.as_ref().is_some_and(|fence| fence.cause == Cause::Damage);
+    let was_damaged = fence.as_ref().is_some_and(|fence| fence.cause.is_damage());
     let state = state::Inspection::read(options, was_damaged)
         .with_context(|| format!("state in {}", places.state.display()))?;
     let applied = waiting(places, state.applied())?.map_or(state.applied(), |waiting| position(&waiting));
@@ -92,7 +92,7 @@ pub fn inspect_on(
         }),
     }
     let fence = fence.filter(|Fence { cause, reason }| match cause {
-        Cause::Damage => state.damage().is_some(),
+        Cause::Damage | Cause::Stuck => state.damage().is_some(),
         _ if forces => {
             warn!(
                 reason,
@@ -102,6 +102,8 @@ pub fn inspect_on(
         }
         _ => true,
     });
+    // A lone member must apply its entries.
+    let fence = fence.map(|fence| if forces { Fence { cause: Cause::Damage, ..fence } } else { fence });
     Ok(Usable { state, log, fence })
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use datadir::beside::DATABASE;
-use datadir::{Cause, Format, Places};
+use datadir::{Format, Places};
 use raftformat::state_index;
 use raftlog::{Inspection, RealDisk};
 use snapshot::bbolt::{Database, Source};
@@ -42,9 +42,9 @@ pub struct Salvage {
 /// # Errors
 /// When nothing is left, or the snapshot cannot be written.
 pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Salvage> {
+    check_owner(places)?;
     let mut losses = Vec::new();
-    let fence =
-        Format::of(&places.member).fence().ok().flatten().filter(|fence| fence.cause != Cause::Damage);
+    let fence = Format::of(&places.member).fence().ok().flatten().filter(|fence| !fence.cause.is_damage());
     losses.extend(fence.map(|fence| format!("data that only the other members have: {}", fence.reason)));
     let end = LogEnd::read(&places.member, 0);
     let (options, applied) = begin(places, scratch, end.as_ref(), &mut losses)?;
@@ -70,7 +70,7 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
     }
     ensure!(
         state.applied().index > 0,
-        "nothing is left: {}",
+        "nothing is left; lost: {}",
         losses.first().map_or("there is no data", String::as_str)
     );
     let keys = reader.image(&|| true, |image| {
@@ -82,6 +82,21 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
     let left = view.keys() - keys.len() as u64;
     losses.extend(keys);
     Ok(Salvage { revision: view.revision(), keys: left, losses })
+}
+
+/// Refuses the log of another member. A log inside the data directory is trusted more than the file with the member's id.
+fn check_owner(places: &Places) -> anyhow::Result<()> {
+    let Some(id) = places.member_id().filter(|_| !places.wal.starts_with(&places.member)) else {
+        return Ok(());
+    };
+    let Some(log) = read_log(places, LogId::default()).ok().filter(Inspection::exists) else { return Ok(()) };
+    ensure!(
+        [0, id].contains(&log.owner()) || LogEnd::read(&places.member, log.owner()).is_some(),
+        "the log in {} belongs to member {:x}, but this is member {id:x}: use this member's --wal-dir",
+        places.wal.display(),
+        log.owner()
+    );
+    Ok(())
 }
 
 /// Makes the best state in `scratch` that the log's entries can follow. Also returns its last entry, if that is known.
@@ -103,10 +118,13 @@ fn begin(
         return Ok((new, Some(applied)));
     }
     // A damaged manifest hides the newest table files.
-    if !applied(&remains).is_some_and(is_complete) {
+    let lacks_entries = !applied(&remains).is_some_and(is_complete);
+    if lacks_entries || !remains.as_ref().is_some_and(Remains::is_whole) {
         let rebuilt = Remains::by_tables(&stored, scratch)?;
-        if remains.is_none() || applied(&rebuilt) > applied(&remains) {
+        if remains.is_none() || lacks_entries && applied(&rebuilt) > applied(&remains) {
             remains = rebuilt;
+        } else if let Some((remains, rebuilt)) = remains.as_mut().zip(rebuilt) {
+            remains.add_records_of(rebuilt);
         }
     }
     let applied = applied(&remains);

@@ -52,7 +52,7 @@ mod tests {
 
     use super::*;
     use crate::log_version::WITH_ZSTD;
-    use crate::{Reader, State};
+    use crate::{Entry, EntryBody, LogId, Reader, State};
 
     #[derive(Debug)]
     struct FullDisk;
@@ -74,7 +74,8 @@ mod tests {
         let digits = |word: u32| format!("{:08x}", crc32c::crc32c(&word.to_be_bytes()));
         let value = |at: u32| String::from_iter((at * 200..at * 200 + 200).map(digits));
         let sizes = [false, true, false].map(|zstd| {
-            let (state, reader) = open(dir.path(), zstd, None).unwrap();
+            let (mut state, reader) = open(dir.path(), zstd, None).unwrap();
+            state.apply(vec![Entry { log_id: LogId { term: 1, index: 1 }, body: EntryBody::Blank }]).unwrap();
             let storage = &state.storage;
             if storage.get(Column::Rev, &[0; 4]).unwrap().is_none() {
                 let mut batch = storage.batch();

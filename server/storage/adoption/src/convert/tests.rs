@@ -101,7 +101,8 @@ impl TestDir {
 
     /// Checks that the directory is the complete data directory of a member, without restored files.
     fn check(&self) {
-        let opened = self.open().unwrap();
+        let mut opened = self.open().unwrap();
+        opened.prepare().unwrap();
         let found = opened.founding().unwrap().clone();
         // The log of a directory on which etcd has run ends with the entry of its only member.
         let has_run = self.data.with_file_name("data").join("member.etcd").exists();

@@ -32,6 +32,8 @@ use crate::{Checkpoint, Fault, LogId, Options, Revision};
 const STAND_IN: &[u8] = b"quorate: this value was lost in a damaged file";
 /// The time to live of a lease whose own is lost, in seconds.
 const LEASE_TTL: i64 = 3600;
+/// No database has written so many files.
+const UNUSED_FILE_NUMBER: u64 = 1 << 40;
 
 /// A part of the state that is lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,6 +65,8 @@ pub enum Loss {
 pub struct Remains {
     dir: PathBuf,
     storage: Storage,
+    /// A second source of records.
+    spare: Option<Storage>,
     /// False: the manifest was rebuilt from the table files.
     has_manifest: bool,
     losses: RefCell<Vec<Loss>>,
@@ -81,7 +85,13 @@ impl Remains {
                 let dir = scratch.join(format!("copy-{at}-{number}"));
                 manifest.copy_to(&dir)?;
                 let Ok(storage) = directories.open_damaged(&dir) else { continue };
-                found.push(Self { dir, storage, has_manifest: true, losses: RefCell::default() });
+                found.push(Self {
+                    dir,
+                    storage,
+                    spare: None,
+                    has_manifest: true,
+                    losses: RefCell::default(),
+                });
             }
         }
         Ok(found.into_iter().max_by_key(Self::applied))
@@ -95,15 +105,25 @@ impl Remains {
         let (directories, mut found) = (Directories::new(options.clone()), Vec::new());
         for (at, original) in directories.all()?.iter().enumerate() {
             let dir = scratch.join(format!("tables-{at}"));
-            manifest::link_tables(original, &dir)?;
-            let opened = Storage::rebuild_manifest(&dir).and_then(|()| directories.open_damaged(&dir));
-            let Ok(storage) = opened else { continue };
-            let lost = manifest::tables(&dir.join("lost"))?;
+            let Some(lost) = rebuild(original, &dir)? else { continue };
+            let Ok(storage) = directories.open_damaged(&dir) else { continue };
             let lost =
                 lost.iter().map(|path| Loss::File(original.join(path.file_name().unwrap_or_default())));
-            found.push(Self { dir, storage, has_manifest: false, losses: RefCell::new(lost.collect()) });
+            found.push(Self {
+                dir,
+                storage,
+                spare: None,
+                has_manifest: false,
+                losses: RefCell::new(lost.collect()),
+            });
         }
         Ok(found.into_iter().max_by_key(Self::applied))
+    }
+
+    /// Takes unreadable records from another copy. A file that does not open can fail the reads of all older files too, and a
+    /// copy [by tables](Remains::by_tables) lacks such files.
+    pub fn add_records_of(&mut self, other: Self) {
+        self.spare = Some(other.storage);
     }
 
     /// The last log entry in the state. `None`: it is unknown.
@@ -165,7 +185,8 @@ impl Remains {
         }
         live.sort_by_key(|(record, _)| record.modified);
         for (Record { modified, created, version, lease, .. }, key) in live {
-            let row = self.storage.get(Column::Rev, modified.to_key(false).as_ref()).ok().flatten();
+            let read = |storage: &Storage| storage.get(Column::Rev, modified.to_key(false).as_ref()).ok()?;
+            let row = read(&self.storage).or_else(|| read(self.spare.as_ref()?));
             let (create_revision, mod_revision, value) = (created, modified.main, STAND_IN.into());
             let stand_in = KeyValue { key, create_revision, mod_revision, version, value, lease };
             emit(modified.to_key(false).as_ref(), &row.unwrap_or_else(|| stand_in.encode_to_vec().into()))?;
@@ -205,6 +226,31 @@ impl Remains {
         }
         rows.iter().try_for_each(|(id, row)| emit(id, row))
     }
+}
+
+/// Makes `dir` a database of the table files in `original`. Returns the files that it lacks. `None`: RocksDB cannot do that.
+fn rebuild(original: &Path, dir: &Path) -> Result<Option<Vec<PathBuf>>, Fault> {
+    manifest::link_tables(original, dir)?;
+    if Storage::rebuild_manifest(dir).is_err() {
+        return Ok(None);
+    }
+    let (mut lost, mut rewritten) = (Vec::new(), Vec::new());
+    for (at, file) in manifest::tables(&dir.join("lost"))?.into_iter().enumerate() {
+        let copy = dir.with_extension(format!("imported-{at}"));
+        match Storage::rewrite_imported(&file, &copy) {
+            Ok(()) => rewritten.extend(manifest::tables(&copy)?),
+            Err(_) => lost.push(file),
+        }
+    }
+    if rewritten.is_empty() {
+        return Ok(Some(lost));
+    }
+    manifest::link_tables(original, dir)?;
+    for (number, file) in (UNUSED_FILE_NUMBER..).zip(rewritten) {
+        let path = dir.join(format!("{number}.sst"));
+        std::fs::rename(file, &path).map_err(|source| Fault::Io { path, source })?;
+    }
+    Ok(Storage::rebuild_manifest(dir).is_ok().then_some(lost))
 }
 
 /// The rows for [`continue_from`](super::continue_from).

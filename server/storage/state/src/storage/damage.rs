@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use rocksdb::{BlockBasedTablePinningTier, DB};
+use rocksdb::{BlockBasedTablePinningTier, BottommostLevelCompaction, CompactOptions, DB};
 
 use super::{COLUMNS, Column, Memory, Storage};
-use crate::Fault;
+use crate::{Fault, Options};
 
 impl Storage {
     /// Checks that each table file exists and has its size. RocksDB opens most of them only for the first read.
@@ -51,6 +51,19 @@ impl Storage {
         let mut options = rocksdb::Options::default();
         options.set_max_open_files(64);
         DB::repair(&options, dir).map_err(|source| Fault::Storage { path: dir.to_owned(), source })
+    }
+
+    /// Copies the records in a table file of an import to a new database in `dir`. Its files name their column, which a
+    /// [new manifest](Storage::rebuild_manifest) needs. Their rows still count as older than all others.
+    pub(crate) fn rewrite_imported(file: &Path, dir: &Path) -> Result<(), Fault> {
+        let storage = Self::open(dir, true, &Memory::new(&Options::new(dir)))?;
+        let (db, records) = (storage.db(), storage.handle(Column::Rev));
+        db.ingest_external_file_cf(records, vec![file]).map_err(|error| storage.fault(error))?;
+        storage.verify_column(Column::Rev)?;
+        let mut forced = CompactOptions::default();
+        forced.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        db.compact_range_cf_opt(records, None::<&[u8]>, None::<&[u8]>, &forced);
+        Ok(())
     }
 
     /// Records that the owner knows of a damaged block.
