@@ -181,17 +181,29 @@ func (r *release) uninstall() {
 // awaitReady waits until all probes of all members succeed.
 func (r *release) awaitReady(t *testing.T) {
 	t.Helper()
-	for at, process := range r.members {
+	for at := range r.members {
 		container := r.set.Spec.Template.Spec.Containers[0]
 		for _, probe := range []*corev1.Probe{container.StartupProbe, container.ReadinessProbe, container.LivenessProbe} {
 			eventually(t, "a probe", func() error {
-				if process.ended() {
-					t.Fatal(member(at), "has ended")
+				for other := range r.members {
+					r.restartIfRemoved(t, other)
 				}
 				return r.probe(member(at), container, probe)
 			})
 		}
 	}
+}
+
+// restartIfRemoved does the kubelet's work for a member that learns of its removal only when its pod comes back. No other
+// member may end.
+func (r *release) restartIfRemoved(t *testing.T, at int) {
+	if !r.members[at].ended() {
+		return
+	}
+	if _, err := os.Stat(filepath.Join(r.claim("data-"+member(at)), "data/member/removed")); err != nil {
+		t.Fatal(member(at), "has ended")
+	}
+	r.start(t, at)
 }
 
 // etcdctl runs a command once, with the settings of the hooks.
