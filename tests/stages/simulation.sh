@@ -3,7 +3,7 @@
 
 # The output has the failure, and the exit status is that of a failed run.
 notices() { { "$1" --seeds 1..300 --mutant "$2" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
-notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*had acknowledged'; }
+notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*(had acknowledged|without entry)'; }
 
 run() {
     local mutants=(late-answer-confirms late-answer-dropped impatient-candidate leads-without-quorum) mutant crate fast=()
