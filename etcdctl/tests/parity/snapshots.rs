@@ -17,6 +17,8 @@ pub fn saves() -> Vec<Case> {
     let folder = "cd $(mktemp -d) || exit 1; trap 'rm -r $PWD' EXIT";
     let mut cases = vec![
         case("put a b"),
+        // A snapshot names the version of the storage, which etcd raises only after it is ready.
+        script("s", r#"await "$TOOL endpoint status -w json | grep -q 'storageVersion.:.3.7'""#),
         script("s", &format!("{folder}; $TOOL snapshot save s.db; echo $?; stat -c %a s.db; ls")),
         script("s", &format!("{folder}; $TOOL snapshot save s.db -w json; echo $?; ls")),
         script("s", &format!("{folder}; $TOOL snapshot save ./s.db --command-timeout 20s; echo $?; ls")),

@@ -72,7 +72,7 @@ impl Listing {
     ///
     /// The age of an object is by the store's clock. "Now" is the time of the newest state, by the store's clock or by
     /// the member's, whichever is earlier. So one clock that is ahead removes nothing. If the store is a local directory, both
-    /// are the same clock: see [`Listing::limit`].
+    /// are the same clock: see `limit`.
     pub fn expiry(&self, current: Branch, keep: Duration, damaged: &[Base]) -> Expiry {
         let mut expiry = Expiry::default();
         let Some(newest) = self.bases_of(current).last() else { return expiry };
