@@ -442,11 +442,15 @@ async fn upgrades_downgrades_and_transfers_between_releases_raise_no_alarm() -> 
         switch_with_transfer(&mut cluster, 1, &program(), 2).await?;
         lead_in_turn(&mut cluster).await?;
 
-        // The two new members compare their data. The third one gets their markers.
+        // The two new members compare their data. The third one takes part, or only gets their markers.
         move_leader(&mut cluster, 0).await?;
         let writers = load(cluster.clients());
-        clean_round(&cluster, 0, ROUNDS).await?;
-        ensure!(metric(&cluster, 0, COMPLETE)? == 0.0, "a round without a member is not complete");
+        let takes_part = cluster[2].metric(ROUNDS).is_ok();
+        clean_round(&cluster, 0, if takes_part { COMPLETE } else { ROUNDS }).await?;
+        ensure!(
+            takes_part || metric(&cluster, 0, COMPLETE)? == 0.0,
+            "a round without a member is not complete"
+        );
         drop(writers);
 
         // A release does not start on a later format of the directory.

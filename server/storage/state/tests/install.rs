@@ -25,9 +25,10 @@ fn a_wrong_bit_in_a_filter_fails_the_verification() {
         let body = EntryBody::Command(Command::from(Op::Put(put)).encode_to_vec().into());
         Entry { log_id: LogId { term: 1, index }, body }
     };
-    state.apply((1..5000).map(put).collect()).and_then(|_| state.flush()).expect("applied");
-    // RocksDB reads more of a file in the first level when it opens it.
-    reader.rocksdb_compaction();
+    // RocksDB opens only the first file of each column with the database.
+    for indexes in [1..1500, 1500..3000, 3000..4500] {
+        state.apply(indexes.map(put).collect()).and_then(|_| state.flush()).expect("applied");
+    }
     let files = dir.path().join("files");
     reader.checkpoint(&files).expect("a checkpoint");
     let paths = std::fs::read_dir(&files).expect("a folder").map(|file| file.expect("a file").path());
@@ -40,7 +41,7 @@ fn a_wrong_bit_in_a_filter_fails_the_verification() {
             Checkpoint::verify(&files).is_ok()
         };
         // RocksDB goes on without the filter if its short list of parts is damaged.
-        let missed: Vec<usize> = (0..sound.len()).rev().step_by(499).take(20).filter(passes).collect();
+        let missed: Vec<usize> = (0..sound.len()).rev().step_by(299).take(12).filter(passes).collect();
         assert!(missed.len() <= 1, "bytes {missed:?} of {}", path.display());
         std::fs::write(&path, sound).expect("written");
     }

@@ -25,11 +25,19 @@ impl Storage {
 
     /// Reads all files of the database in a directory, also their filters, and changes nothing.
     pub(crate) fn verify_files(dir: &Path, open_files_max: i32) -> Result<(), Fault> {
-        // No scan reads a filter. But RocksDB reads the blocks that it must keep in memory when it opens a file.
+        // No scan reads a filter. But when RocksDB opens a file for a scan that fills the cache, it reads all pinned blocks.
         let storage = Self::open_read_only_with(dir, open_files_max, |table| {
             table.set_partition_pinning_tier(BlockBasedTablePinningTier::All);
         })?;
-        storage.check_files().and_then(|()| storage.verify())
+        storage.check_files()?;
+        COLUMNS.iter().try_for_each(|(column, _)| {
+            let mut rows = storage.db().raw_iterator_cf(storage.handle(*column));
+            rows.seek_to_first();
+            while rows.valid() {
+                rows.next();
+            }
+            rows.status().map_err(|error| storage.fault(error))
+        })
     }
 
     /// Reads all blocks with rows, which compares them with their checksums.
