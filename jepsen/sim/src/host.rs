@@ -345,7 +345,7 @@ impl Host {
         simulation::ended().or_else(|| process.failed.lock().take())
     }
 
-    /// Whether the record of the log's end has all that the running member has synced. Otherwise a loss may go unnoticed.
+    /// Returns true if the file `log-end` covers every synced entry and vote. Otherwise a loss may go unnoticed.
     pub fn has_recorded_its_log(&self) -> bool {
         let recorded = recovery::LogEnd::read(&self.dir.join(self.run.to_string()), self.id);
         let synced = self.member_even_if_paused().and_then(|member| member.log.synced());

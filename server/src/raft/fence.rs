@@ -137,7 +137,7 @@ fn log(datadir::Fence { cause, reason }: &datadir::Fence) {
     }
 }
 
-/// Whether a member must refuse clients. `others_serve`: a voter without a fence may answer them.
+/// Returns true if a member must refuse clients. `others_serve`: a voter without a fence may answer them.
 fn must_close(cause: Option<Cause>, is_disputed: bool, others_serve: bool) -> bool {
     is_disputed || cause.is_some_and(|cause| cause > Cause::Damage || others_serve)
 }

@@ -34,7 +34,7 @@ pub(super) fn explain(error: anyhow::Error, data_dir: &Path, wal_dir: &Path) -> 
     ))
 }
 
-/// Whether a missing permission has caused an error.
+/// Returns true if a missing permission caused the error.
 pub(super) fn is_denied(error: &anyhow::Error) -> bool {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)

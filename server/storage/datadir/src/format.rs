@@ -54,7 +54,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// Whether a checksum of the state has failed.
+    /// Returns true if the cause is a failed checksum of the state.
     pub fn is_damage(self) -> bool {
         self <= Self::Stuck
     }

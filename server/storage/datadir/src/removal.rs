@@ -78,7 +78,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Whether the directory has the files of a removed member beside its own.
+    /// Returns true if the data directory has the folder `member.removed`.
     pub fn has_set_aside(&self) -> bool {
         self.member.with_file_name(SET_ASIDE).exists()
     }

@@ -26,7 +26,7 @@ impl Inspection {
         Ok(Self { recovered: recovery::recover(&*disk, owner, covered)?, disk, has_new_vote: false })
     }
 
-    /// Whether the directory has a segment.
+    /// Returns true if the directory has a segment.
     pub fn exists(&self) -> bool {
         !self.recovered.index.segments.is_empty()
     }

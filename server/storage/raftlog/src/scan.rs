@@ -101,7 +101,7 @@ impl<'a> Scan<'a> {
         self.file.sync().map_err(|error| Error::io("sync", &self.path, error))
     }
 
-    /// Whether a record of this segment begins at an offset, valid or not.
+    /// Returns true if a record of this segment begins at the offset, even an invalid one.
     pub fn begins_record(&mut self, offset: u64) -> Result<bool, Error> {
         let epoch = self.epoch;
         let head = self.bytes(offset, HEADER_BYTES as u64)?.and_then(|bytes| bytes.try_into().ok());

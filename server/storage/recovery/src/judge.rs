@@ -8,7 +8,7 @@ use raftlog::{Inspection, LogId};
 
 use crate::{LogEnd, in_the_log};
 
-/// What the stored data lacks. The numbers of entries begin at 1.
+/// A missing part of the stored data. Entry numbers begin at 1.
 #[derive(Debug, thiserror::Error)]
 pub enum Lack {
     /// The entries between the state and the log.
@@ -49,7 +49,7 @@ pub enum Lack {
 }
 
 impl Lack {
-    /// Whether a member can go on without it, and destroys nothing that is left. A whole log may only be elsewhere.
+    /// True if `--force-new-cluster` may accept this loss. A missing log does not count: `--wal-dir` may be wrong.
     pub fn may_be_forced(&self) -> bool {
         matches!(self, Self::End { .. } | Self::Unknown(_))
     }

@@ -15,7 +15,7 @@ pub enum Rule {
     IgnoreHarmless,
 }
 
-/// Whether this process breaks the rule.
+/// Returns true if this process runs the mutant for this rule.
 #[must_use]
 pub fn breaks(rule: Rule) -> bool {
     cfg!(feature = "armed") && std::env::var(crate::VARIABLE).is_ok_and(|name| name == format!("{rule:?}"))

@@ -131,7 +131,7 @@ impl Remains {
         self.progress().map(|progress| progress.applied)
     }
 
-    /// Whether the copy opens as a state, and has no damage.
+    /// Returns true if the copy opens as a state, and has no damage.
     pub fn is_whole(&self) -> bool {
         self.has_manifest && self.applied().is_some() && Checkpoint::verify(&self.dir).is_ok()
     }
