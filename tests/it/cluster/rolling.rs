@@ -66,7 +66,7 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     cluster[2].options_mut().program = released;
     cluster[2].start_again().await?;
     serves_under(&mut cluster, 2, &load).await?;
-    transfer_state(&mut cluster, 0, 2).await?;
+    transfer_state(&mut cluster, 1, 2).await?;
     cluster[2].kill().await?;
     upgrade(&mut cluster, 2).await?;
     serves_under(&mut cluster, 2, &load).await?;
@@ -115,7 +115,8 @@ async fn serves_under(cluster: &mut Cluster, leader: usize, load: &Load) -> Resu
     Ok(())
 }
 
-/// Keeps the member `to` down until it needs the whole state, and lets the member `from` send it.
+/// Keeps the member `to` down until it needs the whole state, and lets the member `from` send it. A member
+/// can do this only once: after a transfer, it keeps its whole log for 30 s.
 async fn transfer_state(cluster: &mut Cluster, from: usize, to: usize) -> Result<()> {
     let sent = |cluster: &Cluster| cluster[from].log().matches("sending database snapshot").count();
     // On a busy machine another member may lead at the decisive moment, or the log may not be purged yet.
