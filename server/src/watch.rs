@@ -40,7 +40,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use state::Block;
 use tokio::sync::Notify;
@@ -49,6 +48,7 @@ use tokio::time::Instant;
 use crate::base::shutdown::fatal;
 use crate::base::threads;
 use crate::observe::metrics::METRICS;
+use asking::Asking;
 pub use batch::Batch;
 use catch_up::CatchUp;
 use dispatch::{Dispatcher, Inbox};
@@ -57,6 +57,7 @@ pub use queue::Item;
 use queue::Total;
 use request::{Origin, Request};
 use slab::Key;
+pub use slice::{first_event, first_revision};
 use store::Store;
 pub use stream::Stream;
 pub use table::Counts;
@@ -160,12 +161,15 @@ impl Hub {
         Stream::new(self.shared.clone(), listeners)
     }
 
-    /// A connection has read a key at this revision. Its listeners of that key report their progress, unless their client
-    /// asks for it.
+    /// A connection has read a key at this revision. Its listeners of that key report their progress, if their stream has
+    /// asked for progress before, and does not ask now.
     pub fn prompt(&self, listeners: &Listeners, key: &[u8], revision: i64) {
         for (watcher, origin) in listeners.of(key) {
-            let read = Instant::now();
-            if !origin.asking.lock().is_expected(read) {
+            let (read, asking) = (Instant::now(), *origin.asking.lock());
+            if asking == Asking::Never {
+                continue;
+            }
+            if !asking.is_expected(read) {
                 self.shared.prompt(watcher, &origin, revision);
                 continue;
             }
@@ -244,16 +248,15 @@ impl Shared {
         queue::wake(&mut queues);
     }
 
-    /// Counts events that were put into queues. If the queues are full, ends the streams whose clients read nothing.
+    /// Counts events that were put into queues. If the queues are full, frees those whose clients read nothing.
     fn sent(&self, events: u64) {
         METRICS.storage.events.inc_by(events);
         if self.queued.is_full() {
-            self.end_stuck_streams();
+            self.free_stalled_queues();
         }
     }
 
-    /// Ends the streams whose clients read nothing, because their queues use the memory that other streams need.
-    fn end_stuck_streams(&self) {
+    fn free_stalled_queues(&self) {
         let now = Instant::now();
         {
             let mut stuck_checked = self.stuck_checked.lock();
@@ -262,11 +265,15 @@ impl Shared {
             }
             *stuck_checked = now;
         }
-        let streams = self.table.lock().give_up_stuck_streams(now);
+        let (mut table, mut to_wake) = (self.table.lock(), Vec::new());
+        let streams = table.take_back(queue::SHARE_BYTES, now);
+        table.take_queues_to_wake(&mut to_wake);
+        drop(table);
+        queue::wake(&mut to_wake);
         if streams > 0 {
             tracing::warn!(
                 streams,
-                "ended watch streams whose clients read nothing, because other streams need the memory"
+                "watch clients read nothing; they will get their events from the history"
             );
         }
     }
@@ -278,9 +285,4 @@ impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.0.end();
     }
-}
-
-/// Splits the concatenated events of an [`Item::Events`] into the first event and the rest.
-pub fn first_event(events: &Bytes) -> (Bytes, Bytes) {
-    slice::first_event(events)
 }

@@ -13,6 +13,7 @@
 
 mod accounts;
 mod beside_etcd;
+mod boundaries;
 mod generate;
 mod same;
 mod side;

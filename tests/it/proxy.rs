@@ -19,7 +19,7 @@ const READY: [(&str, &str); 2] =
     [("gateway", "ready to proxy client requests"), ("grpc-proxy", "started gRPC proxy")];
 
 /// A running proxy. It is killed when this is dropped.
-struct Proxy {
+pub struct Proxy {
     child: Child,
     dir: TempDir,
     port: u16,
@@ -27,7 +27,7 @@ struct Proxy {
 
 impl Proxy {
     /// Starts `etcd COMMAND start` in front of these endpoints, and waits until it is ready.
-    async fn start(program: &Program, command: &str, endpoints: &str, flags: &[&str]) -> Result<Proxy> {
+    pub async fn start(program: &Program, command: &str, endpoints: &str, flags: &[&str]) -> Result<Proxy> {
         Proxy::start_by(&[], program, command, endpoints, flags).await
     }
 
@@ -74,7 +74,7 @@ impl Proxy {
         .await
     }
 
-    async fn connect(&self) -> Result<Client> {
+    pub async fn connect(&self) -> Result<Client> {
         Client::connect(&format!("http://127.0.0.1:{}", self.port), None).await
     }
 }

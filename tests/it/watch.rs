@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
+    RequestOp, TxnRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    request_op::Request,
 };
 use tests::{Client, Member, Options};
 use tokio::sync::mpsc;
@@ -125,12 +126,15 @@ async fn a_client_that_reads_late_uses_little_memory_and_loses_no_event() -> Res
     let mut next = [2_i64; WATCHES];
     while next.iter().any(|&next| next < 2 + EVENTS as i64) {
         let answer = stream.next().await?;
+        let at = usize::try_from(answer.watch_id)?;
         for event in answer.events {
-            let at = usize::try_from(answer.watch_id)?;
             let revision = event.kv.context("an event has a pair")?.mod_revision;
             ensure!(revision == next[at], "watch {at}: {revision} instead of {}", next[at]);
             next[at] += 1;
         }
+        // Clients continue after the header's revision. etcd breaks this rule beyond 1,000 revisions.
+        let header = answer.header.context("a response has a header")?.revision;
+        ensure!(header < next[at] || !program().is_ours(), "{header} comes before the event {}", next[at]);
     }
     Ok(())
 }
@@ -208,7 +212,8 @@ async fn a_half_closed_stream_still_gets_events() -> Result<()> {
     Ok(())
 }
 
-/// kube-apiserver waited for its next progress request, up to 100 ms, in each consistent read of a quiet resource.
+/// kube-apiserver waited for its next progress request, up to 100 ms, in each consistent read of a quiet resource. A client
+/// that never asks gets no report, because it may read again after each response.
 #[tokio::test]
 async fn a_read_makes_the_watches_of_its_connection_report_their_progress() -> Result<()> {
     let member = Member::start(tests::Program::ours()).await?;
@@ -219,9 +224,15 @@ async fn a_read_makes_the_watches_of_its_connection_report_their_progress() -> R
         ..watch("/pods/")
     };
     let mut streams = Vec::new();
-    for (client, progress_notify) in [(&client, true), (&client, false), (&other, true)] {
+    let kinds = [(&client, true, true), (&client, true, false), (&client, false, true), (&other, true, true)];
+    for (client, progress_notify, asks) in kinds {
         let mut stream = Stream::open(client, pods(progress_notify)).await?;
         ensure!(stream.next().await?.created);
+        if asks {
+            let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
+            stream.requests.send(WatchRequest { request_union: Some(request) }).await?;
+            ensure!(stream.next().await?.watch_id == -1);
+        }
         streams.push(stream);
     }
     for key in ["/pods", "/pods/a"] {

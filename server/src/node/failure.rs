@@ -252,9 +252,6 @@ pub enum Invalid {
     /// The client did not continue a long message, while other requests needed the memory.
     #[error("no part of the request was sent for too long")]
     NotSent,
-    /// The client read no response of a watch stream for too long, while other streams needed the memory.
-    #[error("no response of the watch stream was received for too long")]
-    WatchNotTaken,
     /// The client ended the request before a whole message had arrived.
     #[error("the request ended early")]
     Truncated,

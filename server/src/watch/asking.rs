@@ -1,4 +1,6 @@
-//! Predicts whether a client will ask for progress itself after its read.
+//! Decides whether a read makes a watch report its progress, and when.
+//!
+//! Only a stream that has asked for progress gets such reports. Other clients may read again after each response.
 //!
 //! kube-apiserver asks at once, unless it has asked in the last 100 ms. If a watch reported before that request, the
 //! answer would come after the list, and move the cache further. That is valid, but Kubernetes' tests expect no such step.
@@ -13,9 +15,10 @@ const PAUSE: Duration = Duration::from_millis(90);
 pub(super) const PATIENCE: Duration = Duration::from_millis(10);
 
 /// The progress requests of one stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Asking {
-    /// The stream was opened at this time, and there was no request yet.
-    Opened(Instant),
+    /// There was no request yet.
+    Never,
     /// The last request came at this time.
     Asked(Instant),
     /// An expected request did not come.
@@ -24,22 +27,16 @@ pub(super) enum Asking {
 
 impl Asking {
     /// True if the report after a read should wait for a request.
-    pub(super) fn is_expected(&self, read: Instant) -> bool {
-        match self {
-            Self::Opened(_) => true,
-            Self::Asked(at) => read >= *at + PAUSE,
-            Self::Silent => false,
-        }
+    pub(super) fn is_expected(self, read: Instant) -> bool {
+        matches!(self, Self::Asked(at) if read >= at + PAUSE)
     }
 
     /// The wait after a read has ended. True if no request came, so the report is still due.
     pub(super) fn missed(&mut self, read: Instant) -> bool {
-        match *self {
-            Self::Asked(at) if at >= read => return false,
-            // kube-apiserver begins with a pause.
-            Self::Opened(at) if read < at + PAUSE => {}
-            _ => *self = Self::Silent,
+        let has_asked = matches!(*self, Self::Asked(at) if at >= read);
+        if !has_asked {
+            *self = Self::Silent;
         }
-        true
+        !has_asked
     }
 }

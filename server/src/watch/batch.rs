@@ -14,7 +14,7 @@ use super::slab::Key;
 use super::slice::{Slice, key_of};
 use super::store::{Record, Store, View};
 use super::sweep::REVISIONS_PER_RESPONSE_MAX;
-use super::watcher::Watcher;
+use super::watcher::{State, Watcher};
 
 /// Runs that the unfinished batches of all watchers may have together. At this limit, batches end early.
 const UNFINISHED_RUNS_MAX: usize = if cfg!(test) { 30 } else { 1 << 20 };
@@ -27,6 +27,7 @@ pub struct Batch {
     watcher: Key,
     prev_kv: bool,
     fragment: bool,
+    separate: bool,
     /// The records that still have to be read.
     runs: VecDeque<Run>,
     /// The revision of the last record that was read.
@@ -53,7 +54,8 @@ impl Batch {
     pub(super) fn new(key: Key, watcher: &Watcher, batch: UnfinishedBatch) -> Self {
         let UnfinishedBatch { runs, events, event_bytes, counted: revisions, .. } = batch;
         let (prev_kv, fragment) = (watcher.form.prev_kv, watcher.fragment);
-        Self { watcher: key, prev_kv, fragment, runs, last_read: 0, revisions, events, event_bytes }
+        let separate = !fragment && matches!(watcher.state, State::Synced(_));
+        Self { watcher: key, prev_kv, fragment, separate, runs, last_read: 0, revisions, events, event_bytes }
     }
 
     pub(super) fn watcher(&self) -> Key {
@@ -73,6 +75,21 @@ impl Batch {
     /// True if the client accepts a response in fragments.
     pub fn allows_fragments(&self) -> bool {
         self.fragment
+    }
+
+    /// True if each revision must be a response of its own.
+    pub fn is_separate(&self) -> bool {
+        self.separate
+    }
+
+    /// The revision of the first event that is not read yet.
+    pub fn unread(&self) -> Option<i64> {
+        self.runs.front().map(|run| run.first.main)
+    }
+
+    /// The revision of the last event that was read.
+    pub fn last_read(&self) -> i64 {
+        self.last_read
     }
 
     /// True if the events have previous records, whose size is unknown until they are read.
@@ -102,7 +119,7 @@ impl Batch {
         events: &mut BytesMut,
         bytes: usize,
     ) -> Result<Option<i64>, Fault> {
-        let Some(first) = self.runs.front().map(|run| run.first.main) else { return Ok(None) };
+        let Some(first) = self.unread() else { return Ok(None) };
         let view = store.view();
         while self.runs.front().is_some_and(|run| self.goes_on(events, bytes, run.first)) {
             self.scan(&*view, events, bytes)?;

@@ -1,4 +1,4 @@
-//! The watches with `progress_notify` of one connection. A read on that connection makes them report their progress.
+//! The watches with `progress_notify` of one connection. A read on that connection can make them report their progress.
 //!
 //! For a consistent read, kube-apiserver reads the revision, and waits until its watch has reached it. By itself, it asks the
 //! watch only every 100 ms.
@@ -61,6 +61,15 @@ impl Listening {
         let slot = index.entry(range);
         index.get_mut(slot).insert(watcher, Arc::clone(origin));
         Box::new(Self { listeners: Arc::clone(&origin.listeners), slot, watcher, told, awaited: None })
+    }
+
+    /// The watcher has a new key, and its client knows only an earlier revision.
+    pub(super) fn rewind(&mut self, watcher: Key, told: i64) {
+        let mut index = self.listeners.0.lock();
+        let watchers = index.get_mut(self.slot);
+        let origin = watchers.remove(&self.watcher);
+        watchers.extend(origin.map(|origin| (watcher, origin)));
+        (self.watcher, self.told, self.awaited) = (watcher, told, None);
     }
 }
 

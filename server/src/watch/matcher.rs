@@ -55,6 +55,8 @@ pub(super) struct Body {
     /// Encoded elements of `WatchResponse.events`.
     pub(super) events: Bytes,
     pub(super) count: u32,
+    /// The revision of the first event.
+    pub(super) first: i64,
     /// The revision of the last event.
     pub(super) revision: i64,
     /// The slice has more events for the watcher. They belong to the next response.
@@ -250,6 +252,7 @@ impl Matcher {
 
 fn compose(hits: &[u32], form: Form, slice: &mut Slice, view: &dyn View) -> Result<Option<Body>, Fault> {
     let (mut parts, mut bytes, mut revision, mut more) = (Vec::new(), 0, 0, false);
+    let mut first = i64::MAX;
     for at in hits.iter().map(|at| *at as usize) {
         let change = slice.change(at);
         if !form.wants(change.delete) {
@@ -259,7 +262,7 @@ fn compose(hits: &[u32], form: Form, slice: &mut Slice, view: &dyn View) -> Resu
             more = true;
             break;
         }
-        revision = change.revision;
+        (first, revision) = (first.min(change.revision), change.revision);
         let event = slice.encoded(at, form.prev_kv, view)?.clone();
         bytes += event.len();
         parts.push(event);
@@ -274,5 +277,5 @@ fn compose(hits: &[u32], form: Form, slice: &mut Slice, view: &dyn View) -> Resu
             events.freeze()
         }
     };
-    Ok(Some(Body { events, count, revision, more }))
+    Ok(Some(Body { events, count, first, revision, more }))
 }

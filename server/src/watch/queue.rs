@@ -1,19 +1,19 @@
 //! The queue of responses for one stream, limited in bytes.
 //!
 //! A queue accepts events only while it is below its limit. So it has at most its limit and one response. When all
-//! queues together reach their common limit, each queue may only use a small share, until the streams whose clients
-//! read nothing are ended. At twice that limit, long responses are queued as batches, which hold no events.
+//! queues together reach their common limit, each queue may only use a small share, until the events for
+//! clients that read nothing are taken back. At twice that limit, long responses are queued as batches, which hold no events.
 //!
 //! Responses to the client's own requests are small and always accepted. The API reads no further requests while the
 //! queue is full, or while many of its requests are deferred.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
+use http2::STALL_MAX;
 use mutants::Mutant;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -23,7 +23,9 @@ use super::lane::Lane;
 use super::slice::first_event;
 use crate::observe::metrics::METRICS;
 
-/// One response, or several if it must be sent in fragments. The sender adds the header.
+/// One response, or several: its revisions, or its fragments. The sender adds the header.
+///
+/// The header of events is never ahead of an event that the watch still owes, because clients continue after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Item {
     /// The watch was created.
@@ -60,6 +62,10 @@ pub enum Item {
         id: i64,
         /// The revision for the header.
         revision: i64,
+        /// The revision of the first event.
+        first: i64,
+        /// Whether each revision is a response of its own.
+        separate: bool,
         /// Whether a big response may be sent in fragments.
         fragment: bool,
         /// The number of events.
@@ -107,15 +113,11 @@ impl Item {
 }
 
 /// Bytes that each queue may always have, even when all queues together are full.
-const SHARE_BYTES: usize = 16 << 10;
+pub(super) const SHARE_BYTES: usize = 16 << 10;
 /// Bytes that each queue may have until then.
 const USUAL_BYTES: usize = 1 << 20;
 /// In a burst, a queue may take this part of the free memory. A watcher that lags must read its events from the disk.
 const BURST_PART: usize = 8;
-
-/// When all queues together are full, streams end whose client read nothing for this time. The client then opens
-/// another stream, and continues after the last revision that it received.
-const STUCK_MAX: Duration = Duration::from_secs(30);
 
 /// The API reads no further requests of a stream while this many wait for the table.
 pub(super) const DEFERRED_MAX: usize = 256;
@@ -172,8 +174,6 @@ struct Inner {
     /// The stream may read requests again. Its task must run, even if there is no item.
     may_read: bool,
     closed: bool,
-    /// Items were dropped, so that no later item may be sent.
-    given_up: bool,
     waker: Option<Waker>,
 }
 
@@ -181,6 +181,8 @@ struct Inner {
 pub(super) enum Popped {
     /// The next item. `resume` is true if the lagging watchers should continue.
     Item { item: Item, resume: bool },
+    /// The client reads again after its events were taken back. The lagging watchers should continue.
+    Resume,
     /// The queue has ended.
     Closed,
 }
@@ -195,7 +197,6 @@ impl Queue {
             deferred: 0,
             may_read: false,
             closed: false,
-            given_up: false,
             waker: None,
         };
         Self { inner: Mutex::new(inner), bytes_max, total, lane: Lane::current() }
@@ -268,10 +269,8 @@ impl Queue {
     pub(super) fn poll_pop(&self, context: &mut Context<'_>) -> Poll<Popped> {
         let mut inner = self.inner.lock();
         if let Some(item) = inner.items.pop_front() {
-            inner.bytes -= item.bytes();
+            self.release(&mut inner, &item);
             inner.waits_since = Instant::now();
-            self.total.bytes.fetch_sub(item.bytes(), Ordering::Relaxed);
-            METRICS.storage.pending_events.sub(item.events());
             if inner.items.is_empty() && inner.items.capacity() > 64 {
                 inner.items = VecDeque::new();
             }
@@ -281,6 +280,9 @@ impl Queue {
         }
         if inner.closed && inner.deferred == 0 {
             return Poll::Ready(Popped::Closed);
+        }
+        if std::mem::take(&mut inner.watchers_wait) {
+            return Poll::Ready(Popped::Resume);
         }
         if std::mem::take(&mut inner.may_read) {
             context.waker().wake_by_ref();
@@ -302,27 +304,49 @@ impl Queue {
         self.inner.lock().closed = true;
     }
 
-    /// Ends the queue and drops its items if the client took nothing for [`STUCK_MAX`]. Returns true in this case.
-    pub(super) fn give_up_if_stuck(&self, now: Instant) -> bool {
-        let mut inner = self.inner.lock();
-        if inner.items.is_empty() || now.saturating_duration_since(inner.waits_since) < STUCK_MAX {
-            return false;
-        }
-        let items = std::mem::take(&mut inner.items);
-        METRICS.storage.pending_events.sub(items.iter().map(Item::events).sum());
-        self.total.bytes.fetch_sub(std::mem::take(&mut inner.bytes), Ordering::Relaxed);
-        inner.given_up = true;
-        inner.closed = true;
-        true
+    /// True if the queue has more than this many bytes, and the client took nothing for [`STALL_MAX`].
+    pub(super) fn is_stalled(&self, bytes: usize, now: Instant) -> bool {
+        let inner = self.inner.lock();
+        inner.bytes > bytes && now.saturating_duration_since(inner.waits_since) >= STALL_MAX
     }
 
-    /// True if the queue ended because its client took nothing.
-    pub(super) fn is_given_up(&self) -> bool {
-        self.inner.lock().given_up
+    /// Drops all events and progress reports. Returns the revision from which each watch must send its events again.
+    pub(super) fn take_back(&self, now: Instant) -> BTreeMap<i64, i64> {
+        let mut inner = self.inner.lock();
+        let mut positions = BTreeMap::new();
+        for item in std::mem::take(&mut inner.items) {
+            let dropped = match &item {
+                Item::Events { id, first, .. } => Some((*id, *first)),
+                Item::Batch { id, batch, .. } => batch.unread().map(|first| (*id, first)),
+                Item::Progress { .. } => None,
+                Item::Canceled { id, .. } | Item::Compacted { id, .. } => {
+                    positions.remove(id);
+                    inner.items.push_back(item);
+                    continue;
+                }
+                Item::Created { .. } | Item::Refused { .. } => {
+                    inner.items.push_back(item);
+                    continue;
+                }
+            };
+            if let Some((id, first)) = dropped {
+                positions.entry(id).or_insert(first);
+            }
+            self.release(&mut inner, &item);
+        }
+        (inner.watchers_wait, inner.waits_since) = (true, now);
+        positions
+    }
+
+    /// Stops counting an item that has left the queue.
+    fn release(&self, inner: &mut Inner, item: &Item) {
+        inner.bytes -= item.bytes();
+        self.total.bytes.fetch_sub(item.bytes(), Ordering::Relaxed);
+        METRICS.storage.pending_events.sub(item.events());
     }
 
     fn accepts(&self, inner: &mut Inner) -> bool {
-        if inner.bytes >= self.limit() || inner.given_up {
+        if inner.bytes >= self.limit() {
             inner.watchers_wait = true;
             return false;
         }
@@ -335,9 +359,6 @@ impl Queue {
     }
 
     fn push_to(&self, inner: &mut Inner, item: Item) {
-        if inner.given_up {
-            return;
-        }
         if inner.items.is_empty() {
             inner.waits_since = Instant::now();
         }
@@ -377,14 +398,15 @@ fn mutate(items: &mut VecDeque<Item>) -> usize {
             *revision += 3;
             0
         }
-        Item::Events { id, revision, fragment, count, events }
-            if *count > 1 && mutants::on(Mutant::TornRevision) =>
-        {
-            let (first, rest) = first_event(events);
-            let (id, revision, fragment) = (*id, *revision, *fragment);
-            *events = first;
-            let left = std::mem::replace(count, 1) - 1;
-            items.push_back(Item::Events { id, revision, fragment, count: left, events: rest });
+        Item::Events { count: 2.., .. } if mutants::on(Mutant::TornRevision) => {
+            let mut torn = items[last].clone();
+            if let (Item::Events { count, events, .. }, Item::Events { count: left, events: rest, .. }) =
+                (&mut items[last], &mut torn)
+            {
+                (*events, *rest) = first_event(events);
+                (*count, *left) = (1, *left - 1);
+            }
+            items.push_back(torn);
             size_of::<Item>()
         }
         Item::Events { .. } if mutants::sometimes(Mutant::RepeatEvent, 50) => {
@@ -417,7 +439,8 @@ mod tests {
     use super::*;
 
     fn events(len: usize) -> Item {
-        Item::Events { id: 0, revision: 1, fragment: false, count: 1, events: vec![0; len].into() }
+        let events = vec![0; len].into();
+        Item::Events { id: 0, revision: 1, first: 1, separate: true, fragment: false, count: 1, events }
     }
 
     #[test]
@@ -445,24 +468,6 @@ mod tests {
         assert!(other.has_space() && small.has_space());
         drop((other, small));
         assert_eq!(total.bytes.load(Ordering::Relaxed), 0);
-    }
-
-    /// Once, 64 clients that read nothing kept the queues of all other clients small, without a time limit.
-    #[test]
-    fn the_queue_of_a_client_that_reads_nothing_is_dropped() {
-        let total = Total::new(100_000);
-        let (stuck, other) = (Queue::new(200_000, total.clone()), Queue::new(200_000, total.clone()));
-        assert!(stuck.offer(|| events(150_000)) && other.offer(|| events(SHARE_BYTES)));
-        assert!(total.is_full() && !other.has_space());
-        let mut context = Context::from_waker(Waker::noop());
-        let later = Instant::now() + STUCK_MAX;
-        assert!(!stuck.give_up_if_stuck(later - STUCK_MAX / 2), "it may still take something");
-        assert!(stuck.give_up_if_stuck(later) && stuck.is_given_up());
-        assert!(!total.is_full() && other.has_space());
-        // After the dropped items, the client must not get later ones.
-        assert!(!stuck.offer(|| events(1)));
-        stuck.push(Item::Progress { id: -1, revision: 7 });
-        assert!(matches!(stuck.poll_pop(&mut context), Poll::Ready(Popped::Closed)));
     }
 
     #[test]

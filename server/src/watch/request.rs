@@ -7,7 +7,6 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::Shared;
 use super::asking::Asking;
@@ -61,7 +60,7 @@ pub(super) struct Deferred {
 
 impl Origin {
     pub(super) fn new(queue: Queue, listeners: Arc<Listeners>) -> Arc<Self> {
-        let asking = Mutex::new(Asking::Opened(Instant::now()));
+        let asking = Mutex::new(Asking::Never);
         Arc::new(Self { queue: Arc::new(queue), listeners, asking, key: OnceLock::new() })
     }
 }

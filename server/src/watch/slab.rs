@@ -38,6 +38,12 @@ impl<T> Slab<T> {
         Key { at, generation: 0 }
     }
 
+    /// The keys of all values.
+    pub(super) fn keys(&self) -> Vec<Key> {
+        let used = (0..).zip(&self.cells).filter(|(_, cell)| cell.value.is_some());
+        used.map(|(at, cell)| Key { at, generation: cell.generation }).collect()
+    }
+
     pub(super) fn get(&self, key: Key) -> Option<&T> {
         self.cell(key)?.value.as_ref()
     }

@@ -179,26 +179,54 @@ pub(super) fn key_of(kv: &Bytes) -> Result<Bytes, Fault> {
         return Ok(Bytes::new());
     }
     let corrupt = || Fault::Corrupt { what: "record", detail: format!("{} bytes without a key", kv.len()) };
-    let mut rest = kv.strip_prefix(&[KV_KEY]).ok_or_else(corrupt)?;
-    let len = prost::encoding::decode_varint(&mut rest).map_err(|_| corrupt())?;
-    let at = kv.len() - rest.len();
-    let end = usize::try_from(len).ok().and_then(|len| at.checked_add(len)).ok_or_else(corrupt)?;
-    if end > kv.len() { Err(corrupt()) } else { Ok(kv.slice(at..end)) }
+    Ok(kv.slice_ref(take_field(&mut &kv[..], KV_KEY).ok_or_else(corrupt)?))
 }
 
 /// The create revision of an encoded `mvccpb.KeyValue`. A deleted key has none.
-fn created_at(kv: &Bytes) -> Option<i64> {
-    let key = key_of(kv).ok()?;
-    let after = 1 + encoded_len_varint(key.len() as u64) + key.len();
-    let mut rest = kv.get(after..)?.strip_prefix(&[KV_CREATE_REVISION])?;
-    prost::encoding::decode_varint(&mut rest).ok().map(u64::cast_signed)
+fn created_at(mut kv: &[u8]) -> Option<i64> {
+    take_field(&mut kv, KV_KEY)?;
+    take_number(&mut kv, KV_CREATE_REVISION).map(u64::cast_signed)
+}
+
+/// The first revision in concatenated events, and the length of its events.
+pub fn first_revision(events: &[u8]) -> (i64, usize) {
+    let mut rest = events;
+    let first = take_event(&mut rest);
+    loop {
+        let len = events.len() - rest.len();
+        if rest.is_empty() || take_event(&mut rest) != first {
+            return (first, len);
+        }
+    }
+}
+
+/// Removes the first event, and returns its revision.
+fn take_event(events: &mut &[u8]) -> i64 {
+    let event = take_field(events, RESPONSE_EVENTS).expect("written by `encode`");
+    let mut event = event.strip_prefix(&EVENT_TYPE).unwrap_or(event);
+    let mut kv = take_field(&mut event, EVENT_KV).expect("written by `encode`");
+    take_field(&mut kv, KV_KEY);
+    take_number(&mut kv, KV_CREATE_REVISION);
+    take_number(&mut kv, KV_MOD_REVISION).unwrap_or_default().cast_signed()
+}
+
+/// Removes the first field if it has this tag, and returns its bytes.
+fn take_field<'a>(message: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
+    let len = usize::try_from(take_number(message, tag)?).ok()?;
+    message.split_off(..len)
+}
+
+/// Removes the first field if it has this tag, and returns its number.
+fn take_number(message: &mut &[u8], tag: u8) -> Option<u64> {
+    *message = message.strip_prefix(&[tag])?;
+    prost::encoding::decode_varint(message).ok()
 }
 
 /// Splits concatenated events into the first event and the rest.
-pub(super) fn first_event(events: &Bytes) -> (Bytes, Bytes) {
-    let mut rest = &events[1..];
-    let len = prost::encoding::decode_varint(&mut rest).expect("written by `encode`");
-    let end = events.len() - rest.len() + usize::try_from(len).expect("written by `encode`");
+pub fn first_event(events: &Bytes) -> (Bytes, Bytes) {
+    let mut rest = &events[..];
+    take_field(&mut rest, RESPONSE_EVENTS).expect("written by `encode`");
+    let end = events.len() - rest.len();
     (events.slice(..end), events.slice(end..))
 }
 

@@ -62,11 +62,6 @@ impl Stream {
         self.origin.queue.accepts_requests()
     }
 
-    /// True if the stream ended because its client read nothing while other streams needed the memory.
-    pub fn is_given_up(&self) -> bool {
-        self.origin.queue.is_given_up()
-    }
-
     /// The store from which the events of a batch are read.
     pub fn store(&self) -> Arc<dyn Store> {
         self.shared.store.clone()
@@ -101,6 +96,10 @@ impl Stream {
                     self.send(Request::Resume);
                 }
                 Poll::Ready(Some(item))
+            }
+            Poll::Ready(Popped::Resume) => {
+                self.send(Request::Resume);
+                self.poll_next(context)
             }
             Poll::Ready(Popped::Closed) => Poll::Ready(None),
             Poll::Pending => Poll::Pending,

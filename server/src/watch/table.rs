@@ -25,6 +25,7 @@
 
 mod offer;
 mod progress;
+mod stalled;
 mod sweeps;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -33,7 +34,6 @@ use std::sync::Arc;
 use mutants::Mutant;
 use parking_lot::Mutex;
 use state::{Fault, KeyRange};
-use tokio::time::Instant;
 
 use crate::observe::metrics::METRICS;
 
@@ -45,7 +45,7 @@ use super::request::Origin;
 use super::slab::{Key, Slab};
 use super::slice::Slice;
 use super::store::View;
-use super::watcher::{Create, State, Stream, Sweeping, Watcher};
+use super::watcher::{Create, State, Stream, Watcher};
 use offer::Offer;
 
 /// The watch id in responses about all watches of a stream, and about refused watches.
@@ -199,6 +199,7 @@ impl Table {
             range: create.range,
             form: Form { no_put: create.no_put, no_delete: create.no_delete, prev_kv: create.prev_kv },
             fragment: create.fragment,
+            was_synced: false,
             quiet: true,
             listening: None,
             next: if start == 0 { now + 1 } else { start },
@@ -228,7 +229,7 @@ impl Table {
 
     /// Ends a watch because its client cancels it. There is no response if the watch does not exist.
     pub(super) fn cancel(&mut self, stream: Key, id: i64, now: i64) {
-        if self.remove(stream, id)
+        if self.remove(stream, id).is_some()
             && let Some(open) = self.streams.get(stream)
         {
             open.queue.push(Item::Canceled { id, revision: now });
@@ -236,9 +237,9 @@ impl Table {
         self.update_metrics();
     }
 
-    fn remove(&mut self, stream: Key, id: i64) -> bool {
-        let Some(open) = self.streams.get_mut(stream) else { return false };
-        let Some(key) = open.ids.remove(&id) else { return false };
+    fn remove(&mut self, stream: Key, id: i64) -> Option<Watcher> {
+        let open = self.streams.get_mut(stream)?;
+        let key = open.ids.remove(&id)?;
         let mut watcher = self.watchers.remove(key).expect("each id of a stream has a watcher");
         open.remove_floor(&mut watcher);
         self.unfinished.take(key);
@@ -256,7 +257,7 @@ impl Table {
         if open.lagging.len() > 2 * open.ids.len() + 16 {
             open.lagging.retain(|key| self.watchers.get(*key).is_some());
         }
-        true
+        Some(watcher)
     }
 
     // The dispatcher.
@@ -340,17 +341,6 @@ impl Table {
         self.streams.values_mut().map(|open| open.queue.clone()).collect()
     }
 
-    /// Drops the responses of the streams whose clients read nothing. Returns the number of these streams.
-    pub(super) fn give_up_stuck_streams(&mut self, now: Instant) -> usize {
-        let mut stuck = 0;
-        for open in self.streams.values_mut().filter(|open| open.queue.give_up_if_stuck(now)) {
-            // A paused sweep has memory, too.
-            open.sweeping = Sweeping::No;
-            stuck += 1;
-        }
-        stuck
-    }
-
     /// Makes a watcher synced.
     fn sync(&mut self, key: Key, next: i64, floor: i64) {
         debug_assert!(next > self.dispatched, "a synced watcher needs no history");
@@ -359,6 +349,7 @@ impl Table {
         open.remove_floor(watcher);
         watcher.next = next;
         watcher.floor = floor;
+        watcher.was_synced = true;
         watcher.state = State::Synced(self.synced.join(&watcher.range, key));
         watcher.counted = floor > self.dispatched;
         if watcher.counted {

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 use std::thread;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use prost::Message;
 use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::{Event, KeyValue, event::EventType};
@@ -75,7 +75,7 @@ impl Client {
     /// Reads a batch, as the API does when the client takes it. None if nothing is left of it after a compaction.
     fn read(&self, item: Item) -> Option<Item> {
         let Item::Batch { id, revision, mut batch } = item else { return Some(item) };
-        let mut events = BytesMut::new();
+        let (first, mut events) = (batch.unread().unwrap(), BytesMut::new());
         while !batch.is_read() {
             let enough = events.len() + 500;
             let compacted = batch.read(&*self.stream.store(), &mut events, enough).unwrap();
@@ -87,7 +87,15 @@ impl Client {
         self.stream.sent(&batch);
         let count = WatchResponse::decode(&events[..]).unwrap().events.len() as u32;
         let events = events.freeze();
-        (count > 0).then_some(Item::Events { id, revision, fragment: true, count, events })
+        (count > 0).then_some(Item::Events {
+            id,
+            revision,
+            first,
+            separate: false,
+            fragment: true,
+            count,
+            events,
+        })
     }
 
     fn check(&mut self, store: &TestStore, item: Item) {
@@ -135,7 +143,8 @@ impl Client {
                 assert!(first > watched.progress_revision, "an event was sent after its progress");
                 watched.got.extend(events);
                 assert!(revision >= watched.last() && revision <= history.revision);
-                watched.check(&history, watched.last());
+                // Clients continue after the header's revision.
+                watched.check(&history, revision);
             }
             Item::Progress { id: -1, revision } => {
                 self.progress += 1;
@@ -283,7 +292,10 @@ fn random_history(seed: u64, steps: usize) {
                 shared.publish(unpublished.drain(..some).collect());
             }
             45..55 => dispatcher.step().unwrap(),
-            55..65 => {
+            64 => {
+                shared.table.lock().take_back(0, Instant::now() + http2::STALL_MAX);
+            }
+            55..64 => {
                 catch_up.step().unwrap();
             }
             65 if clients.len() < 6 => clients.push(Client::new(&shared)),
@@ -537,9 +549,9 @@ fn a_slow_client_costs_only_its_queue() {
     assert_eq!(slow.next(), Some(Item::Progress { id: -1, revision: 101 }));
 }
 
-/// Once, 64 clients that read nothing kept the queues of all other clients small, without a time limit.
+/// Clients that read nothing must not keep the queues of all other clients small.
 #[tokio::test(start_paused = true)]
-async fn clients_that_read_nothing_are_ended_when_the_queues_are_full() {
+async fn a_client_that_reads_nothing_frees_its_queue_and_loses_no_event() {
     let options = Options { queue_bytes_max: 50_000, queues_bytes_max: 55_000, ..Default::default() };
     let mut bench = Bench::new(options);
     let (mut stuck, mut reads) = (Client::new(&bench.shared), Client::new(&bench.shared));
@@ -553,13 +565,14 @@ async fn clients_that_read_nothing_are_ended_when_the_queues_are_full() {
         while let Some(item) = reads.next() {
             reads.check(&bench.store, item);
         }
-        // The queue of this client is full after five responses, and is dropped after 30 seconds.
-        assert_eq!(stuck.stream.has_space(), !(4..30).contains(&second), "after {second} s");
+        // The queue of this client is full after five responses, and is freed after five seconds.
+        assert_eq!(stuck.stream.has_space(), second != 4, "after {second} s");
         tokio::time::advance(Duration::from_secs(1)).await;
     }
     assert_eq!(reads.watches[&0].got.len(), 100);
-    let mut context = Context::from_waker(Waker::noop());
-    assert_eq!(stuck.stream.poll_next(&mut context), Poll::Ready(None), "the stream has ended");
+    let (Bench { shared, store, dispatcher, catch_up }, clients) = (&mut bench, &mut [stuck]);
+    settle(shared, store, dispatcher, catch_up, clients, Vec::new());
+    assert_eq!(clients[0].watches[&0].got.len(), 100);
 }
 
 /// Once, deletes of many long values made one response of gigabytes for a watch with `prev_kv`.
@@ -793,18 +806,18 @@ fn responses_of_a_long_history_are_as_long_as_etcds() {
     loop {
         bench.catch_up();
         let Some(item) = client.next().and_then(|item| client.read(item)) else { break };
-        let Item::Events { id: 0, revision: 35, count, .. } = item else { panic!("{item:?}") };
-        counts.push(count);
+        let Item::Events { id: 0, revision, count, .. } = item else { panic!("{item:?}") };
+        counts.push((count, revision));
     }
-    assert_eq!(counts, [7, 7, 3]);
+    assert_eq!(counts, [(7, 15), (7, 29), (3, 35)]);
     bench.dispatcher.step().unwrap();
     client.stream.ask_progress();
     assert_eq!(client.next(), Some(Item::Progress { id: -1, revision: 35 }), "it has caught up");
 }
 
-/// The events of fifty revisions are sent in one response to each watcher.
+/// The events of fifty revisions are queued once for each watcher.
 #[test]
-fn a_burst_is_one_response() {
+fn a_burst_is_one_item() {
     let mut bench = Bench::new(Options::default());
     let mut client = Client::new(&bench.shared);
     client.create(watch(all(), 0));
@@ -814,7 +827,9 @@ fn a_burst_is_one_response() {
     }
     bench.dispatcher.step().unwrap();
     let items: Vec<Item> = std::iter::from_fn(|| client.next()).skip(2).collect();
-    assert!(items.iter().all(|item| matches!(item, Item::Events { count: 50, revision: 51, .. })));
+    assert!(
+        items.iter().all(|item| matches!(item, Item::Events { count: 50, revision: 51, separate: true, .. }))
+    );
     assert_eq!(items.len(), 2);
 }
 

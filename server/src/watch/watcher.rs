@@ -39,6 +39,8 @@ pub(super) struct Watcher {
     pub(super) range: KeyRange,
     pub(super) form: Form,
     pub(super) fragment: bool,
+    /// The watcher is or once was up to date.
+    pub(super) was_synced: bool,
     /// No events were queued since the last tick.
     pub(super) quiet: bool,
     /// Set if the watch has `progress_notify`.

@@ -5,6 +5,7 @@
 //! event by event, for each watch. Rules that do not depend on timing are
 //! checked when a response arrives: a revision is not split, revisions
 //! increase, and no event comes after a progress notification that covers it.
+//! `boundaries` compares whole responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -298,11 +298,6 @@ fn of_invalid(invalid: &Invalid) -> (Code, Cow<'static, str>) {
             (Code::InvalidArgument, "quorate: a storage quota has at least 1 MiB".into())
         }
         Invalid::NoThread => (Code::ResourceExhausted, "etcdserver: no thread for this request".into()),
-        // Go's client continues the watch on a new stream only after this code.
-        Invalid::WatchNotTaken => (
-            Code::Unavailable,
-            "etcdserver: the client received no response of the watch stream for too long, try again".into(),
-        ),
         Invalid::NotTaken => (
             Code::ResourceExhausted,
             "etcdserver: the client received no part of the response for too long, try again".into(),

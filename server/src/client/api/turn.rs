@@ -218,8 +218,7 @@ fn changes_of(range: KeyRange, from: i64, only_deletes: bool) -> Create {
 /// Returns the next events of a stream with one watch, as encoded elements of `WatchResponse.events`.
 ///
 /// # Errors
-/// When the watch has ended: it began at a compacted revision, its events were not read for too long, or the member
-/// stops.
+/// When the watch has ended: it needs a compacted revision, or the member stops.
 pub async fn next_events(connection: &Connection, stream: &mut Stream) -> Result<Bytes, Failure> {
     loop {
         match poll_fn(|context| stream.poll_next(context)).await {
@@ -239,7 +238,6 @@ pub async fn next_events(connection: &Connection, stream: &mut Stream) -> Result
             Some(
                 Item::Created { .. } | Item::Refused { .. } | Item::Canceled { .. } | Item::Progress { .. },
             ) => {}
-            None if stream.is_given_up() => return Err(Invalid::WatchNotTaken.into()),
             None => return Err(Unavailable::Stopped.into()),
         }
     }

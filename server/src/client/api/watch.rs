@@ -28,8 +28,8 @@ use super::interceptor::{Answer, Call};
 use super::message::Messages;
 use crate::base::error::Unavailable;
 use crate::node::admission::{Connection, SHORT_BYTES};
-use crate::node::{Failure, Invalid, Permit};
-use crate::watch;
+use crate::node::{Failure, Permit};
+use crate::watch::{self, Item};
 
 /// A piece is sent when it has this many bytes.
 const PIECE_BYTES: usize = 32 << 10;
@@ -58,7 +58,7 @@ struct Responses<R> {
     stream: watch::Stream,
     connection: Arc<Connection>,
     memory: Memory,
-    /// The memory of `big` and `rest`.
+    /// The memory of `big`, `rest` and `later`.
     unsent: Permit,
     headers: Headers,
     ticker: Interval,
@@ -71,6 +71,8 @@ struct Responses<R> {
     rest: Option<Fragments>,
     /// Reads more events of such a response.
     reading: Option<Reading>,
+    /// The further revisions of an item whose revisions are separate responses.
+    later: Option<Item>,
     /// The error that ends the stream after `piece`.
     end: Option<Failure>,
 }
@@ -101,6 +103,7 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
             big: None,
             rest: None,
             reading: None,
+            later: None,
             end: None,
         }
     }
@@ -157,6 +160,10 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
                 self.put_fragment(rest);
                 continue;
             }
+            if let Some(later) = self.later.take() {
+                self.put_item(later);
+                continue;
+            }
             match self.stream.poll_next(context) {
                 Poll::Ready(Some(item)) => self.put_item(item),
                 Poll::Ready(None) if self.piece.is_empty() => return Poll::Ready(None),
@@ -169,7 +176,8 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
 
     /// Books the events that were taken from the queue, and are not in a piece yet.
     fn book_unsent(&mut self) {
-        let events = self.big.iter().chain(self.rest.as_ref().map(|rest| &rest.events));
+        let later = if let Some(Item::Events { events, .. }) = &self.later { Some(events) } else { None };
+        let events = self.big.iter().chain(self.rest.as_ref().map(|rest| &rest.events)).chain(later);
         self.unsent.resize(events.map(Bytes::len).filter(|len| *len > SHORT_BYTES).sum());
     }
 }
@@ -198,10 +206,7 @@ impl<R: Stream<Item = Result<Checked, Status>>> Stream for Responses<R> {
             }
             // Takes the buffer too, so that a stream without responses needs no memory for it.
             Poll::Ready(Some(())) => Poll::Ready(Some(Ok(std::mem::take(&mut this.piece).freeze()))),
-            // After an end without an error, clients end their watches. After these errors, they open a new stream.
-            Poll::Ready(None) if this.stream.is_given_up() => {
-                Poll::Ready(Some(Err(Invalid::WatchNotTaken.into())))
-            }
+            // After an end without an error, clients end their watches. After this error, they open a new stream.
             Poll::Ready(None) => Poll::Ready(Some(Err(Failure::from(Unavailable::Stopped).into()))),
             Poll::Pending => Poll::Pending,
         }

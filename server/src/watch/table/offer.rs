@@ -14,6 +14,9 @@ use crate::watch::watcher::State;
 
 /// While the queues are overdrawn, a response is made at once only if it needs at most this many bytes for each watcher.
 const EAGER_BYTES_MAX: usize = if cfg!(test) { 150 } else { 16 << 10 };
+/// A watcher that has fallen behind by up to this many events still gets a response for each revision. etcd queues as many
+/// responses before it joins revisions (etcd 3.7: `chanBufLen`).
+const SEPARATE_EVENTS_MAX: u32 = 128;
 
 /// Changes that are offered to the watchers of a matcher.
 pub(super) struct Offer<'a> {
@@ -28,7 +31,7 @@ pub(super) struct Offer<'a> {
 }
 
 impl<'a> Offer<'a> {
-    /// The headers of the responses have the view's revision. It becomes the head of the sweep.
+    /// The view's revision becomes the head of the sweep.
     fn of_sweep(sweep: &mut Sweep, found: &'a mut Found, view: &'a dyn View) -> Self {
         sweep.head = view.revision();
         let swept = Some(Swept { head: sweep.head, all: found.position > sweep.head });
@@ -212,7 +215,7 @@ impl Table {
         open.remove_floor(watcher);
         let batch = Box::new(Batch::new(key, watcher, unfinished));
         let events = u64::from(batch.events());
-        open.queue.push(Item::Batch { id, revision: head, batch });
+        open.queue.push(Item::Batch { id, revision: head.min(next - 1), batch });
         watcher.quiet = false;
         watcher.next = next;
         watcher.floor = watcher.floor.max(head);
@@ -242,9 +245,10 @@ impl Table {
                 break changes.all(|(_, wanted)| wanted.is_none());
             }
             let body = matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view)?;
-            let Some(Body { events, count, revision: last, more }) = body else { break true };
-            let revision = offer.swept.map_or(last, |swept| swept.head);
-            if !open.queue.offer(|| Item::Events { id, revision, fragment, count, events }) {
+            let Some(Body { events, count, first, revision: last, more }) = body else { break true };
+            let revision = offer.swept.filter(|swept| swept.all && !more).map_or(last, |swept| swept.head);
+            let separate = offer.swept.is_none() || watcher.was_synced && count <= SEPARATE_EVENTS_MAX;
+            if !open.queue.offer(|| Item::Events { id, revision, first, separate, fragment, count, events }) {
                 break false;
             }
             watcher.quiet = false;

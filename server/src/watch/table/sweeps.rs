@@ -95,9 +95,7 @@ impl Table {
     /// Takes back a stream's own sweep after a step: it pauses, continues or ends.
     pub(in crate::watch) fn return_own_sweep(&mut self, mut own: Box<OwnSweep>) {
         let stream = own.stream;
-        let Some(open) = self.streams.get_mut(stream).filter(|open| !open.queue.is_given_up()) else {
-            return;
-        };
+        let Some(open) = self.streams.get_mut(stream) else { return };
         if let Some(rest) = &mut own.rest {
             let bytes = || rest.found.slice.memory() + own.sweep.watchers.memory_of_changes();
             rest.memory.get_or_insert_with(|| open.queue.reserve(bytes()));
@@ -113,14 +111,20 @@ impl Table {
             return;
         }
         open.sweeping = Sweeping::No;
-        while let Some(watchers) = own.sweep.watchers.take_some() {
+        self.dissolve(&mut own.sweep);
+        self.resume(stream);
+    }
+
+    /// Lets all watchers of a sweep lag.
+    pub(super) fn dissolve(&mut self, sweep: &mut Sweep) {
+        sweep.watchers.reset();
+        while let Some(watchers) = sweep.watchers.take_some() {
             for key in watchers {
                 if self.has(key) {
-                    self.lag(key, own.sweep.position);
+                    self.lag(key, sweep.position);
                 }
             }
         }
-        self.resume(stream);
     }
 
     /// Ends a sweep. Its watchers end if they need revisions below `compacted`, and wait for another sweep otherwise.

@@ -229,7 +229,7 @@ fn a_stream_is_woken_when_it_may_read_requests_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_sweep_counts_as_memory_until_its_stream_is_given_up() {
+async fn a_paused_sweep_counts_as_memory_until_its_client_has_stalled() {
     let mut bench =
         Bench::new(Options { queue_bytes_max: 2000, queues_bytes_max: 50_000, ..Options::default() });
     let mut client = watch_prefixes(&bench, &watch(all(), 0));
@@ -239,9 +239,9 @@ async fn a_paused_sweep_counts_as_memory_until_its_stream_is_given_up() {
     take_all(&bench, &mut client);
     bench.catch_up();
     assert!(bench.shared.queued.is_full());
-    tokio::time::advance(Duration::from_secs(31)).await;
+    tokio::time::advance(http2::STALL_MAX).await;
     bench.shared.sent(0);
-    assert!(client.stream.is_given_up() && !bench.shared.queued.is_full());
+    assert!(!bench.shared.queued.is_full());
 }
 
 /// Regression: each stream that read nothing kept its own copy of a long response, also far beyond the limit.

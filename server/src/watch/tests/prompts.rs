@@ -21,7 +21,8 @@ async fn a_report_waits_only_for_a_request_that_is_due() {
     assert!(matches!(client.next(), Some(Item::Created { .. })));
     // The pause before a read in ms, whether the client then asks, and the responses: at once, to its request, later.
     let reads = [
-        (0, false, [0, 0, 1]),
+        (0, false, [0, 0, 0]),
+        (100, false, [0, 0, 0]),
         (0, true, [0, 1, 0]),
         (50, false, [1, 0, 0]),
         (50, true, [0, 1, 0]),

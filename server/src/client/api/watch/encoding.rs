@@ -13,7 +13,7 @@ use super::fragments::{Fragments, Read};
 use crate::client::api::message::{PREFIX_LEN, put_prefix};
 use crate::client::api::status::ANSWER_BYTES_MAX;
 use crate::node::{Invalid, Node, read_failure};
-use crate::watch::Item;
+use crate::watch::{Item, first_revision};
 
 /// The size of fragments of a [`crate::watch::Batch`], in bytes. It is smaller than etcd's, because each stream keeps a fragment in
 /// memory, even if its client is slow.
@@ -45,7 +45,8 @@ impl Headers {
 impl<R> Responses<R> {
     /// Adds the next fragment of a response, or starts to read its events.
     pub(super) fn put_fragment(&mut self, mut rest: Fragments) {
-        let limit = match rest.batch {
+        let limit = match &rest.batch {
+            Some(batch) if batch.is_separate() => 1,
             Some(_) => self.fragment_bytes.min(BATCH_FRAGMENT_BYTES),
             None => self.fragment_bytes,
         };
@@ -116,7 +117,17 @@ impl<R> Responses<R> {
             Item::Progress { id, revision } => {
                 (pb::WatchResponse { header: header(revision), watch_id: id, ..none }, Bytes::new())
             }
-            Item::Events { id, revision, fragment, events, .. } => {
+            Item::Events { id, mut revision, first, separate, fragment, count, mut events } => {
+                if separate
+                    && count > 1
+                    && let (own, len) = first_revision(&events)
+                    && len < events.len()
+                {
+                    let events = events.split_off(len);
+                    self.later =
+                        Some(Item::Events { id, revision, first, separate, fragment, count, events });
+                    revision = own;
+                }
                 let response = pb::WatchResponse { header: header(revision), watch_id: id, ..none };
                 if fragment {
                     self.rest = Some(Fragments { response, events, batch: None });

@@ -64,7 +64,11 @@ impl Fragments {
         let whole = self.response.encoded_len() + self.events.len();
         let is_whole = self.batch.as_ref().is_some_and(|batch| !batch.allows_fragments());
         if is_whole || !self.response.fragment && is_read && whole < limit {
-            return (self.response.clone(), std::mem::take(&mut self.events));
+            let mut response = self.response.clone();
+            if let (Some(header), Some(batch), false) = (&mut response.header, &self.batch, is_read) {
+                header.revision = batch.last_read();
+            }
+            return (response, std::mem::take(&mut self.events));
         }
         self.response.fragment = true;
         let fixed = self.response.encoded_len();

@@ -215,7 +215,8 @@ async fn fragments_of_a_long_history_are_one_response() {
         [(2, true), (2, true), (2, true), (1, false), (2, true), (2, true), (2, true), (1, false), (2, false)]
     {
         let response = client.next().await;
-        assert_eq!((response.header, response.fragment), (header(17), fragment));
+        let last = [8, 15, 17].into_iter().find(|last| *last >= next).unwrap();
+        assert_eq!((response.header, response.fragment), (header(last), fragment));
         let revisions: Vec<i64> =
             response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
         assert_eq!(revisions, (next..next + events).collect::<Vec<_>>());
@@ -238,6 +239,7 @@ async fn postponed_events_come_in_whole_revisions() {
         let response = client.next().await;
         let revisions = response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision);
         assert_eq!((response.fragment, revisions.collect()), (false, vec![revision; 3]));
+        assert_eq!(response.header, header(revision), "later events are still owed");
     }
 }
 
@@ -259,4 +261,25 @@ async fn a_watch_ends_when_the_rest_of_its_response_is_compacted() {
     client.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
     let cancelled = client.next().await;
     assert_eq!((cancelled.canceled, cancelled.compact_revision), (true, 0));
+}
+
+/// Regression: changes that were applied together came in one response. Clients that read only its first event missed the
+/// others.
+#[tokio::test]
+async fn a_watch_that_is_up_to_date_gets_a_response_for_each_revision() {
+    for (fragment, queues_bytes_max) in [(false, usize::MAX), (true, usize::MAX), (false, 0)] {
+        let mut client = Client::with(1 << 20, Options { queues_bytes_max, ..Options::default() });
+        client.create(pb::WatchCreateRequest { fragment, ..of_all() });
+        assert!(client.next().await.created);
+        let changes = |number: usize| {
+            let value = (number % 3 != 2).then(|| Bytes::from(vec![1; number * 500]));
+            [("a".into(), value.clone()), ("b".into(), value)]
+        };
+        client.hub.publish((0..20).filter_map(|number| client.store.apply(&changes(number))).collect());
+        for revision in 2..22 {
+            let response = client.next().await;
+            let revisions = response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision);
+            assert_eq!((response.header, revisions.collect()), (header(revision), vec![revision; 2]));
+        }
+    }
 }
