@@ -101,8 +101,8 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     );
     exit_on_early_signals()?;
     let runtime = threads::runtime("main-files", threads::BLOCKING_MAX).context("main runtime")?;
-    let upkeep = (!config.flags.archive.is_empty())
-        .then(|| threads::runtime_for_upkeep("archive", || rests::begin_after(Duration::ZERO)));
+    let upkeep =
+        (!config.flags.archive.is_empty()).then(|| threads::runtime_for_upkeep("archive", rests::begin));
     let upkeep = upkeep.transpose().context("runtime of the archive")?;
     let end = runtime.block_on(run_member(config, upkeep.as_ref().map(Runtime::handle)))?;
     drop((runtime, upkeep));

@@ -171,3 +171,37 @@ async fn a_certificate_identifies_nobody() -> Result<()> {
     );
     Ok(())
 }
+
+/// Regression: a refusal came before the body had arrived, and its stream was reset. curl then lost the refusal.
+#[tokio::test]
+async fn a_refusal_waits_for_the_body_of_its_request() -> Result<()> {
+    use futures::channel::mpsc::unbounded;
+    use futures::{FutureExt, StreamExt};
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+
+    let member = start(Program::ours(), &[]).await?;
+    let socket = TokioIo::new(tokio::net::TcpStream::connect(("127.0.0.1", member.client_port())).await?);
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), socket).await?;
+    drop(tokio::spawn(connection));
+    let mut begin = |path: &str| -> Result<_> {
+        let (pieces, body) = unbounded::<Bytes>();
+        let body =
+            http_body_util::StreamBody::new(body.map(|piece| anyhow::Ok(hyper::body::Frame::data(piece))));
+        let request = Request::post(format!("{}{path}", member.client_url())).header("content-length", 2);
+        Ok((pieces, Box::pin(sender.send_request(request.body(body)?))))
+    };
+    for (path, status) in [("/v3/unknown", 404), ("/v3//kv/range", 307), ("/unknown", 404)] {
+        let (pieces, mut refusal) = begin(path)?;
+        // A later request gets its response after all that the member has sent before.
+        let (later, response) = begin("/v3/maintenance/status")?;
+        later.unbounded_send("{}".into())?;
+        drop(later);
+        response.await?;
+        ensure!((&mut refusal).now_or_never().is_none(), "{path}: the refusal came before the body");
+        pieces.unbounded_send("{}".into())?;
+        drop(pieces);
+        assert_eq!(refusal.await?.status(), status, "{path}");
+    }
+    Ok(())
+}

@@ -1,4 +1,4 @@
-//! Makes a read of the whole state rest while it competes with writes (`docs/decisions/0025-preemption-points.md`).
+//! Makes the archive's reads of the whole state rest while they compete with writes (`docs/decisions/0025-preemption-points.md`).
 //!
 //! Such a read can take minutes. A low priority protects neither the disk nor a quota of CPU time. So the thread measures how
 //! long it has waited for a core or for the disk, and sleeps several times as long. On a host with room it hardly waits.
@@ -30,8 +30,6 @@ thread_local! {
 /// The rests of one thread.
 #[derive(Clone, Copy, Default)]
 struct Account {
-    /// Before this time of the monotonic clock, the thread does not rest.
-    opens: Duration,
     /// Its CPU time at the last preemption point.
     cpu_time: Duration,
     owed: Duration,
@@ -61,9 +59,8 @@ pub fn set_writing(is_writing: bool) {
     WRITES_UNTIL.store(nanoseconds(until), Ordering::Relaxed);
 }
 
-/// After this time, the long reads of this thread rest. Their time slices end on time in any case.
-pub fn begin_after(delay: Duration) {
-    ACCOUNT.set(Account { opens: read(ClockId::Monotonic) + delay, ..Account::default() });
+/// Makes the long reads of this thread rest.
+pub fn begin() {
     state::preemption::check_every(SLICE_CHECK, |took| std::thread::sleep(due(took)));
 }
 
@@ -77,7 +74,7 @@ pub fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 
 fn due(took: Duration) -> Duration {
     let (mut account, now) = (ACCOUNT.get(), read(ClockId::Monotonic));
-    let competes = now >= account.opens && nanoseconds(now) < WRITES_UNTIL.load(Ordering::Relaxed);
+    let competes = nanoseconds(now) < WRITES_UNTIL.load(Ordering::Relaxed);
     // If the time slice has ended, this call waits for a core.
     let cpu_time = read(ClockId::ThreadCPUTime);
     let rest = account.add(took + (read(ClockId::Monotonic) - now), cpu_time, competes);

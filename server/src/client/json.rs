@@ -26,12 +26,12 @@ use futures::{StreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, request};
 use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Full, StreamBody};
 use proto::schema;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use crate::client::api::{self, Body, BoxError, Client, Intake, RequestBody, put_prefix};
+use crate::client::api::{self, Body, BoxError, Client, Intake, RequestBody, put_prefix, skip_body};
 use crate::net::http::{paths, plain_error};
 use crate::node::Permit;
 use objects::Objects;
@@ -52,17 +52,10 @@ pub fn serves(uri: &Uri) -> bool {
 
 /// Answers a request for which [`serves`] is true.
 pub async fn answer(request: Request<RequestBody>, service: &Arc<api::Service>) -> Response<Body> {
-    let is_root = paths::clean(request.uri().path()) == "/v3";
-    let redirect = if is_root { Some(paths::redirect(&request, PREFIX)) } else { paths::to_clean(&request) };
-    if let Some(redirect) = redirect {
-        return redirect.map(Body::whole);
-    }
-    let client = request.extensions().get::<Client>();
-    if client.is_some_and(|client| client.common_name.is_some()) && service.auth_enabled() {
-        // etcd 3.7: `accessController.ServeHTTP`. Scripts look for this text.
-        let text =
-            "CommonName of client sending a request against gateway will be ignored and not used as expected";
-        return plain_error(StatusCode::BAD_REQUEST, text).map(Body::whole);
+    if let Some(response) = redirect_or_refusal(&request, service) {
+        let (parts, body) = request.into_parts();
+        skip_body(&parts.headers, body).await;
+        return response.map(Body::whole);
     }
     if websocket::is_requested(request.headers()) {
         return websocket::accept(request, Arc::clone(service));
@@ -70,15 +63,29 @@ pub async fn answer(request: Request<RequestBody>, service: &Arc<api::Service>) 
     respond(request, service).await
 }
 
+fn redirect_or_refusal<B>(request: &Request<B>, service: &api::Service) -> Option<Response<Full<Bytes>>> {
+    let is_root = paths::clean(request.uri().path()) == "/v3";
+    let redirect = if is_root { Some(paths::redirect(request, PREFIX)) } else { paths::to_clean(request) };
+    let has_name = request.extensions().get::<Client>().is_some_and(|client| client.common_name.is_some());
+    // etcd 3.7: `accessController.ServeHTTP`. Scripts look for this text.
+    let text =
+        "CommonName of client sending a request against gateway will be ignored and not used as expected";
+    redirect
+        .or_else(|| (has_name && service.auth_enabled()).then(|| plain_error(StatusCode::BAD_REQUEST, text)))
+}
+
 /// Answers a request, whose body may also come from a WebSocket.
 async fn respond(request: Request<RequestBody>, service: &api::Service) -> Response<Body> {
     let (parts, body) = request.into_parts();
-    let refusal = match find(&parts) {
-        Ok(method) => match call(method, &parts, body, service).await {
+    let refusal = match find(&parts).and_then(|method| Ok((method, deadline(&parts.headers)?))) {
+        Ok((method, deadline)) => match call(method, deadline, &parts, body, service).await {
             Ok(response) => return response,
             Err(refusal) => refusal,
         },
-        Err(refusal) => refusal,
+        Err(refusal) => {
+            skip_body(&parts.headers, body).await;
+            refusal
+        }
     };
     let mut response = error(&refusal, error_text(&refusal));
     if refusal.code() == Code::Unauthenticated {
@@ -107,11 +114,11 @@ fn find(parts: &request::Parts) -> Result<&'static schema::Method, Status> {
 /// Converts a request, calls the gRPC method, and converts its response.
 async fn call(
     method: &'static schema::Method,
+    deadline: Option<Instant>,
     parts: &request::Parts,
     body: RequestBody,
     service: &api::Service,
 ) -> Result<Response<Body>, Status> {
-    let deadline = deadline(&parts.headers)?;
     let len = parts.headers.get(CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
     let body = Intake::new(body, Some(Arc::clone(service.connection())));
     let objects = Objects::new(body, len, json_bytes_max(service));

@@ -5,10 +5,11 @@
 //!   Short     Message         Read
 //! ```
 //!
-//! A request that gets no memory waits, and flow control stops its client meanwhile. While requests wait, the streams
-//! that take nothing are reset. Only watches and other calls without an end cannot wait: nothing would
-//! free their memory. `docs/decisions/0020-admission.md`
-//! names all limits for memory.
+//! A request that gets no memory waits, and flow control stops its client meanwhile. Only watches and other calls without an
+//! end cannot wait: nothing would free their memory. `docs/decisions/0020-admission.md` names all limits for memory.
+//!
+//! A client that takes or sends nothing for [`http2::STALL_MAX`] loses that stream, if this frees memory for a client that
+//! has less ([`Pool::is_needed`]). Otherwise only a list or a snapshot ends, after [`long_read::PAUSE_MAX`].
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -21,7 +22,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 
 use super::pace::Pace;
-use super::pool::{Demand, Gauges, Permit, Pool};
+use super::pool::{Gauges, Permit, Pool};
 use super::{Invalid, Node, long_read};
 use crate::node::auth::Passwords;
 use crate::observe::metrics::METRICS;
@@ -43,10 +44,6 @@ const ENDLESS_PER_FREE: usize = 3;
 const MODEST_ENDLESS_BYTES: usize = 8 << 20;
 /// The memory of a watch without its keys, in bytes.
 const WATCH_BYTES: usize = 640;
-/// How long a client may take nothing while other connections wait: a repeated TCP segment and some round trips of 300 ms.
-const STALL_MAX: Duration = Duration::from_secs(2);
-/// The same limit while only its own requests wait. These may belong to other clients of a proxy.
-const OWN_STALL_MAX: Duration = Duration::from_secs(8);
 /// The number of pieces of long responses that one connection reads at the same time. On 2 cores, four are hardly faster,
 /// and short requests wait twice as long for a processor.
 const PIECES_MAX: usize = 2;
@@ -312,13 +309,9 @@ impl http2::Memory for Connection {
         self.space()
     }
 
-    fn stall_max(&self) -> Option<Duration> {
+    fn is_needed(&self) -> bool {
         let pools = [self.pools.of(Class::Read), self.pools.of(Class::Message), &self.pools.snapshots];
-        match pools.map(|pool| pool.demand(self.id)).into_iter().max() {
-            Some(Demand::Others) => Some(STALL_MAX),
-            Some(Demand::Own) => Some(OWN_STALL_MAX),
-            _ => (self.space() != Space::Enough).then_some(OWN_STALL_MAX),
-        }
+        pools.iter().any(|pool| pool.is_needed(self.id)) || self.space() != Space::Enough
     }
 
     fn count_reset(&self) {
@@ -369,9 +362,9 @@ mod tests {
         assert_eq!(spaces, [Space::Enough, Space::Scarce, Space::Exhausted]);
         assert_eq!(modest.book(256 << 10), Space::Enough);
         assert_eq!([&greedy, &modest].map(|one| one.admit_endless()), [Err(Invalid::NoMemory), Ok(())]);
-        assert_eq!(greedy.stall_max(), Some(OWN_STALL_MAX));
+        assert!(greedy.is_needed());
         drop(greedy);
-        assert_eq!((modest.book(1 << 20), modest.stall_max()), (Space::Enough, None));
+        assert_eq!((modest.book(1 << 20), modest.is_needed()), (Space::Enough, false));
     }
 
     /// Regression: watch streams took all streams of their connection, and its puts waited for ever.
@@ -388,14 +381,15 @@ mod tests {
     fn long_lists_leave_memory_for_others_and_must_be_read_while_others_wait() {
         let (greedy, modest) = connections(32 << 20);
         let lists: Vec<_> = std::iter::from_fn(|| greedy.take(Class::Read, 1 << 20).now_or_never()).collect();
-        assert_eq!((lists.len(), greedy.stall_max()), (6, None), "half of the class");
+        assert_eq!((lists.len(), greedy.is_needed()), (6, false), "half of the class");
         let mut own = Box::pin(greedy.take(Class::Read, 1 << 20));
         assert!((&mut own).now_or_never().is_none());
-        assert_eq!(greedy.stall_max(), Some(OWN_STALL_MAX));
+        assert!(greedy.is_needed());
         let _first = modest.take(Class::Read, 3 << 20).now_or_never().expect("there is memory");
         let mut second = Box::pin(modest.take(Class::Read, 3 << 20));
         assert!((&mut second).now_or_never().is_none());
-        assert_eq!(greedy.stall_max(), Some(STALL_MAX));
+        drop(own);
+        assert!(greedy.is_needed());
         drop(lists);
         assert!(second.now_or_never().is_some());
     }

@@ -20,7 +20,7 @@ use crate::observe::metrics::METRICS;
 
 /// If a client reads nothing of a long response for this time, it does not get the rest. Until then the data in the
 /// response keeps its disk space, even if it is deleted meanwhile.
-pub const STALL_MAX: Duration = Duration::from_secs(600);
+pub const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The number of simultaneous reads of the whole state. One worker has more threads, so that lists continue.
 const WHOLE_READS_MAX: usize = 2;
 /// The number of lists that one worker reads at the same time. A single connection gets half of them.

@@ -83,16 +83,6 @@ struct Waiter {
     granted: oneshot::Sender<Permit>,
 }
 
-/// The requests that need the parts of one connection, in the order of their urgency.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Demand {
-    None,
-    /// Only requests of the same connection wait, or the pool is overdrawn.
-    Own,
-    /// Requests of other connections wait.
-    Others,
-}
-
 /// A waiting request. It leaves the queue when this value is dropped.
 struct Queued<'a> {
     pool: &'a Arc<Pool>,
@@ -173,15 +163,13 @@ impl Pool {
         (state.taken_by(connection), self.size.saturating_sub(state.taken))
     }
 
-    /// The requests that need the parts of this connection.
-    pub(super) fn demand(&self, connection: u64) -> Demand {
+    /// Whether the parts of this connection are needed: by a waiting request of a connection that has less, by one of its
+    /// own, or because the pool is overdrawn.
+    pub(super) fn is_needed(&self, connection: u64) -> bool {
         let state = self.state.lock();
-        match state.taken_by(connection) {
-            0 => Demand::None,
-            _ if state.turns.iter().any(|other| *other != connection) => Demand::Others,
-            _ if state.waiting > 0 || state.taken > self.size => Demand::Own,
-            _ => Demand::None,
-        }
+        let taken = state.taken_by(connection);
+        let gains = |other: &u64| *other == connection || state.taken_by(*other) < taken;
+        taken > 0 && (state.ordinary > self.size || state.turns.iter().any(gains))
     }
 
     /// The number of waiting requests, and for how long the oldest one has waited.
@@ -437,10 +425,12 @@ mod tests {
         let pool = Pool::of_threads(4);
         let mut taken: Vec<_> =
             [1, 1, 2, 3].map(|connection| take(&pool, connection, 1).expect("free")).into();
-        assert_eq!(pool.demand(1), Demand::None);
+        assert!(!pool.is_needed(1));
         let mut greedy: Vec<_> = (0..5).map(|_| wait(&pool, 1, 1)).collect();
-        assert_eq!([1, 2, 4].map(|id| pool.demand(id)), [Demand::Own, Demand::Others, Demand::None]);
+        // Regression: a paused client lost its stream to a connection that had more, and waited only for its own share.
+        assert_eq!([1, 2, 4].map(|id| pool.is_needed(id)), [true, false, false]);
         let mut modest = wait(&pool, 4, 1);
+        assert!(pool.is_needed(2));
         // The greedy connection was first, but has two units already.
         drop(taken.pop());
         assert!(greedy.iter_mut().all(|turn| granted(turn).is_none()));

@@ -3,11 +3,12 @@
 //! A long message waits for its memory before more than its beginning is read. Flow control stops the client meanwhile.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
+use http::HeaderMap;
+use http::header::{CONTENT_LENGTH, EXPECT};
 use http_body_util::BodyExt;
-use http2::Memory;
+use http2::{Memory, PROGRESS_BYTES, STALL_CHECK, STALL_MAX};
 use tokio::time::{Instant, timeout};
 
 use super::RequestBody;
@@ -18,14 +19,8 @@ use crate::node::{Invalid, Permit};
 const BEGINNING_BYTES: usize = 1 << 10;
 /// A message needs its length twice: for itself, and for the command that is made of it.
 const COPIES: usize = 2;
-/// The time between two checks for a stalled message.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A message is stalled until this many more bytes have arrived.
-const PROGRESS_BYTES: usize = 4 << 10;
-/// A connection may send nothing for this many times as long as it may take nothing of a response …
-const SILENCE_FACTOR: u32 = 2;
-/// … and one message while others arrive. A client first fills the windows of all its streams: 6 MiB, in turns.
-const STALL_FACTOR: u32 = 30;
+/// The longest body that [`skip_body`] reads, in bytes.
+const SKIPPED_BYTES_MAX: usize = 8 << 20;
 
 /// The body of a request, and the memory of its current message.
 pub struct Intake {
@@ -41,22 +36,8 @@ struct Admitted {
     memory: Permit,
     /// The bytes of the message that were read.
     read: usize,
-    message: Progress,
-    connection: Progress,
-}
-
-/// When a count of bytes last made progress, and its value then.
-#[derive(Clone, Copy)]
-struct Progress(Instant, usize);
-
-impl Progress {
-    /// Returns for how long the count has made no progress.
-    fn stalled(&mut self, count: usize) -> Duration {
-        if count.wrapping_sub(self.1) >= PROGRESS_BYTES {
-            *self = Self(Instant::now(), count);
-        }
-        self.0.elapsed()
-    }
+    /// When the client last made progress, and the bytes that it had sent until then.
+    progress: (Instant, usize),
 }
 
 impl Intake {
@@ -91,9 +72,9 @@ impl Intake {
 
     /// Keeps memory while the next bytes are read. They must not stall then.
     pub fn keep(&mut self, memory: Option<Permit>) {
-        let start = Progress(Instant::now(), 0);
-        self.admitted =
-            memory.map(|memory| Box::new(Admitted { memory, read: 0, message: start, connection: start }));
+        let progress =
+            (Instant::now(), self.connection.as_ref().map_or(0, |connection| connection.received()));
+        self.admitted = memory.map(|memory| Box::new(Admitted { memory, read: 0, progress }));
     }
 
     /// Returns the memory that was kept.
@@ -111,12 +92,14 @@ impl Intake {
         };
         loop {
             // Boxed, so that the future of a short message stays small.
-            let read = Box::pin(timeout(CHECK_INTERVAL, data(&mut self.body))).await;
+            let read = Box::pin(timeout(STALL_CHECK, data(&mut self.body))).await;
             admitted.read += read.iter().flatten().flatten().map(Bytes::len).sum::<usize>();
-            let stalled = admitted.message.stalled(admitted.read);
-            let silent = admitted.connection.stalled(connection.received()).min(stalled);
-            let is_too_long = |max| silent >= SILENCE_FACTOR * max || stalled >= STALL_FACTOR * max;
-            if stalled >= CHECK_INTERVAL && connection.stall_max().is_some_and(is_too_long) {
+            // A message also makes progress while it waits for its turn among the messages of its connection.
+            let (sent, (since, before)) =
+                (admitted.read.wrapping_add(connection.received()), admitted.progress);
+            if sent.wrapping_sub(before) >= PROGRESS_BYTES {
+                admitted.progress = (Instant::now(), sent);
+            } else if since.elapsed() >= STALL_MAX && connection.is_needed() {
                 connection.count_reset();
                 return Err(Invalid::NotSent);
             }
@@ -125,6 +108,16 @@ impl Intake {
             }
         }
     }
+}
+
+/// Waits for the body of a request that is answered without it. curl loses a response that arrives before it has sent the
+/// body. A body of unknown length may never end, and is not read.
+pub async fn skip_body(headers: &HeaderMap, mut body: RequestBody) {
+    let len = headers.get(CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
+    if headers.contains_key(EXPECT) || len.is_none_or(|len: usize| len > SKIPPED_BYTES_MAX) {
+        return;
+    }
+    while let Ok(Ok(Some(_))) = timeout(STALL_MAX, data(&mut body)).await {}
 }
 
 /// The next data of a body. Trailers count as empty data.

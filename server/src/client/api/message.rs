@@ -323,7 +323,7 @@ mod tests {
         };
         let mut begun: Vec<_> = (0..100).map(|_| begin(&stalled, 1000)).collect();
         assert!(begun.iter_mut().all(|message| message.now_or_never().is_none()));
-        assert_eq!(stalled.connection().stall_max(), None, "beginnings take no memory");
+        assert!(!stalled.connection().is_needed(), "beginnings take no memory");
         let mut unfinished = vec![begin(&stalled, 5000)];
         unfinished.extend((0..7).map(|_| begin(&member.node.for_connection(), 5000)));
         assert!(unfinished.iter_mut().all(|message| message.now_or_never().is_none()));

@@ -21,7 +21,7 @@ use super::body::{Body, Pieces, stream};
 use super::cost::ROW_BYTES;
 use super::message::{PREFIX_LEN, put_prefix};
 use crate::node::admission::Connection;
-use crate::node::long_read::STALL_MAX;
+use crate::node::long_read::PAUSE_MAX;
 use crate::node::{Invalid, Node, Permit, read_failure};
 
 /// The size of a piece, in bytes. Together with its last row, it usually fits into two writes of the connection.
@@ -121,7 +121,7 @@ impl Parts {
         let mut prefix = BytesMut::with_capacity(PREFIX_LEN);
         put_prefix(&mut prefix, self.len);
         let connection = Arc::clone(node.connection());
-        let rest = futures::stream::try_unfold(Some(Expiring::new(self, STALL_MAX)), move |rest| {
+        let rest = futures::stream::try_unfold(Some(Expiring::new(self, PAUSE_MAX)), move |rest| {
             next_piece(rest, Arc::clone(&connection))
         });
         let pieces = futures::stream::once(std::future::ready(Ok(prefix.freeze()))).chain(rest);
@@ -173,7 +173,7 @@ async fn next_piece(
     let mut parts = rest.take().ok_or(Invalid::NotTaken)?;
     let (piece, parts) = connection.piece(move || (parts.take(BytesMut::new(), CHUNK), parts)).await;
     let piece = piece.map_err(read_failure)?;
-    let rest = (!parts.parts.is_empty()).then(|| Expiring::new(parts, STALL_MAX));
+    let rest = (!parts.parts.is_empty()).then(|| Expiring::new(parts, PAUSE_MAX));
     Ok((!piece.is_empty()).then_some((piece, rest)))
 }
 
@@ -215,10 +215,10 @@ mod tests {
     /// compaction.
     #[tokio::test(start_paused = true)]
     async fn a_value_is_dropped_after_the_time_limit() {
-        assert_eq!(Expiring::new(7, STALL_MAX).take(), Some(7));
+        assert_eq!(Expiring::new(7, PAUSE_MAX).take(), Some(7));
         let content = Arc::new(());
-        let expiring = Expiring::new(Arc::clone(&content), STALL_MAX);
-        sleep(2 * STALL_MAX).await;
+        let expiring = Expiring::new(Arc::clone(&content), PAUSE_MAX);
+        sleep(2 * PAUSE_MAX).await;
         assert_eq!(Arc::strong_count(&content), 1);
         assert_eq!(expiring.take(), None);
     }

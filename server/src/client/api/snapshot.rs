@@ -33,7 +33,7 @@ use super::decode;
 use super::interceptor::{Answer, Call};
 use super::message::framed;
 use crate::node::insight::INSIGHT;
-use crate::node::long_read::STALL_MAX;
+use crate::node::long_read::PAUSE_MAX;
 use crate::node::{Invalid, Node};
 use crate::observe::metrics::METRICS;
 
@@ -45,8 +45,6 @@ const CHUNKS_WAITING_MAX: usize = 32;
 const READERS_MAX: usize = 2;
 /// How often a waiting thread checks whether it should stop waiting.
 const POLL: Duration = Duration::from_millis(200);
-/// After this time, a thread rests while it competes with writes.
-const FULL_SPEED_MAX: Duration = Duration::from_secs(10);
 /// A transfer is logged as slow after this time, or after the time that it needs at [`SLOW_BYTES_PER_SECOND`] if that
 /// is longer.
 const SLOW_MIN: Duration = Duration::from_secs(30);
@@ -81,7 +79,6 @@ async fn start(node: Node) -> Result<ReceiverStream<Message>, Status> {
     let started = thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _thread = thread;
         crate::base::threads::lower_priority();
-        crate::base::rests::begin_after(FULL_SPEED_MAX);
         read(&reader, &sender);
     });
     started.map_err(|error| {
@@ -115,8 +112,8 @@ fn read(reader: &Reader, messages: &Messages) {
 }
 
 /// Waits until the queue has space. Returns `None` if the client has disconnected, or has received nothing for
-/// `stall_max`.
-fn wait_for_space<T>(messages: &Sender<T>, stall_max: Duration) -> Option<Permit<'_, T>> {
+/// `pause_max`.
+fn wait_for_space<T>(messages: &Sender<T>, pause_max: Duration) -> Option<Permit<'_, T>> {
     struct Unpark(Thread);
     impl Wake for Unpark {
         fn wake(self: Arc<Self>) {
@@ -129,7 +126,7 @@ fn wait_for_space<T>(messages: &Sender<T>, stall_max: Duration) -> Option<Permit
     loop {
         match space.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(space) => return space.ok(),
-            Poll::Pending if started.elapsed() >= stall_max => return None,
+            Poll::Pending if started.elapsed() >= pause_max => return None,
             Poll::Pending => thread::park_timeout(POLL),
         }
     }
@@ -224,7 +221,7 @@ impl<'a> Sending<'a> {
             Err(TrySendError::Closed(_)) => return Err(ExportError::Unwanted),
             Err(TrySendError::Full(message)) => {
                 self.permit = None;
-                wait_for_space(self.messages, STALL_MAX).ok_or(ExportError::Unwanted)?.send(message);
+                wait_for_space(self.messages, PAUSE_MAX).ok_or(ExportError::Unwanted)?.send(message);
             }
         }
         if self.started.elapsed() > self.slow_after {

@@ -236,16 +236,27 @@ async fn answer(
             match http::check_host(&request, context, encrypted) {
                 // Boxed, so that the future of a gRPC call stays small.
                 Ok(cors) => cors.add_to(Box::pin(json::answer(request, service)).await),
-                Err(response) => response.map(Body::whole),
+                Err(response) => {
+                    Box::pin(without_body(request)).await;
+                    response.map(Body::whole)
+                }
             }
         }
-        Some(context) => http::handle(request.map(drop), context, encrypted).await.map(Body::whole),
+        Some(context) => {
+            http::handle(Box::pin(without_body(request)).await, context, encrypted).await.map(Body::whole)
+        }
         None => {
             let mut response = Response::new(Body::whole("this port serves only gRPC\n"));
             *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
             response
         }
     }
+}
+
+async fn without_body(request: Request<RequestBody>) -> Request<()> {
+    let (parts, body) = request.into_parts();
+    api::skip_body(&parts.headers, body).await;
+    Request::from_parts(parts, ())
 }
 
 /// A refusal for the headers of a call, as Go's HTTP/2 server sends it: a text without a gRPC status.

@@ -4,18 +4,14 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use http2::{Memory, SOCKET_STALL_FACTOR};
+use http2::{Memory, STALL_CHECK, STALL_MAX};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::net::forwarding::{WriteHooks, forward_writes};
 
-/// The time between two checks of a blocked write.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// A stream whose writes fail after [`Memory::stall_max`].
+/// A stream whose writes fail after [`STALL_MAX`], if its memory is needed.
 pub struct Stalling<S> {
     stream: S,
     memory: Arc<dyn Memory>,
@@ -54,10 +50,10 @@ impl<S> WriteHooks for Stalling<S> {
             return written;
         }
         let (since, check) =
-            self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(CHECK_INTERVAL))));
-        while self.memory.stall_max().is_none_or(|max| since.elapsed() < SOCKET_STALL_FACTOR * max) {
+            self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(STALL_CHECK))));
+        while since.elapsed() < STALL_MAX || !self.memory.is_needed() {
             ready!(check.as_mut().poll(context));
-            check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+            check.as_mut().reset(Instant::now() + STALL_CHECK);
         }
         self.memory.count_reset();
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing of its response")))

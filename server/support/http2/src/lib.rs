@@ -32,7 +32,7 @@ use std::time::Duration;
 
 pub use body::{Cancelled, RequestBody};
 pub use connection::serve;
-pub use memory::{Memory, SOCKET_STALL_FACTOR, Space, Unlimited};
+pub use memory::{Memory, PROGRESS_BYTES, STALL_CHECK, STALL_MAX, Space, Unlimited};
 pub use ready::Group;
 
 /// The first bytes of every connection.

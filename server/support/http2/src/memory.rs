@@ -2,20 +2,23 @@
 
 use std::time::Duration;
 
-/// A whole connection may stall this many times as long as one stream. The kernel of a slow reader opens its window only
-/// after some hundred kilobytes.
-pub const SOCKET_STALL_FACTOR: u32 = 3;
+/// How long a client may take or send nothing while others need its memory. The kernel of a slow reader opens its window only
+/// after some hundred kilobytes, and a lost segment on a link of 300 ms costs seconds.
+pub const STALL_MAX: Duration = Duration::from_secs(5);
+/// A client stalls until it has taken or sent this many more bytes.
+pub const PROGRESS_BYTES: usize = 4 << 10;
+/// The time between two checks for stalled streams.
+pub const STALL_CHECK: Duration = Duration::from_millis(500);
 
 /// Knows the memory of all connections.
 pub trait Memory: Send + Sync {
     /// Records how many bytes the streams of this connection need now, and returns whether they may need more.
     fn book(&self, bytes: usize) -> Space;
 
-    /// How long a client may take nothing of a response. `None`: without a limit, because no request waits for the
-    /// memory of this connection.
-    fn stall_max(&self) -> Option<Duration>;
+    /// Whether other requests need the memory of this connection. It then loses the streams that stall for [`STALL_MAX`].
+    fn is_needed(&self) -> bool;
 
-    /// Counts a stream that was reset because of [`Memory::stall_max`].
+    /// Counts such a stream.
     fn count_reset(&self);
 
     /// Counts bytes of requests that have arrived.
@@ -42,8 +45,8 @@ impl Memory for Unlimited {
         Space::Enough
     }
 
-    fn stall_max(&self) -> Option<Duration> {
-        None
+    fn is_needed(&self) -> bool {
+        false
     }
 
     fn count_reset(&self) {}

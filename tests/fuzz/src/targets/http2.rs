@@ -110,8 +110,8 @@ impl Memory for Pressure {
         [Space::Enough, Space::Scarce, Space::Exhausted][usize::from(self.0.load(Relaxed) % 3)]
     }
 
-    fn stall_max(&self) -> Option<Duration> {
-        (self.0.load(Relaxed) > 0).then_some(Duration::from_secs(1))
+    fn is_needed(&self) -> bool {
+        self.0.load(Relaxed) > 0
     }
 
     fn count_reset(&self) {}

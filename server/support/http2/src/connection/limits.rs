@@ -27,7 +27,7 @@ use super::{Connection, TICK};
 use crate::body::RequestBody;
 use crate::frame::{self, Reason};
 use crate::transit::Transit;
-use crate::{SOCKET_STALL_FACTOR, Space};
+use crate::{PROGRESS_BYTES, STALL_CHECK, STALL_MAX, Space};
 
 /// The memory is booked in steps of this many bytes. So a connection with few requests books nothing.
 const STEP_BYTES: usize = 64 << 10;
@@ -38,10 +38,6 @@ const SMALL_WINDOW: u32 = 2 << 10;
 /// The number of streams is limited only if they need more bytes without their data, and they are refused only above
 /// twice as many. Small windows are enough for the others, and some clients cope badly with a lowered limit.
 const STREAM_BYTES_UNLIMITED: usize = 2 << 20;
-/// The time between two checks for stalled responses, and for free memory.
-const TICK_TIME: Duration = Duration::from_millis(500);
-/// A response is stalled until its client has taken this many more bytes.
-const PROGRESS_BYTES: usize = 4 << 10;
 
 /// The memory of a connection, and the limits that its client has been told.
 pub(super) struct Limits {
@@ -183,7 +179,7 @@ where
     /// Makes sure that [`Self::tick`] is called.
     pub(super) fn tick_later(&mut self) {
         if self.limits.tick.is_none() {
-            self.limits.tick = Some(Box::pin(sleep(TICK_TIME)));
+            self.limits.tick = Some(Box::pin(sleep(STALL_CHECK)));
             self.ready.waker(TICK).wake_by_ref();
         }
     }
@@ -218,10 +214,9 @@ where
             stream.probe = stream.probe.filter(|_| !moves);
             let is_under_way =
                 !moves && stream.window_out <= 0 && self.limits.transit.is_under_way(&mut stream.probe);
-            let tick = if is_under_way { Duration::ZERO } else { TICK_TIME };
+            let tick = if is_under_way { Duration::ZERO } else { STALL_CHECK };
             let time = stream.stalled.filter(|_| !moves).map_or(Duration::ZERO, |time| time + tick);
             (stream.stalled, stream.sent) = (Some(time), if moves { 0 } else { stream.sent });
-            let time = if stream.window_out > 0 { time / SOCKET_STALL_FACTOR } else { time };
             stalled.push((Reverse(time), stream.id, place));
         }
         if let Some(payload) = self.limits.transit.next_ping() {
@@ -229,7 +224,7 @@ where
         }
         stalled.sort_unstable();
         for (Reverse(time), id, place) in stalled.iter().copied() {
-            if self.memory.stall_max().is_none_or(|max| time < max) {
+            if time < STALL_MAX || !self.memory.is_needed() {
                 break;
             }
             // With this code, etcd's clients continue a watch, and do not repeat a write.

@@ -22,8 +22,8 @@ impl Memory for Small {
         [Space::Enough, Space::Scarce, Space::Exhausted][(bytes / self.scarce).min(2)]
     }
 
-    fn stall_max(&self) -> Option<Duration> {
-        (self.resets.load(Relaxed) < self.wanted.load(Relaxed)).then_some(Duration::from_secs(2))
+    fn is_needed(&self) -> bool {
+        self.resets.load(Relaxed) < self.wanted.load(Relaxed)
     }
 
     fn count_reset(&self) {
