@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 use tokio::time::timeout;
 use trust::Certificate;
 
@@ -91,8 +89,8 @@ pub async fn server_certificate(settings: &Settings, endpoint: &str) -> Option<(
 
 /// The first and the last second of the validity of this client's own certificate, since 1970. `None` if it has none.
 pub fn client_certificate(settings: &Settings) -> Option<(i64, i64)> {
-    let certificate = CertificateDer::from_pem_file(settings.cert.as_ref()?).ok()?;
-    Some(Certificate::read(&certificate).ok()?.validity())
+    let chain = trust::pem::certificates(&std::fs::read(settings.cert.as_ref()?).ok()?).ok()?;
+    Some(Certificate::read(chain.first()?).ok()?.validity())
 }
 
 /// Sends an HTTP GET request to one endpoint.

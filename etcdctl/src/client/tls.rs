@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
-use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use trust::{Roots, Verifier};
+use trust::{Roots, Verifier, pem};
 
 use crate::failure::Failure;
 use crate::globals::Settings;
@@ -67,24 +66,18 @@ pub fn http(settings: &Settings) -> Result<Arc<ClientConfig>, Failure> {
 
 fn roots(file: Option<&Path>) -> Result<Roots, Failure> {
     match file {
-        Some(file) => Roots::new(certificates(file)?).map_err(|error| unreadable(file, error)),
+        Some(file) => Roots::parse(&read(file)?).map_err(|error| unreadable(file, error)),
         // If the system's CA certificates cannot be read, the handshake fails with an unknown authority.
         None => Ok(Roots::readable(rustls_native_certs::load_native_certs().certs)),
     }
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let pem = read(file)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(unreadable(file, "no certificate inside")),
-        Ok(found) => Ok(found),
-        Err(error) => Err(unreadable(file, trust::describe_pem(&error))),
-    }
+    pem::certificates(&read(file)?).map_err(|error| unreadable(file, error))
 }
 
 fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Failure> {
-    PrivateKeyDer::from_pem_slice(&read(file)?).map_err(|error| unreadable(file, trust::describe_pem(&error)))
+    pem::private_key(&read(file)?).map_err(|error| unreadable(file, error))
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {

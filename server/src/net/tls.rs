@@ -1,8 +1,8 @@
 //! TLS for the client port, the metrics port, and connections with other members.
 //!
 //! When certificate files change, they are read again, so that certificates can be replaced without a restart. If the
-//! new files cannot be read (for example, because they are half written), the last valid certificate stays in use, and
-//! a warning is logged. The same holds for CA certificates, which etcd reads only once.
+//! new files cannot be read (for example, because they are half written), the last valid certificate stays in use, a
+//! warning is logged, and each handshake tries again. The same holds for CA certificates, which etcd reads only once.
 
 mod auto;
 mod dialing;
@@ -206,17 +206,16 @@ fn server_config(
     client_auth: Option<verify::ClientAuth>,
     config: &Config,
 ) -> anyhow::Result<FromFiles<ServerConfig>> {
-    let (certificate, key) = (certificate.to_owned(), key.to_owned());
+    let resolver = reload::Reloading::open(certificate, key)?;
     let (provider, versions) = (provider(config)?, versions(config));
     let ca = client_auth.iter().filter_map(|auth| auth.ca.clone()).collect();
     FromFiles::new(ca, move || {
-        make_server_config(&certificate, &key, client_auth.clone(), &provider, &versions)
+        make_server_config(Arc::clone(&resolver), client_auth.clone(), &provider, &versions)
     })
 }
 
 fn make_server_config(
-    certificate: &Path,
-    key: &Path,
+    resolver: Arc<reload::Reloading>,
     client_auth: Option<verify::ClientAuth>,
     provider: &Arc<CryptoProvider>,
     versions: &[&'static rustls::SupportedProtocolVersion],
@@ -228,8 +227,7 @@ fn make_server_config(
         Some(auth) => builder.with_client_cert_verifier(Arc::new(auth.verifier(provider)?)),
         None => builder.with_no_client_auth(),
     };
-    let resolver = reload::Reloading::open(certificate, key)?;
-    let mut config = builder.with_cert_resolver(Arc::new(resolver));
+    let mut config = builder.with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would skip the checks of the revocation list and of the names.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});

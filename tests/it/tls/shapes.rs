@@ -29,6 +29,7 @@ sign() { # NAME AUTHORITY EXTENSIONS [ARGUMENT...]
     openssl x509 -req -in request -CA "$authority.crt" -CAkey "$authority.key" -CAcreateserial -days 30 \
         -extfile extensions -out "$name.crt" "$@"
 }
+edited() { authority ca P-256; key leaf "$1"; sign leaf ca "$both"; eval "$3" <"$2" >new; mv new "$2"; } # KIND FILE COMMAND
 here=subjectAltName=IP:127.0.0.1,DNS:localhost
 both="basicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth,clientAuth\n$here\n"
 "#;
@@ -98,6 +99,24 @@ const SHAPES: &[(&str, &str)] = &[
         "of an authority for other addresses",
         r#"authority ca P-256 -addext "nameConstraints=critical,permitted;IP:10.0.0.0/255.0.0.0"; sign leaf ca "$both""#,
     ),
+    (
+        "a key without its public part",
+        "edited P-256 leaf.key 'openssl ec -no_public | openssl pkcs8 -topk8 -nocrypt'",
+    ),
+    ("the same on P-384, as SEC1", "edited P-384 leaf.key 'openssl ec -no_public'"),
+    ("a key with a compressed public part", "edited P-256 leaf.key 'openssl ec -conv_form compressed'"),
+    ("PKCS#8 with the label of SEC1", r#"edited P-521 leaf.key 'sed "s/PRIVATE/EC PRIVATE/"'"#),
+    ("SEC1 with a label of its own", r#"edited P-256 leaf.key 'openssl ec | sed "s/EC PRIV/ECDSA PRIV/"'"#),
+    (
+        "PKCS#1 with the label of PKCS#8",
+        r#"edited RSA leaf.key 'openssl rsa -traditional | sed "s/RSA PRIV/PRIV/"'"#,
+    ),
+    ("indented, with a header", r#"edited P-256 leaf.crt 'sed -e "/^-/!s/^/  /" -e "1a Comment: a"'"#),
+    (
+        "after a damaged block",
+        r#"edited P-256 leaf.crt 'head -n 3 ca.crt; echo ?; tail -n 1 ca.crt; cat leaf.crt'"#,
+    ),
+    ("of an authority with another label", r#"edited P-256 ca.crt 'sed "s/CERTIFICATE/X509 CERTIFICATE/"'"#),
     ("expired", r#"authority ca P-256; sign leaf ca "$both" -days -1"#),
     (
         "of an expired authority",

@@ -11,7 +11,6 @@ use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tracing::debug;
 use trust::{Roots, Verifier};
 
 use super::{PeerFiles, non_empty, peer_names, provider, reload, verify, versions};
@@ -71,7 +70,7 @@ impl Connector {
                     "" => (files.certificate, files.key),
                     certificate => (certificate.into(), key.into()),
                 };
-                builder.with_client_cert_resolver(Arc::new(reload::Reloading::open(&certificate, &key)?))
+                builder.with_client_cert_resolver(reload::Reloading::open(&certificate, &key)?)
             }
         };
         // A resumed session would skip the check of the certificate.
@@ -129,7 +128,7 @@ impl Connector {
         Ok(Connector::new(&match certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                builder.with_client_cert_resolver(Arc::new(reload::Reloading::open(&certificate, &key)?))
+                builder.with_client_cert_resolver(reload::Reloading::open(&certificate, &key)?)
             }
         }))
     }
@@ -167,11 +166,5 @@ impl Connector {
 /// The CA certificates in this file, or without a file those of the system. If the system has none, no certificate is
 /// trusted.
 fn roots(ca: Option<&Path>) -> anyhow::Result<Roots> {
-    match ca {
-        Some(ca) => verify::roots(ca),
-        None => Ok(verify::system_roots().unwrap_or_else(|error| {
-            debug!(%error, "cannot read the system's CA certificates, so no certificate is trusted");
-            Roots::default()
-        })),
-    }
+    ca.map_or_else(|| Ok(verify::system_roots()), verify::roots)
 }

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use datadir::url::Url;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
-use trust::Certificate;
+use trust::{Certificate, pem};
 
+use super::reload::Reloading;
 use super::{PeerFiles, non_empty};
 use crate::config::Config;
 
@@ -48,10 +47,13 @@ impl CertificateFile {
 
     /// The first and the last second of the validity, since 1970. Of several certificates, the one that ends first
     /// counts. Of several CA certificates, the one that ends last: a file can contain an old CA beside the new one.
-    /// `None` if the file cannot be read.
+    /// A certificate in use counts instead of its file. `None` if the file cannot be read.
     pub fn validity(&self) -> Option<(i64, i64)> {
-        let certificates = CertificateDer::pem_file_iter(&self.path).ok()?;
-        let times = certificates.filter_map(|der| Some(Certificate::read(&der.ok()?).ok()?.validity()));
+        let certificates = match Reloading::in_use(&self.path).filter(|_| !self.is_authority) {
+            Some(in_use) => in_use.cert.clone(),
+            None => pem::certificates(&pem::read(&self.path).ok()?).ok()?,
+        };
+        let times = certificates.iter().filter_map(|der| Some(Certificate::read(der).ok()?.validity()));
         match self.is_authority {
             true => times.max_by_key(|(_, end)| *end),
             false => times.min_by_key(|(_, end)| *end),

@@ -1,10 +1,10 @@
 //! Certificates in files. They are read again when their files change.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::SystemTime;
+use std::sync::{Arc, Weak};
 
 use anyhow::anyhow;
 use parking_lot::Mutex;
@@ -12,33 +12,38 @@ use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tracing::{info, warn};
+use trust::pem;
 
 /// Reads a certificate chain and its key, and checks that they match.
 pub fn load(certificate: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain
-        .map_err(|error| anyhow!("certificate {}: {}", certificate.display(), trust::describe_pem(&error)))?;
-    anyhow::ensure!(!chain.is_empty(), "certificate {}: no certificate in it", certificate.display());
-    let private = PrivateKeyDer::from_pem_file(key)
-        .map_err(|error| anyhow!("key {}: {}", key.display(), trust::describe_pem(&error)))?;
+    let chain = pem::read(certificate).and_then(|text| pem::certificates(&text));
+    let chain = chain.map_err(|error| anyhow!("certificate {}: {error}", certificate.display()))?;
+    let private = pem::read(key).and_then(|text| pem::private_key(&text));
+    let private = private.map_err(|error| anyhow!("key {}: {error}", key.display()))?;
     trust::certified_key(chain, private, &trust::provider()).map_err(|error| {
         let (certificate, key, reason) = (certificate.display(), key.display(), trust::describe(&error));
         anyhow!("certificate {certificate} with key {key}: {reason}")
     })
 }
 
-/// Modification time, length and inode of a file. They change when the file is replaced. `None`: there is no file.
-type Stamp = Option<(SystemTime, u64, u64)>;
+/// The time of a file's last change, its length and its inode. `None`: there is no file.
+type Stamp = Option<((i64, i64), u64, u64)>;
 
 /// A value that is made from files. It is made again when one of the files changes.
 pub struct FromFiles<T> {
     /// Without files, the value never changes.
     files: Vec<PathBuf>,
     make: Box<dyn Fn() -> anyhow::Result<T> + Send + Sync>,
-    made: Mutex<(Vec<Stamp>, Arc<T>)>,
+    made: Mutex<Made<T>>,
+}
+
+struct Made<T> {
+    value: Arc<T>,
+    /// The files from which the value was made.
+    stamps: Vec<Stamp>,
+    /// Why newer files could not be loaded.
+    failure: Option<String>,
 }
 
 impl<T> FromFiles<T> {
@@ -47,27 +52,28 @@ impl<T> FromFiles<T> {
         files: Vec<PathBuf>,
         make: impl Fn() -> anyhow::Result<T> + Send + Sync + 'static,
     ) -> anyhow::Result<Self> {
-        let made = Mutex::new((stamps(&files), Arc::new(make()?)));
+        let made = Mutex::new(Made { stamps: stamps(&files), value: Arc::new(make()?), failure: None });
         Ok(Self { files, make: Box::new(make), made })
     }
 
-    /// The value for the current content of the files, or the last one if the files are not valid.
+    /// The value for the current content of the files, or the last one if the files are not valid. Then each call tries again.
     pub fn current(&self) -> Arc<T> {
         let stamps = stamps(&self.files);
         let mut made = self.made.lock();
-        if made.0 != stamps {
-            match (self.make)() {
+        if made.stamps != stamps {
+            match (self.make)().map_err(|error| format!("{error:#}")) {
                 Ok(value) => {
                     info!(certificate = %self.files[0].display(), "loaded a new certificate");
-                    made.1 = Arc::new(value);
+                    *made = Made { value: Arc::new(value), stamps, failure: None };
                 }
+                Err(error) if made.failure.as_ref() == Some(&error) => {}
                 Err(error) => {
-                    warn!(error = %format!("{error:#}"), "cannot load the new certificate; keeping the last one");
+                    warn!(error, "cannot load the new certificate; keeping the last one");
+                    made.failure = Some(error);
                 }
             }
-            made.0 = stamps;
         }
-        made.1.clone()
+        Arc::clone(&made.value)
     }
 }
 
@@ -80,7 +86,7 @@ impl<T> std::fmt::Debug for FromFiles<T> {
 fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     let stamp = |path: &PathBuf| {
         let metadata = fs::metadata(path).ok()?;
-        Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
+        Some(((metadata.ctime(), metadata.ctime_nsec()), metadata.len(), metadata.ino()))
     };
     files.iter().map(stamp).collect()
 }
@@ -89,12 +95,28 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
 #[derive(Debug)]
 pub struct Reloading(FromFiles<CertifiedKey>);
 
+/// The certificates in use, by the paths of certificate and key.
+static IN_USE: Mutex<BTreeMap<(PathBuf, PathBuf), Weak<Reloading>>> = Mutex::new(BTreeMap::new());
+
 impl Reloading {
-    /// Reads the certificate for the first time. Only here, an unreadable file is an error.
-    pub fn open(certificate: &Path, key: &Path) -> anyhow::Result<Reloading> {
-        let files = vec![certificate.to_owned(), key.to_owned()];
-        let (certificate, key) = (certificate.to_owned(), key.to_owned());
-        Ok(Reloading(FromFiles::new(files, move || load(&certificate, &key))?))
+    /// The certificate in these files. All its users share it. An unreadable file is an error only for the first one.
+    pub fn open(certificate: &Path, key: &Path) -> anyhow::Result<Arc<Reloading>> {
+        let (mut in_use, paths) = (IN_USE.lock(), (certificate.to_owned(), key.to_owned()));
+        if let Some(shared) = in_use.get(&paths).and_then(Weak::upgrade) {
+            return Ok(shared);
+        }
+        let (certificate, key) = paths.clone();
+        let files = vec![certificate.clone(), key.clone()];
+        let opened = Arc::new(Reloading(FromFiles::new(files, move || load(&certificate, &key))?));
+        in_use.insert(paths, Arc::downgrade(&opened));
+        Ok(opened)
+    }
+
+    /// The certificate that the next handshake gets from this file. `None` if nobody uses the file.
+    pub fn in_use(certificate: &Path) -> Option<Arc<CertifiedKey>> {
+        let shared =
+            IN_USE.lock().iter().find_map(|((path, _), weak)| weak.upgrade().filter(|_| path == certificate));
+        Some(shared?.0.current())
     }
 }
 

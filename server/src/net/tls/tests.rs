@@ -48,6 +48,10 @@ impl Pki {
     }
 
     fn acceptor(&self, more: &str) -> anyhow::Result<Acceptor> {
+        Acceptor::for_clients(&self.config(more)?).map(|acceptor| acceptor.expect("https is listened on"))
+    }
+
+    fn config(&self, more: &str) -> anyhow::Result<Config> {
         let line = format!(
             "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1 \
              --cert-file={} --key-file={} {more}",
@@ -55,9 +59,7 @@ impl Pki {
             self.path("server.key")
         );
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let config =
-            crate::config::load(&args, &BTreeMap::new()).map_err(|stop| anyhow::anyhow!("{stop:?}"))?;
-        Acceptor::for_clients(&config).map(|acceptor| acceptor.expect("https is listened on"))
+        crate::config::load(&args, &BTreeMap::new()).map_err(|stop| anyhow::anyhow!("{stop:?}"))
     }
 
     /// Connects, receives one byte, and returns the server's certificate.
@@ -108,6 +110,41 @@ async fn a_new_certificate_is_served_without_a_restart() {
     assert_eq!(pki.connect(&acceptor, None).await.unwrap(), second);
 }
 
+/// Regression: a failed load was repeated only after the time, length or inode of a file had changed. `chown` changes none.
+#[test]
+fn a_failed_load_is_tried_again() {
+    let pki = Pki::new();
+    let (file, permission) = (pki.path("value"), pki.path("permission"));
+    let write = |path: &str, text: &str| fs::write(path, text).unwrap();
+    write(&file, "old");
+    write(&permission, "");
+    let paths = [permission.clone(), file.clone()];
+    let load = move || Ok(fs::read(&paths[0]).and_then(|_| fs::read_to_string(&paths[1]))?);
+    let value = FromFiles::new(vec![file.clone().into()], load).unwrap();
+    fs::remove_file(&permission).unwrap();
+    write(&file, "renewed");
+    assert_eq!(*value.current(), "old");
+    write(&permission, "");
+    assert_eq!(*value.current(), "renewed");
+}
+
+/// Regression: the doctor read the dates from the file, while the member still served an expired certificate.
+#[test]
+fn the_dates_are_those_of_the_certificate_in_use() {
+    let pki = Pki::new();
+    pki.issue("server", &["localhost"]);
+    let config = pki.config("").unwrap();
+    let (_acceptor, files) =
+        (Acceptor::for_clients(&config).unwrap(), CertificateFile::all(&config).unwrap());
+    let old = files[0].validity().unwrap();
+    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    params.not_after = rcgen::date_time_ymd(2100, 1, 1);
+    fs::write(pki.path("server.pem"), params.signed_by(&key, &pki.ca).unwrap().pem()).unwrap();
+    assert_eq!(files[0].validity(), Some(old));
+    fs::write(pki.path("server.key"), key.serialize_pem()).unwrap();
+    assert_eq!(files[0].validity(), Some((old.0, 4_102_444_800)));
+}
+
 #[tokio::test]
 async fn a_ca_alone_requires_client_certificates() {
     let pki = Pki::new();
@@ -138,6 +175,8 @@ async fn new_ca_certificates_are_trusted_without_a_restart() {
     let acceptor = pki.acceptor(&format!("--trusted-ca-file={}", pki.path("clients.pem"))).unwrap();
     assert!(pki.connect(&acceptor, Some("next")).await.is_err());
     fs::write(pki.path("clients.pem"), [pki.ca.pem(), next.ca.pem()].concat()).unwrap();
+    // The server's own certificate is in the middle of its renewal.
+    fs::write(pki.path("server.key"), "half writ").unwrap();
     pki.connect(&acceptor, Some("client")).await.unwrap();
     pki.connect(&acceptor, Some("next")).await.unwrap();
     fs::write(pki.path("clients.pem"), "half writ").unwrap();

@@ -9,9 +9,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use rustls::crypto::CryptoProvider;
 use rustls::{CertificateError, Error};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
-use trust::{Certificate, Restriction, RootSource, Roots, Verifier};
+use trust::{Certificate, Restriction, RootSource, Roots, Verifier, pem};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::reload::FromFiles;
@@ -67,7 +66,7 @@ impl ClientAuth {
     pub fn verifier(self, provider: &CryptoProvider) -> anyhow::Result<Verifier> {
         let roots = match &self.ca {
             Some(ca) => roots(ca)?,
-            None => system_roots().context("client certificates are required, but no CA is given")?,
+            None => system_roots(),
         };
         let verifier = Verifier::new(roots, provider).restricted(self.names);
         let Some(crl) = self.crl else { return Ok(verifier) };
@@ -119,13 +118,16 @@ const SYSTEM_BUNDLES: &[&str] = &[
     "/etc/ssl/cert.pem",
 ];
 
-/// The CA certificates that the system trusts.
-pub fn system_roots() -> anyhow::Result<Roots> {
-    let bundle = SYSTEM_BUNDLES.iter().map(Path::new).find(|path| path.exists());
-    let bundle = bundle.context("no system CA bundle found")?;
-    let certificates =
-        CertificateDer::pem_file_iter(bundle).and_then(Iterator::collect::<Result<Vec<_>, _>>)?;
-    Ok(Roots::readable(certificates))
+/// The CA certificates that the system trusts, if there are any. As in Go, two variables can name other ones.
+pub fn system_roots() -> Roots {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let bundle = variable("SSL_CERT_FILE").map(PathBuf::from);
+    let bundle = bundle.or_else(|| SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists()));
+    // A bundle has the certificates of the usual folder.
+    let folders = variable("SSL_CERT_DIR").or_else(|| bundle.is_none().then(|| "/etc/ssl/certs".into()));
+    let entries = folders.iter().flat_map(std::env::split_paths).flat_map(fs::read_dir).flatten().flatten();
+    let files = bundle.into_iter().chain(entries.map(|entry| entry.path()));
+    Roots::readable(files.flat_map(|file| pem::certificates(&pem::read(&file)?)).flatten())
 }
 
 /// True if `name` matches `host`, which may begin with a wildcard. As in etcd, the wildcard matches any number of

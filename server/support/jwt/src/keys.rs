@@ -2,8 +2,6 @@
 //!
 //! ring signs and verifies, except on the curve P-521, which it does not support.
 
-use std::io::Cursor;
-
 use p256::NistP256;
 use p384::NistP384;
 use p521::NistP521;
@@ -19,7 +17,7 @@ use ring::signature::{
 };
 use sec1::EcPrivateKey;
 use sec1::der::Decode as _;
-use x509_parser::pem::Pem;
+use trust::pem::{self, Block};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::public_key::RSAPublicKey;
 
@@ -218,8 +216,8 @@ fn parse<T>(
     parse: impl FnOnce(&[u8]) -> Option<T>,
 ) -> Result<Option<T>, OptionsError> {
     let Some(KeyFile { option, path, content }) = file else { return Ok(None) };
-    match Pem::read(Cursor::new(content)) {
-        Ok((Pem { label, contents }, _)) => match parse(&contents) {
+    match pem::blocks(&content, "block", |_| true).map(|mut blocks| blocks.swap_remove(0)) {
+        Ok(Block { label, der, .. }) => match parse(&der) {
             Some(key) => Ok(Some(key)),
             None => Err(OptionsError::WrongKey { option, path, needed, label }),
         },

@@ -4,7 +4,6 @@ use std::time::Duration;
 use std::{fs, io};
 
 use quick_cache::sync::Cache;
-use x509_parser::error::PEMError;
 
 use crate::keys::{Key, METHODS};
 use crate::{Jwt, REMEMBERED_MAX};
@@ -50,7 +49,7 @@ pub enum OptionsError {
         /// The path of the file.
         path: String,
         /// The first problem in the file.
-        error: PEMError,
+        error: String,
     },
     /// A key file does not contain a key for the method.
     #[error("{option}={path}: the first PEM block ({label}) is not a {needed}")]

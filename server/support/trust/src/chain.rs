@@ -6,12 +6,11 @@ use std::path::Path;
 
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime, alg_id};
 
 use crate::certificate::{Certificate, Purpose};
-use crate::policies;
-use crate::refusal::{cut, describe_certificate, describe_pem, other};
+use crate::refusal::{cut, describe_certificate, other};
+use crate::{pem, policies};
 
 /// The greatest number of signatures that one search checks. If certificates sign each other, the number of possible
 /// chains grows exponentially. Go checks 100 signatures, but some take longer here.
@@ -33,14 +32,19 @@ impl Roots {
     /// # Errors
     /// The file has none, or one that cannot be parsed. The text does not name the file.
     pub fn read(path: &Path) -> Result<Roots, String> {
-        let certificates =
-            CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let certificates = certificates.map_err(|error| describe_pem(&error))?;
-        if certificates.is_empty() {
-            Err("no certificate in it".to_owned())
-        } else {
-            Roots::new(certificates)
-        }
+        Roots::parse(&pem::read(path)?)
+    }
+
+    /// Like [`Roots::read`], for the content of a file. As in etcd, a certificate may have any label.
+    ///
+    /// # Errors
+    /// Those of [`Roots::read`].
+    pub fn parse(text: &[u8]) -> Result<Roots, String> {
+        let is_certificate =
+            |block: &pem::Block| block.label == pem::CERTIFICATE || Certificate::read(&block.der).is_ok();
+        Roots::new(
+            pem::blocks(text, "certificate", is_certificate)?.into_iter().map(|block| block.der.into()),
+        )
     }
 
     /// Trusts these certificates.

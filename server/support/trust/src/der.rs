@@ -5,6 +5,7 @@ use x509_parser::asn1_rs::Any;
 use x509_parser::prelude::FromDer as _;
 
 pub(crate) const BIT_STRING: u8 = 0x03;
+pub(crate) const OCTET_STRING: u8 = 0x04;
 pub(crate) const SEQUENCE: u8 = 0x30;
 
 /// One element.
@@ -39,4 +40,12 @@ pub(crate) fn sequence(der: &[u8]) -> Result<Vec<Element<'_>>, CertificateError>
         [element] if element.tag() == SEQUENCE => elements(element.content),
         _ => Err(CertificateError::BadEncoding),
     }
+}
+
+/// Encodes an element of fewer than 256 bytes.
+pub(crate) fn encode(tag: u8, content: &[&[u8]]) -> Vec<u8> {
+    let content = content.concat();
+    let len = u8::try_from(content.len()).expect("the callers encode only short keys");
+    let long_form: &[u8] = if len < 0x80 { &[] } else { &[0x81] };
+    [&[tag], long_form, &[len], &content].concat()
 }

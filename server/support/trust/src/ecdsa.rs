@@ -7,7 +7,6 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use p521::ecdsa::signature::hazmat::{PrehashSigner as _, PrehashVerifier as _};
-use p521::pkcs8::DecodePrivateKey as _;
 use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms, ring};
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
@@ -16,6 +15,8 @@ use rustls_pki_types::{
     SubjectPublicKeyInfoDer, alg_id,
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
+
+use crate::der;
 
 /// The cryptography of every TLS connection.
 pub fn provider() -> CryptoProvider {
@@ -104,29 +105,71 @@ struct Keys;
 
 impl KeyProvider for Keys {
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
-        let key = P521Key::read(&der);
-        // ring's result comes first: a key on another curve could be read as a short key on P-521.
-        match (ring::default_provider().key_provider.load_private_key(der), key) {
-            (Err(_), Some(key)) => Ok(Arc::new(key)),
-            (read, _) => read,
-        }
+        let ring = ring::default_provider().key_provider;
+        let Some((curve, scalar)) = scalar(der.secret_der()) else { return ring.load_private_key(der) };
+        let invalid = |_| Error::General("tls: failed to parse private key".to_owned());
+        // ring needs the public key, which Java does not write.
+        let point = match curve {
+            Curve::P256 => p256::ecdsa::SigningKey::from_slice(&scalar)
+                .map(|key| key.verifying_key().to_encoded_point(false).as_bytes().to_vec()),
+            Curve::P384 => p384::ecdsa::SigningKey::from_slice(&scalar)
+                .map(|key| key.verifying_key().to_encoded_point(false).as_bytes().to_vec()),
+            Curve::P521 => {
+                return Ok(Arc::new(P521Key(Arc::new(
+                    p521::ecdsa::SigningKey::from_slice(&scalar).map_err(invalid)?,
+                ))));
+            }
+        };
+        let public =
+            der::encode(SEC1_PUBLIC_KEY, &[&der::encode(der::BIT_STRING, &[&[0], &point.map_err(invalid)?])]);
+        let key = der::encode(
+            der::SEQUENCE,
+            &[&SEC1_VERSION, &der::encode(der::OCTET_STRING, &[&scalar]), &public],
+        );
+        ring.load_private_key(PrivateKeyDer::Sec1(key.into()))
     }
+}
+
+/// Parts of a private key in the form SEC1.
+const SEC1_VERSION: [u8; 3] = [2, 1, 1];
+const SEC1_CURVE: u8 = 0xa0;
+const SEC1_PUBLIC_KEY: u8 = 0xa1;
+
+#[derive(Clone, Copy)]
+enum Curve {
+    P256,
+    P384,
+    P521,
+}
+
+/// The curves, with their identifiers and the length of their scalars in bytes.
+const CURVES: [(Curve, AlgorithmIdentifier, usize); 3] = [
+    (Curve::P256, alg_id::ECDSA_P256, 32),
+    (Curve::P384, alg_id::ECDSA_P384, 48),
+    (Curve::P521, alg_id::ECDSA_P521, 66),
+];
+
+/// The curve and the secret number of a key in the form PKCS#8 or SEC1. `None` for all other keys.
+fn scalar(key: &[u8]) -> Option<(Curve, Vec<u8>)> {
+    let (mut fields, mut oid) = (der::sequence(key).ok()?, None);
+    if let [_, algorithm, inner, ..] = fields[..]
+        && algorithm.tag() == der::SEQUENCE
+    {
+        oid = Some(der::elements(algorithm.content).ok()?.get(1)?.whole);
+        fields = der::sequence(inner.content).ok()?;
+    }
+    let number = fields.get(1).filter(|field| field.tag() == der::OCTET_STRING)?.content;
+    let oid = oid.or_else(|| Some(fields.iter().find(|field| field.tag() == SEC1_CURVE)?.content));
+    let (curve, _, len) =
+        CURVES.into_iter().find(|(_, id, len)| oid.map_or(number.len() == *len, |oid| id.ends_with(oid)))?;
+    // Some programs write more leading zeros, and some write none.
+    let number = &number[number.iter().position(|byte| *byte != 0)?..];
+    Some((curve, [&vec![0; len.checked_sub(number.len())?], number].concat()))
 }
 
 /// A private key on P-521.
 #[derive(Clone)]
 struct P521Key(Arc<p521::ecdsa::SigningKey>);
-
-impl P521Key {
-    fn read(der: &PrivateKeyDer<'_>) -> Option<P521Key> {
-        let key = match der {
-            PrivateKeyDer::Pkcs8(der) => p521::SecretKey::from_pkcs8_der(der.secret_pkcs8_der()).ok()?,
-            PrivateKeyDer::Sec1(der) => p521::SecretKey::from_sec1_der(der.secret_sec1_der()).ok()?,
-            _ => return None,
-        };
-        p521::ecdsa::SigningKey::from_bytes(&key.to_bytes()).ok().map(|key| P521Key(Arc::new(key)))
-    }
-}
 
 impl fmt::Debug for P521Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

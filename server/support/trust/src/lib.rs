@@ -5,12 +5,13 @@
 //! P-521. This crate follows Go's rules:
 //!
 //! ```text
+//!   pem           finds certificates and keys in a file
 //!   Certificate   reads one certificate as strictly as Go's parser
 //!   Verifier      builds a chain to a trusted root, and plugs into rustls on either side
 //!   provider      ring's cryptography, and the signatures that Go supports and ring does not
 //! ```
 //!
-//! Only Go accepts RSA keys below 2,048 bits, and email addresses and URIs with quotes or escapes below an authority with
+//! Only Go accepts RSA keys below 2,048 bits, private ones above 4,096 bits, and email addresses and URIs with quotes or escapes below an authority with
 //! name constraints. Only Go refuses some malformed extensions and names, which do not affect the decision.
 
 mod certificate;
@@ -19,6 +20,7 @@ mod constraints;
 mod der;
 mod ecdsa;
 mod names;
+pub mod pem;
 mod policies;
 mod refusal;
 mod suites;
@@ -34,7 +36,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 pub use certificate::Certificate;
 pub use chain::Roots;
 pub use ecdsa::provider;
-pub use refusal::{describe, describe_certificate, describe_pem, first_names};
+pub use refusal::{describe, describe_certificate, first_names};
 pub use suites::cipher_suites;
 pub use verifier::{Restriction, RootSource, Verifier};
 

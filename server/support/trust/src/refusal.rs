@@ -1,10 +1,9 @@
 //! Error messages with the texts of Go, which operators know and search for.
 
-use std::io;
 use std::sync::Arc;
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError};
-use rustls_pki_types::{ServerName, UnixTime, pem};
+use rustls_pki_types::{ServerName, UnixTime};
 use x509_parser::time::ASN1Time;
 
 /// The longest name that an error quotes, in characters. The other end chooses the names in its certificates.
@@ -55,25 +54,6 @@ pub fn describe(error: &Error) -> String {
             InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
         ) => "tls: first record does not look like a TLS handshake".to_owned(),
         Error::General(text) => text.clone(),
-        error => error.to_string(),
-    }
-}
-
-/// Describes why a PEM file cannot be read. The text does not name the file.
-pub fn describe_pem(error: &pem::Error) -> String {
-    match error {
-        pem::Error::MissingSectionEnd { end_marker } => {
-            format!("the file is cut off: no -----END {}-----", String::from_utf8_lossy(end_marker))
-        }
-        pem::Error::IllegalSectionStart { .. } => "a line with -----BEGIN is damaged".to_owned(),
-        pem::Error::Base64Decode(_) => "the text between -----BEGIN and -----END is damaged".to_owned(),
-        pem::Error::NoItemsFound => "no private key in it".to_owned(),
-        pem::Error::Io(error) => match error.kind() {
-            io::ErrorKind::PermissionDenied => {
-                "permission denied: the user of this process may not read it".to_owned()
-            }
-            _ => gotext::io_error(error),
-        },
         error => error.to_string(),
     }
 }
@@ -153,9 +133,6 @@ fn date(time: UnixTime) -> String {
 mod tests {
     use std::time::Duration;
 
-    use rustls_pki_types::PrivateKeyDer;
-    use rustls_pki_types::pem::PemObject;
-
     use super::*;
 
     #[test]
@@ -181,22 +158,6 @@ mod tests {
             (malformed("negative serial number"), "negative serial number"),
         ] {
             assert_eq!(describe_certificate(&error), text);
-        }
-    }
-
-    /// The error for a truncated file once showed the missing line as a list of byte values.
-    #[test]
-    fn damaged_files_are_described_in_words() {
-        let read = |text: &str| PrivateKeyDer::from_pem_slice(text.as_bytes()).expect_err("no key");
-        for (text, described) in [
-            ("-----BEGIN PRIVATE KEY-----\nMIGH\n", "the file is cut off: no -----END PRIVATE KEY-----"),
-            (
-                "-----BEGIN PRIVATE KEY-----\n?\n-----END PRIVATE KEY-----\n",
-                "the text between -----BEGIN and -----END is damaged",
-            ),
-            ("", "no private key in it"),
-        ] {
-            assert_eq!(describe_pem(&read(text)), described);
         }
     }
 }
