@@ -87,7 +87,8 @@ impl std::fmt::Debug for Directory {
 
 /// Waits for up to `timeout` until nobody holds the lock. Does not keep the lock: `DataDir::open` takes it.
 pub(crate) fn wait_until_free(lock: &Path, timeout: Option<Duration>) -> io::Result<()> {
-    let file = match File::open(lock) {
+    // NFS gives an exclusive lock only to a file that is open for writing.
+    let file = match File::options().write(true).open(lock) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),

@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use rustix::fs::{AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags, flock, statx};
+use rustix::io::Errno;
 use snapshot::directory::{LogEnd, Refusal, Restored, is_database};
 use tracing::warn;
 
@@ -109,10 +110,7 @@ impl RestoredDir {
             )));
         }
         // Locked first: an etcd that still runs could write more entries after the check.
-        let lock = File::open(&db).with_context(|| format!("open {}", db.display()))?;
-        flock(&lock, FlockOperation::NonBlockingLockExclusive).with_context(|| {
-            format!("{} is in use by another process (if this is etcd, stop it first)", db.display())
-        })?;
+        let lock = lock_database(&db)?;
         let read = match Restored::read(&db, wal_dir) {
             Err(Refusal::Used(_)) if adopts => {
                 keeping::check_free(member)?;
@@ -412,6 +410,21 @@ fn warn_if_left(removed: io::Result<()>, path: &Path) {
             warn!(path = %path.display(), %error, "cannot remove a file of the restore, which is no longer needed");
         }
         _ => {}
+    }
+}
+
+/// Locks etcd's database. NFS gives an exclusive lock only to a file that is open for writing. A shared lock keeps etcd away, too.
+fn lock_database(db: &Path) -> anyhow::Result<File> {
+    let (opened, operation) = match File::options().read(true).write(true).open(db) {
+        Ok(file) => (Ok(file), FlockOperation::NonBlockingLockExclusive),
+        Err(_) => (File::open(db), FlockOperation::NonBlockingLockShared),
+    };
+    let file = opened.with_context(|| format!("open {}", db.display()))?;
+    match flock(&file, operation) {
+        Err(Errno::WOULDBLOCK) => {
+            Err(anyhow!("{} is in use by another process (if this is etcd, stop it first)", db.display()))
+        }
+        locked => locked.map(|()| file).with_context(|| format!("lock {}", db.display())),
     }
 }
 
