@@ -26,22 +26,21 @@ pub fn peer_local_address(flags: &Flags, notes: &mut Vec<Note>) -> Option<IpAddr
 }
 
 /// User name and password for the cluster that provides the discovery service.
-///
-/// # Errors
-/// When only one of the two is set.
-pub fn discovery_login(flags: &Flags) -> Result<Option<(String, String)>, String> {
-    let (user, password) = (flags.discovery_user.as_str(), flags.discovery_password.as_str());
-    match (user, password) {
-        ("", "") => Ok(None),
-        ("", _) => Err("--discovery-password is set, but --discovery-user is not".to_owned()),
-        (user, "") => match user.split_once(':') {
-            Some((user, password)) if !user.is_empty() && !password.is_empty() => {
-                Ok(Some((user.to_owned(), password.to_owned())))
-            }
-            _ => Err("--discovery-user is set, but --discovery-password is not".to_owned()),
-        },
-        (user, password) => Ok(Some((user.to_owned(), password.to_owned()))),
+/// As in etcd, one without the other is no login.
+pub fn discovery_login(flags: &Flags, notes: &mut Vec<Note>) -> Option<(String, String)> {
+    let (user, password) = match (flags.discovery_user.as_str(), flags.discovery_password.as_str()) {
+        ("", "") => return None,
+        (user, "") => user.split_once(':').unwrap_or((user, "")),
+        login => login,
+    };
+    if user.is_empty() || password.is_empty() {
+        notes.push(Note::warning(
+            "a login needs --discovery-user and --discovery-password; connecting without one",
+            "",
+        ));
+        return None;
     }
+    Some((user.to_owned(), password.to_owned()))
 }
 
 /// The prefixes of keys in `--prefix-quotas`, each with its limit in bytes.
@@ -138,19 +137,15 @@ mod tests {
 
     #[test]
     fn a_login_needs_a_user_and_a_password() {
-        let login = |line: &str| discovery_login(&flags(line));
-        let whole = Ok(Some(("a".to_owned(), "b:c".to_owned())));
-        assert_eq!(login(""), Ok(None));
+        let login = |line: &str| {
+            let mut notes = Vec::new();
+            (discovery_login(&flags(line), &mut notes), notes.len())
+        };
+        let whole = (Some(("a".to_owned(), "b:c".to_owned())), 0);
+        assert_eq!(login(""), (None, 0));
         assert_eq!(login("--discovery-user=a:b:c"), whole);
         assert_eq!(login("--discovery-user=a --discovery-password=b:c"), whole);
-        assert_eq!(
-            login("--discovery-user=a").unwrap_err(),
-            "--discovery-user is set, but --discovery-password is not"
-        );
-        assert_eq!(
-            login("--discovery-password=a").unwrap_err(),
-            "--discovery-password is set, but --discovery-user is not"
-        );
+        assert_eq!([login("--discovery-user=a"), login("--discovery-password=a")], [(None, 1), (None, 1)]);
     }
 
     /// Regression: a semicolon joined two limits into one prefix that no key has.

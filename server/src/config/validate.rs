@@ -65,7 +65,7 @@ pub fn validate(given: Given, default_host: impl FnOnce() -> Option<String>) -> 
     let initial_cluster = parse_initial_cluster(&flags.initial_cluster)
         .map_err(|reason| Stop::at_start(format!("error setting up initial cluster: {reason}")))?;
     warnings::of_values(&mut flags, &set, &mut notes);
-    let discovery_login = derived::discovery_login(&flags).map_err(Stop::Refused)?;
+    let discovery_login = derived::discovery_login(&flags, &mut notes);
     let peer_local_address = derived::peer_local_address(&flags, &mut notes);
 
     let data_dir = if flags.data_dir.is_empty() {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use datadir::url::Urls;
-use proto::peer::MESSAGE_BYTES_MAX;
 
 use crate::config::flags::Flags;
 use crate::config::gates::Gate;
@@ -11,8 +10,6 @@ use crate::config::value::DiscoveryFallback;
 
 const ELECTION_MS_MAX: u64 = 50_000;
 const REPLICATION_THREADS_MAX: u64 = 16;
-/// The maximum size of a request. A message between members has 4 MiB more, for shorter requests in the same message.
-const REQUEST_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 - (4 << 20);
 
 /// The checks that etcd does first.
 pub(super) fn verify(flags: &Flags) -> Result<(), String> {
@@ -64,12 +61,6 @@ pub(super) fn unsupported(flags: &Flags) -> Result<(), String> {
             "--auto-membership would promote a member with --serve-as-learner to a voter: remove one of them"
                 .into(),
         );
-    }
-    if flags.max_request_bytes > REQUEST_BYTES_MAX {
-        let given = flags.max_request_bytes;
-        return Err(format!(
-            "--max-request-bytes[{given}] is more than members can send each other, set it to {REQUEST_BYTES_MAX} or less"
-        ));
     }
     Ok(())
 }

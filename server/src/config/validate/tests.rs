@@ -33,7 +33,12 @@ fn accepts() {
     let config = load("--auto-compaction-retention=5m --watch-progress-notify-interval=1ms").unwrap();
     assert_eq!(config.auto_compaction, Some(AutoCompaction::Periodic(Duration::from_secs(300))));
     assert_eq!(config.watch_progress_interval, WATCH_PROGRESS_INTERVAL_MIN);
-    load("--max-request-bytes=62914560").unwrap();
+}
+
+/// Regression: the usual command lines of LND and Vitastor did not start.
+#[test]
+fn a_request_limit_above_that_of_members_is_lowered() {
+    assert_eq!(load("--max-request-bytes=104857600").unwrap().flags.max_request_bytes, 60 << 20);
 }
 
 /// GHSA-pm3m-32r3-7mfh: with a negative retention, etcd compacted all the time.
@@ -188,10 +193,6 @@ fn refuses_with_etcds_texts() {
             "--discovery-endpoints=a:1,,b:1 --discovery-token=a",
             "--discovery-endpoints must not contain empty endpoints",
         ),
-        (
-            "--discovery-endpoints=a:1 --discovery-token=a --discovery-user=b",
-            "--discovery-user is set, but --discovery-password is not",
-        ),
         ("--discovery-token=a", "both --discovery-token and --discovery-endpoints must be set"),
         (
             "--discovery-fallback=proxy",
@@ -219,10 +220,6 @@ fn refuses_with_etcds_texts() {
         ),
         ("--logger=capnslog", "--logger=capnslog is removed in v3.5"),
         ("--log-outputs=default,stdout", "multi logoutput for \"default\" is not supported yet"),
-        (
-            "--max-request-bytes=62914561",
-            "--max-request-bytes[62914561] is more than members can send each other, set it to 62914560 or less",
-        ),
         ("--auth-token=magic", "auth: invalid auth options"),
     ] {
         match load(line) {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use proto::peer::MESSAGE_BYTES_MAX;
+
 use crate::config::LARGE_QUOTA_BYTES;
 use crate::config::flags::Flags;
 use crate::config::gates::Gate;
@@ -9,6 +11,8 @@ use crate::config::parse::Note;
 use crate::config::value::GoDuration;
 
 const RECOMMENDED_REQUEST_BYTES: u64 = 10 * 1024 * 1024;
+/// The maximum size of a request. A message between members has 4 MiB more, for shorter requests in the same message.
+const REQUEST_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 - (4 << 20);
 
 /// Warns of settings that fit together badly.
 pub(super) fn of_combinations(flags: &Flags, notes: &mut Vec<Note>) {
@@ -55,6 +59,13 @@ pub(super) fn of_values(flags: &mut Flags, set: &BTreeSet<String>, notes: &mut V
     }
     if flags.max_request_bytes > RECOMMENDED_REQUEST_BYTES {
         notes.push(Note::warning("exceeded recommended request limit", flags.max_request_bytes.to_string()));
+    }
+    if flags.max_request_bytes > REQUEST_BYTES_MAX {
+        flags.max_request_bytes = REQUEST_BYTES_MAX;
+        notes.push(Note::warning(
+            "--max-request-bytes is more than members can send each other; requests above this size are refused",
+            REQUEST_BYTES_MAX.to_string(),
+        ));
     }
     if flags.quota_backend_bytes > LARGE_QUOTA_BYTES {
         notes.push(Note::warning("quota exceeds the maximum value", flags.quota_backend_bytes.to_string()));

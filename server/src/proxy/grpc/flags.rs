@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use server::config::{Config, TlsVersion};
 use server::net::tls;
+use tracing::warn;
 
 use super::super::discovery::DiscoveryFlags;
 use super::super::member_config;
@@ -125,7 +126,7 @@ pub struct Flags {
         help = "answer serializable reads like linearizable ones, so that no read returns older data than the last"
     )]
     pub experimental_serializable_ordering: bool,
-    #[arg(long, help = "refused: this release has no profiles of Go's runtime")]
+    #[arg(long, help = "no effect: this release has no profiles of Go's runtime")]
     enable_pprof: bool,
     #[arg(
         long,
@@ -134,7 +135,7 @@ pub struct Flags {
         help = "refused: this release has no cache for reads"
     )]
     experimental_leasing_prefix: String,
-    #[arg(long, help = "refused: this release does not log the content of requests")]
+    #[arg(long, help = "no effect: this release does not log the content of requests")]
     experimental_enable_grpc_logging: bool,
     #[arg(hide = true)]
     _words: Vec<OsString>,
@@ -170,22 +171,17 @@ impl Flags {
         {
             TlsVersion::parse(version).map_err(|reason| format!("{name} is invalid: {reason}"))?;
         }
-        for (given, flag, reason) in [
-            (self.enable_pprof, "enable-pprof", "there is no Go runtime to profile; use perf"),
-            (
-                !self.experimental_leasing_prefix.is_empty(),
-                "experimental-leasing-prefix",
-                "it does not cache reads",
-            ),
-            (
-                self.experimental_enable_grpc_logging,
-                "experimental-enable-grpc-logging",
-                "it does not log the content of requests; --audit-log of the members logs who sent them",
-            ),
-        ] {
-            if given {
-                return Err(format!("--{flag} is not supported by this release: {reason}"));
-            }
+        if !self.experimental_leasing_prefix.is_empty() {
+            let reason = "its writes would leave old values in the caches of etcd's proxies; remove the flag from all proxies";
+            return Err(format!("--experimental-leasing-prefix is not supported by this release: {reason}"));
+        }
+        if self.enable_pprof {
+            warn!("--enable-pprof has no effect: there is no Go runtime to profile; use perf");
+        }
+        if self.experimental_enable_grpc_logging {
+            warn!(
+                "--experimental-enable-grpc-logging has no effect: --audit-log of the members logs who sent a request"
+            );
         }
         Ok(())
     }
