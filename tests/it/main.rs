@@ -1,5 +1,6 @@
 //! Starts real members and tests them with requests.
 
+mod addresses;
 mod admission;
 mod adoption;
 mod advisories;

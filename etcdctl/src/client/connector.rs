@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::future::Future;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +22,6 @@ use proto::health::health_client::HealthClient;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -195,7 +193,7 @@ impl Connector {
                 let (host, port) = host_and_port(address).map_err(ConnectError::Unreachable)?;
                 match self.proxy.as_ref().filter(|proxy| proxy.serves(host, port)) {
                     Some(proxy) => Box::new(proxy.connect(address).await.map_err(ConnectError::Unreachable)?),
-                    None => Box::new(connect_tcp(host, port).await.map_err(failed)?),
+                    None => Box::new(dns::connect(host, port, None).await.map_err(failed)?),
                 }
             }
         })
@@ -256,17 +254,6 @@ async fn prompt(channel: Channel) -> Infallible {
     tokio::time::sleep(SILENCE_MAX).await;
     HealthClient::new(channel).check(HealthCheckRequest::default()).await.ok();
     std::future::pending().await
-}
-
-/// Connects over TCP. An empty host means localhost.
-pub async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
-    let here: [SocketAddr; 2] = [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
-    let stream = match host {
-        "" => TcpStream::connect(&here[..]).await?,
-        host => TcpStream::connect((host, port)).await?,
-    };
-    stream.set_nodelay(true)?;
-    Ok(stream)
 }
 
 /// The text of an error and its sources, the outermost first, without repetitions.

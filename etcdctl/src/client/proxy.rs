@@ -15,7 +15,7 @@ use hyper::client::conn::http1;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
-use super::connector::{causes, connect_tcp};
+use super::connector::causes;
 use super::endpoint::split;
 
 /// The port if the proxy's URL has none.
@@ -88,8 +88,9 @@ impl Proxy {
     /// The text contains the proxy's address.
     pub async fn connect(&self, target: &str) -> Result<TokioIo<Upgraded>, String> {
         let failed = |why: String| format!("proxy {}:{} (HTTPS_PROXY): {why}", self.host, self.port);
-        let stream =
-            connect_tcp(&self.host, self.port).await.map_err(|error| failed(gotext::io_error(&error)))?;
+        let stream = dns::connect(&self.host, self.port, None)
+            .await
+            .map_err(|error| failed(gotext::io_error(&error)))?;
         let connected = async {
             let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             // The task ends with the upgraded stream. An error reaches the request.

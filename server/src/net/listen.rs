@@ -5,7 +5,7 @@ mod opening;
 mod waiting;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
@@ -48,7 +48,13 @@ pub fn bind(url: &Url, flags: &Flags) -> anyhow::Result<Listener> {
         return bind_unix(Path::new(url.address())).with_context(|| format!("listen unix {}", url.address()));
     }
     let address = resolve(url).with_context(|| format!("listen tcp {}", url.address()))?;
-    bind_tcp(address, flags).map(Listener::Tcp).map_err(|error| {
+    let both = (Ipv6Addr::UNSPECIFIED, address.port()).into();
+    let bound = match address.ip() == Ipv4Addr::UNSPECIFIED && !has_ipv6_url(flags, url.port()) {
+        // As in Go, this address means both families. The second try is for hosts without IPv6.
+        true => bind_tcp(both, flags).or_else(|_| bind_tcp(address, flags)),
+        false => bind_tcp(address, flags),
+    };
+    bound.map(Listener::Tcp).map_err(|error| {
         let reason = match Errno::from_io_error(&error) {
             Some(Errno::ADDRINUSE) => "address already in use".to_owned(),
             Some(Errno::ADDRNOTAVAIL) => "cannot assign requested address".to_owned(),
@@ -59,10 +65,22 @@ pub fn bind(url: &Url, flags: &Flags) -> anyhow::Result<Listener> {
     })
 }
 
-/// The address to listen on. If a name has several addresses, the first IPv4 address is preferred, as in Go.
+/// Whether the member listens on this port at an IPv6 address of its own choice.
+fn has_ipv6_url(flags: &Flags, port: &str) -> bool {
+    let lists = [
+        &flags.listen_client_urls,
+        &flags.listen_client_http_urls,
+        &flags.listen_peer_urls,
+        &flags.listen_metrics_urls,
+    ];
+    lists.iter().flat_map(|urls| &urls.0).any(|url| url.port() == port && url.host().contains(':'))
+}
+
+/// The address to listen on. No host means all addresses. If a name has several addresses, the first IPv4 address is preferred, as in Go.
 fn resolve(url: &Url) -> io::Result<SocketAddr> {
     let port: u16 = url.port().parse().map_err(io::Error::other)?;
-    let addresses: Vec<SocketAddr> = (url.host(), port).to_socket_addrs()?.collect();
+    let host = if url.host().is_empty() { "0.0.0.0" } else { url.host() };
+    let addresses: Vec<SocketAddr> = (host, port).to_socket_addrs()?.collect();
     let preferred = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
     preferred.copied().ok_or_else(|| io::Error::other("no address"))
 }
@@ -73,6 +91,10 @@ fn bind_tcp(address: SocketAddr, flags: &Flags) -> io::Result<TcpListener> {
     socket.set_reuse_address(true)?;
     if flags.socket_reuse_port {
         socket.set_reuse_port(true)?;
+    }
+    if address.is_ipv6() {
+        // Whatever `net.ipv6.bindv6only` says.
+        socket.set_only_v6(false)?;
     }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;

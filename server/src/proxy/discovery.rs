@@ -5,7 +5,6 @@ use std::time::Duration;
 use dns::Service;
 use futures::future::join_all;
 use server::net::tls::{Connector, Protocol};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -47,7 +46,7 @@ impl Found {
             return Err("it is insecure".to_owned());
         }
         let connecting = async {
-            let stream = TcpStream::connect((self.service.host.as_str(), self.service.port)).await?;
+            let stream = dns::connect(&self.service.host, self.service.port, None).await?;
             match tls {
                 Some(tls) => tls.connect(stream, domain, Protocol::Http2).await.map(drop),
                 None => Ok(()),

@@ -98,6 +98,9 @@ async fn check(listen: &str, members: &[Service]) -> Result<(), String> {
 }
 
 async fn resolve(host: &str) -> Option<Vec<IpAddr>> {
+    if host.is_empty() {
+        return Some(Vec::new());
+    }
     let addresses = lookup_host((host, 0)).await.ok()?;
     Some(addresses.map(|address| address.ip()).collect())
 }

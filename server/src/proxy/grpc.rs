@@ -124,15 +124,8 @@ pub async fn run(flags: Flags) -> Result<Infallible, String> {
 
 /// Listens on an address. Without a host, on all addresses.
 fn bind(address: &str) -> Result<Listener, String> {
-    let listen = |address: &str| {
-        let url = Url::parse(&format!("http://{address}"))?;
-        listen::bind(&url, &MemberFlags::default()).map_err(|error| format!("{error:#}"))
-    };
-    match address.starts_with(':') {
-        // The second one is for systems without IPv6.
-        true => listen(&format!("[::]{address}")).or_else(|_| listen(&format!("0.0.0.0{address}"))),
-        false => listen(address),
-    }
+    let url = Url::parse(&format!("http://{address}"))?;
+    listen::bind(&url, &MemberFlags::default()).map_err(|error| format!("{error:#}"))
 }
 
 /// A port of the proxy.

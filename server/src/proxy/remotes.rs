@@ -47,7 +47,7 @@ impl Remote {
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
-        let connecting = TcpStream::connect((self.service.host.as_str(), self.service.port));
+        let connecting = dns::connect(&self.service.host, self.service.port, None);
         let stream = timeout(CONNECT_TIMEOUT, connecting).await??;
         set_tcp_options(&stream)?;
         Ok(stream)

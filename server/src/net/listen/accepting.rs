@@ -107,11 +107,17 @@ impl Socket {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                Ok((NewSocket::Tcp(stream.into_std()?), Some(remote)))
+                Ok((NewSocket::Tcp(stream.into_std()?), Some(canonical(remote))))
             }
             Self::Unix(listener) => Ok((NewSocket::Unix(listener.accept().await?.0.into_std()?), None)),
         }
     }
+}
+
+/// A socket for both families shows an IPv4 address as `::ffff:10.1.2.3`.
+fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 /// A new connection. It is not registered with a runtime yet, so any thread can serve it.
@@ -192,7 +198,7 @@ impl Stream {
     /// The address to which the client connected. `None`: a Unix socket.
     pub fn local_address(&self) -> Option<SocketAddr> {
         match &self.socket {
-            Either::Left(stream) => stream.local_addr().ok(),
+            Either::Left(stream) => stream.local_addr().ok().map(canonical),
             Either::Right(_) => None,
         }
     }

@@ -21,7 +21,7 @@ use http::{HeaderMap, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tracing::debug;
@@ -268,24 +268,12 @@ impl Dialer {
         if url.is_unix() {
             return Ok(Box::new(UnixStream::connect(url.address()).await?));
         }
-        let stream = self.connect_tcp(url).await?;
-        stream.set_nodelay(true)?;
-        Ok(Box::new(stream))
+        Ok(Box::new(self.connect_tcp(url).await?))
     }
 
     async fn connect_tcp(&self, url: &Url) -> io::Result<TcpStream> {
         let port: u16 = url.port().parse().map_err(|_| io::Error::other("the port is not a number"))?;
-        let Some(local) = self.local else { return TcpStream::connect((url.host(), port)).await };
-        let mut failed = io::Error::other(format!("{} has no address that {local} can reach", url.host()));
-        for remote in lookup_host((url.host(), port)).await?.filter(|to| to.is_ipv4() == local.is_ipv4()) {
-            let socket = if local.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            socket.bind((local, 0).into())?;
-            match socket.connect(remote).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => failed = error,
-            }
-        }
-        Err(failed)
+        dns::connect(url.host(), port, self.local).await
     }
 }
 

@@ -31,7 +31,9 @@ pub struct Url {
 impl Url {
     /// Parses a URL. The error is etcd's text.
     pub fn parse(text: &str) -> Result<Url, String> {
-        let text = text.trim();
+        // Go writes the scheme in lower case, also in the hash that is a member's id.
+        let (scheme, rest) = text.trim().split_at(text.trim().find(':').unwrap_or(0));
+        let text = &format!("{}{rest}", scheme.to_ascii_lowercase());
         let (scheme, rest) = match text.split_once("://") {
             Some(("http", rest)) => (Scheme::Http, rest),
             Some(("https", rest)) => (Scheme::Https, rest),
@@ -47,6 +49,7 @@ impl Url {
         if matches!(scheme, Scheme::Unix | Scheme::Unixs) {
             return Ok(url(rest));
         }
+        let rest = rest.split(['?', '#']).next().unwrap_or_default();
         let (address, path) = match rest.find('/') {
             Some(at) => rest.split_at(at),
             None => (rest, ""),

@@ -1,9 +1,10 @@
-//! Looks up SRV and PTR records by Go's rules, for the server and `etcdctl`. `hickory-resolver` asks the servers.
+//! Connects to hosts, and looks up SRV and PTR records, by Go's rules. `hickory-resolver` asks the servers for these records.
 //!
 //! This crate chooses the names and the servers, because hickory's `Resolver` has other rules: its errors do not name the
 //! server, a silent server can use up the time of the next ones, and it calls each address in 127.0.0.0/8 `localhost`,
 //! which would let a peer's certificate for `localhost` match all of them.
 
+mod dial;
 mod settings;
 mod sockets;
 
@@ -21,6 +22,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::{NameServerPool, PoolContext, TlsConfig};
 use tracing::debug;
 
+pub use self::dial::connect;
 use self::settings::Settings;
 use self::sockets::Sockets;
 
