@@ -57,10 +57,13 @@ async fn an_entry_that_etcd_lacks_stops_only_the_learner() -> Result<()> {
         let append = Message { kind, to, from, term, log_term, index, entries, commit, ..Default::default() };
         post(&cluster[1], header.cluster_id, "/raft", &append.encode_to_vec())?;
         cluster[0].start_again().await?;
-        cluster[0].connect().await?.put("k", "v").await?;
+        let elected = cluster[0].connect().await?.put("k", "v").await?.raft_term;
+        // If etcd gets the learner's response before its election, it skips that term. Then the logs differ visibly.
+        let differs = cause.starts_with("differs");
+        let cause = if differs && elected > term { "log differs from this member's" } else { cause };
         fails_with(&mut cluster[1], cause).await?;
         // The other entries can stop the member before they are on its disk. etcd then sends its own.
-        if cause.starts_with("differs") {
+        if differs {
             cluster[1].spawn()?;
             fails_with(&mut cluster[1], cause).await?;
         }
