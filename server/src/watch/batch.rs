@@ -14,7 +14,7 @@ use super::slab::Key;
 use super::slice::{Slice, key_of};
 use super::store::{Record, Store, View};
 use super::sweep::REVISIONS_PER_RESPONSE_MAX;
-use super::watcher::{State, Watcher};
+use super::watcher::Watcher;
 
 /// Runs that the unfinished batches of all watchers may have together. At this limit, batches end early.
 const UNFINISHED_RUNS_MAX: usize = if cfg!(test) { 30 } else { 1 << 20 };
@@ -54,7 +54,7 @@ impl Batch {
     pub(super) fn new(key: Key, watcher: &Watcher, batch: UnfinishedBatch) -> Self {
         let UnfinishedBatch { runs, events, event_bytes, counted: revisions, .. } = batch;
         let (prev_kv, fragment) = (watcher.form.prev_kv, watcher.fragment);
-        let separate = !fragment && matches!(watcher.state, State::Synced(_));
+        let separate = !fragment && watcher.separates(events);
         Self { watcher: key, prev_kv, fragment, separate, runs, last_read: 0, revisions, events, event_bytes }
     }
 

@@ -11,6 +11,10 @@ use super::queue::Queue;
 use super::slab::Key;
 use super::sweep::OwnSweep;
 
+/// A watcher that has fallen behind by up to this many events still gets a response for each revision. etcd queues as many
+/// responses before it joins revisions (etcd 3.7: `chanBufLen`).
+const SEPARATE_EVENTS_MAX: u32 = 128;
+
 /// A client's request to create a watch.
 #[derive(Debug, Clone)]
 pub struct Create {
@@ -56,6 +60,11 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
+    /// True if each revision among this many events must be a response of its own.
+    pub(super) fn separates(&self, events: u32) -> bool {
+        matches!(self.state, State::Synced(_)) || self.was_synced && events <= SEPARATE_EVENTS_MAX
+    }
+
     /// Records that an event or a progress response with this revision is queued.
     pub(super) fn mark_told(&mut self, revision: i64) {
         if let Some(listening) = &mut self.listening {

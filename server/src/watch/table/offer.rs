@@ -14,9 +14,6 @@ use crate::watch::watcher::State;
 
 /// While the queues are overdrawn, a response is made at once only if it needs at most this many bytes for each watcher.
 const EAGER_BYTES_MAX: usize = if cfg!(test) { 150 } else { 16 << 10 };
-/// A watcher that has fallen behind by up to this many events still gets a response for each revision. etcd queues as many
-/// responses before it joins revisions (etcd 3.7: `chanBufLen`).
-const SEPARATE_EVENTS_MAX: u32 = 128;
 
 /// Changes that are offered to the watchers of a matcher.
 pub(super) struct Offer<'a> {
@@ -247,7 +244,7 @@ impl Table {
             let body = matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view)?;
             let Some(Body { events, count, first, revision: last, more }) = body else { break true };
             let revision = offer.swept.filter(|swept| swept.all && !more).map_or(last, |swept| swept.head);
-            let separate = offer.swept.is_none() || watcher.was_synced && count <= SEPARATE_EVENTS_MAX;
+            let separate = watcher.separates(count);
             if !open.queue.offer(|| Item::Events { id, revision, first, separate, fragment, count, events }) {
                 break false;
             }
