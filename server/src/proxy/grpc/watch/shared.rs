@@ -128,6 +128,10 @@ impl SharedWatches {
         progress_asked: Arc<Notify>,
     ) {
         loop {
+            // A burst arrives at once. Without a turn, even clients that keep up would leave the shared watch.
+            if updates.len() >= RESPONSES_MAX / 2 {
+                tokio::task::yield_now().await;
+            }
             let response = tokio::select! {
                 response = watch.next() => response,
                 () = progress_asked.notified() => {
