@@ -24,7 +24,7 @@ type Arrived = Arc<Mutex<Vec<(u64, Option<Item>)>>>;
 /// Reads a batch revision by revision, as the gRPC stream does for a slow client. `None` if the store cannot
 /// be read: the member then ends.
 async fn read(stream: &Stream, id: i64, revision: i64, mut batch: Batch, pause: Duration) -> Option<Item> {
-    let mut events = BytesMut::new();
+    let (first, mut events) = (batch.unread().unwrap_or(revision), BytesMut::new());
     while !batch.is_read() {
         let enough = events.len() + 1;
         if let Some(compact_revision) = batch.read(&*stream.store(), &mut events, enough).ok()? {
@@ -36,7 +36,8 @@ async fn read(stream: &Stream, id: i64, revision: i64, mut batch: Batch, pause: 
         }
     }
     stream.sent(&batch);
-    Some(Item::Events { id, revision, fragment: true, count: batch.events(), events: events.freeze() })
+    let (count, events) = (batch.events(), events.freeze());
+    Some(Item::Events { id, revision, first, separate: false, fragment: true, count, events })
 }
 
 /// One watcher.
