@@ -35,7 +35,7 @@ impl Fingerprint {
     /// Compares the fingerprints of two members for the same entry. Returns true if their states differ. It skips a hash
     /// that the two members began at different entries.
     pub fn differs(self, other: Self) -> bool {
-        let rows = self.rows.zip(other.rows);
+        let rows = self.rows.zip(other.rows).filter(|_| !mutants::on(mutants::Mutant::UnnoticedValue));
         self.entries.differs(other.entries)
             || rows.is_some_and(|(own, other)| own.since == other.since && own.value != other.value)
     }

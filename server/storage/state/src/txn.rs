@@ -413,9 +413,9 @@ fn execute_put(mvcc: &mut Mvcc, request: pb::PutRequest) -> Result<pb::PutRespon
         }
     }
     // The first question costs nothing in a server without mutants; the process id needs a system call.
-    if mutants::on(Mutant::OtherValue)
-        && mutants::sometimes(Mutant::OtherValue, 50 + u64::from(std::process::id() % 16))
-    {
+    let is_due =
+        |mutant| mutants::on(mutant) && mutants::sometimes(mutant, 50 + u64::from(std::process::id() % 16));
+    if is_due(Mutant::OtherValue) || is_due(Mutant::UnnoticedValue) {
         value = Bytes::new();
     }
     let replaced = mvcc.put(key.clone(), value, lease)?;

@@ -74,8 +74,8 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// The log is never synced.
-    SkipFsync = "skip-fsync", by "linearizable,set,timeline", under "unsynced-all", with "set";
+    /// The log is never synced. After a power cut, the members notice the loss and do not start.
+    SkipFsync = "skip-fsync", by "linearizable,set,timeline,run", under "unsynced-all", with "set";
     /// Entries are acknowledged before they are synced: only one sync in 100 is done.
     AcknowledgeBeforeFsync = "acknowledge-before-fsync", by "linearizable,set,timeline", under "unsynced-all", with "set";
     /// The leader counts entries as replicated as soon as it has sent them.
@@ -91,7 +91,9 @@ mutants! {
     /// One command in 32 is executed twice.
     RepeatCommand = "repeat-command", by "timeline", under "none", with "register";
     /// One put in about 50 stores an empty value, on each member a different put.
-    OtherValue = "other-value", by "hash", under "none", with "set";
+    OtherValue = "other-value", by "linearizable,set", under "none", with "set";
+    /// Like `other-value`, and the members do not notice it by their fingerprints.
+    UnnoticedValue = "unnoticed-value", by "hash", under "none", with "set";
     /// The process ends when the member stops being the leader.
     EndAfterLead = "end-after-lead", by "run", under "transfer", with "register";
     /// After a restart, the last log entries are applied a second time.
