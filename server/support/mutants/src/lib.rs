@@ -77,7 +77,7 @@ mutants! {
     /// The log is never synced. After a power cut, the members notice the loss and do not start.
     SkipFsync = "skip-fsync", by "linearizable,set,timeline,run", under "unsynced-all", with "set";
     /// Entries are acknowledged before they are synced: only one sync in 100 is done.
-    AcknowledgeBeforeFsync = "acknowledge-before-fsync", by "linearizable,set,timeline", under "unsynced-all", with "set";
+    AcknowledgeBeforeFsync = "acknowledge-before-fsync", by "linearizable,set,timeline,run", under "unsynced-all", with "set";
     /// The leader counts entries as replicated as soon as it has sent them.
     AnswerBeforeCommit = "answer-before-commit", by "linearizable,set,timeline", under "partition-leader", with "set";
     /// Linearizable reads do not wait for a read index from the leader.
