@@ -9,7 +9,7 @@
 //! end cannot wait: nothing would free their memory. `docs/decisions/0020-admission.md` names all limits for memory.
 //!
 //! A client that takes or sends nothing for [`http2::STALL_MAX`] loses that stream, if this frees memory for a client that
-//! has less ([`Pool::is_needed`]). Otherwise only a list or a snapshot ends, after [`long_read::PAUSE_MAX`].
+//! has less (`Pool::is_needed`). Otherwise only a list or a snapshot ends, after [`long_read::PAUSE_MAX`].
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
