@@ -65,7 +65,7 @@ pub fn bind(url: &Url, flags: &Flags) -> anyhow::Result<Listener> {
     })
 }
 
-/// Whether the member listens on this port at an IPv6 address of its own choice.
+/// True if a listen URL in the flags has this port and an IPv6 address.
 fn has_ipv6_url(flags: &Flags, port: &str) -> bool {
     let lists = [
         &flags.listen_client_urls,

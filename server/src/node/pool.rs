@@ -163,8 +163,8 @@ impl Pool {
         (state.taken_by(connection), self.size.saturating_sub(state.taken))
     }
 
-    /// Whether the parts of this connection are needed: by a waiting request of a connection that has less, by one of its
-    /// own, or because the pool is overdrawn.
+    /// True if this connection should free memory: it waits for more itself, a connection that holds less waits, or the pool is
+    /// overdrawn.
     pub(super) fn is_needed(&self, connection: u64) -> bool {
         let state = self.state.lock();
         let taken = state.taken_by(connection);

@@ -64,7 +64,7 @@ pub enum Item {
         revision: i64,
         /// The revision of the first event.
         first: i64,
-        /// Whether each revision is a response of its own.
+        /// If true, the stream sends one response for each revision.
         separate: bool,
         /// Whether a big response may be sent in fragments.
         fragment: bool,

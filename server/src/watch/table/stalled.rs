@@ -32,7 +32,7 @@ impl Table {
         stalled
     }
 
-    /// Lets a watcher lag from an earlier revision on. It gets a new key, so a sweep that has it takes it for cancelled.
+    /// Lets a watcher lag from an earlier revision on. The watcher gets a new key, so a running sweep treats it as cancelled.
     fn rewind(&mut self, stream: Key, id: i64, next: i64) {
         let Some(watcher) = self.remove(stream, id) else { return };
         let key = self.watchers.insert(Watcher { next, state: State::Lagging, ..watcher });

@@ -15,7 +15,7 @@ pub trait Memory: Send + Sync {
     /// Records how many bytes the streams of this connection need now, and returns whether they may need more.
     fn book(&self, bytes: usize) -> Space;
 
-    /// Whether other requests need the memory of this connection. It then loses the streams that stall for [`STALL_MAX`].
+    /// True if other requests need this connection's memory. The server then resets its streams that stall for [`STALL_MAX`].
     fn is_needed(&self) -> bool;
 
     /// Counts such a stream.

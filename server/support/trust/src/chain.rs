@@ -38,7 +38,7 @@ impl Roots {
     /// Like [`Roots::read`], for the content of a file. As in etcd, a certificate may have any label.
     ///
     /// # Errors
-    /// Those of [`Roots::read`].
+    /// The text has no certificate, or a certificate cannot be parsed.
     pub fn parse(text: &[u8]) -> Result<Roots, String> {
         let is_certificate =
             |block: &pem::Block| block.label == pem::CERTIFICATE || Certificate::read(&block.der).is_ok();
