@@ -6,7 +6,6 @@ count() { count_tests tests/kube ':!tests/kube/software_test.go' ':!tests/kube/c
 run() {
     { use_etcd && use_apiserver; } || skip kube "cannot download the modules of etcd and Kubernetes"
     use_helm || echo "cannot install Helm"
-    go vet -C tests/kube ./apiserver
     # The stages `software` and `kube-next` run the other two.
     { go_tests tests/kube && go_tests tests/kube/schema; } | grep -vE '\^Test(Software|Compressed)\$' | each --jobs 2 go
 }

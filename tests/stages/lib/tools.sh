@@ -2,6 +2,9 @@
 # Installs the programs of other projects in the cache directory. Each `use_…` exports the variables by which the tests find
 # its programs, and fails if this machine cannot get them.
 
+# Go's compiler spends a third of its time on collecting garbage, unless it may use more memory.
+go() { GOGC=400 GOMEMLIMIT=2GiB command go "$@"; }
+
 # The version of a module in a go.mod.
 version_of() { sed -n "s|^\s*$1 \(v[0-9.]*\).*|\1|p" "$2/go.mod" | head -1; }
 
