@@ -8,6 +8,7 @@ mod discovery;
 mod disk_hang;
 pub mod divergence;
 mod failover;
+mod founding;
 mod group_commit;
 mod leadership;
 mod load;

@@ -69,15 +69,34 @@ pub(super) fn new_founding(config: &Config, members: &Named) -> Result<Founding,
 async fn create(config: &Config, members: &Named, dialer: &Dialer) -> Result<Founding, String> {
     let founding = new_founding(config, members)?;
     let own = founding.identity.member_id;
-    if let Ok(known) = fetch_members(members, &config.flags.name, dialer, Asking::WhetherItHasRun).await {
-        if known.members.iter().any(|member| member.id == own && !member.client_urls.is_empty()) {
-            return Err(bootstrapped(own));
-        }
-        if !known.quorate {
-            return Err("the other members run etcd: run `etcdctl member add --learner`, and start this member with --initial-cluster-state=existing".to_owned());
+    let Ok(known) = fetch_members(members, &config.flags.name, dialer, Asking::WhetherItHasRun).await else {
+        return Ok(founding);
+    };
+    if known.members.iter().any(|member| member.id == own && !member.client_urls.is_empty()) {
+        return Err(bootstrapped(own));
+    }
+    if !known.quorate {
+        return Err("the other members run etcd: run `etcdctl member add --learner`, and start this member with --initial-cluster-state=existing".to_owned());
+    }
+    Ok(if known.cluster_id == founding.identity.cluster_id { as_founded(founding, known) } else { founding })
+}
+
+/// Follows a founder that has started earlier. All must have the same first log entry, which names the members. But their
+/// `--initial-cluster` may have different names, because the ids depend only on the URLs.
+fn as_founded(mut founding: Founding, known: RunningCluster) -> Founding {
+    if known.members.iter().any(|member| !member.client_urls.is_empty()) {
+        // Published names have replaced those of the first entry. So this member gets that entry from the leader.
+        founding.founders.clear();
+        founding.peers =
+            known.members.into_iter().filter(|it| it.id != founding.identity.member_id).collect();
+        return founding;
+    }
+    for named in known.members {
+        if let Some(founder) = founding.founders.iter_mut().find(|founder| founder.id == named.id) {
+            founder.name = named.name;
         }
     }
-    Ok(founding)
+    founding
 }
 
 async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Founding, String> {
