@@ -265,11 +265,9 @@ impl Shared {
             }
             *stuck_checked = now;
         }
-        let (mut table, mut to_wake) = (self.table.lock(), Vec::new());
+        let mut table = self.table.lock();
         let streams = table.take_back(queue::SHARE_BYTES, now);
-        table.take_queues_to_wake(&mut to_wake);
-        drop(table);
-        queue::wake(&mut to_wake);
+        Table::unlock_and_wake(table);
         if streams > 0 {
             tracing::warn!(
                 streams,

@@ -55,7 +55,7 @@ use tonic::{Code, Status};
 
 pub(crate) use audit::Draft;
 pub use body::{Body, BoxError, RequestBody};
-pub(crate) use intake::{Intake, skip_body};
+pub(crate) use intake::{Intake, announced_len, skip_body};
 use interceptor::{Call, CallMetrics, Deadline};
 pub use message::{Counter, Messages, PREFIX_LEN, framed, put_prefix};
 use message::{GRPC_ENCODING, GZIP};

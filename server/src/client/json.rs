@@ -119,9 +119,8 @@ async fn call(
     body: RequestBody,
     service: &api::Service,
 ) -> Result<Response<Body>, Status> {
-    let len = parts.headers.get(CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
     let body = Intake::new(body, Some(Arc::clone(service.connection())));
-    let objects = Objects::new(body, len, json_bytes_max(service));
+    let objects = Objects::new(body, api::announced_len(&parts.headers), json_bytes_max(service));
     let (body, _memory) = match method.streams_requests {
         true => (messages(method, objects).await?, None),
         false => message(method, objects).await?,

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 use state::Fault;
 
+use super::Shared;
 use super::matcher::Cursor;
 use super::store::View;
 use super::sweep::{REVISIONS_PER_STEP, Rest, Sweep};
 use super::table::Table;
-use super::{Shared, queue};
 use crate::base::shutdown::fatal;
 use crate::base::threads;
 
@@ -134,11 +134,8 @@ impl CatchUp {
     }
 
     /// Unlocks the table, and wakes the streams that have got responses.
-    fn finish_step(&self, mut table: MutexGuard<'_, Table>, events: u64) {
-        let mut to_wake = Vec::new();
-        table.take_queues_to_wake(&mut to_wake);
-        drop(table);
-        queue::wake(&mut to_wake);
+    fn finish_step(&self, table: MutexGuard<'_, Table>, events: u64) {
+        Table::unlock_and_wake(table);
         self.shared.sent(events);
     }
 

@@ -6,8 +6,9 @@
 
 use state::{Block, Event, Fault};
 
+use super::Shared;
 use super::slice::Slice;
-use super::{Shared, queue};
+use super::table::Table;
 use crate::observe::metrics::METRICS;
 
 /// The most changes that are sent directly.
@@ -45,12 +46,10 @@ pub(super) fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(
             }
         }
     }
-    let (mut slice, mut to_wake) = (Slice::default(), Vec::new());
+    let mut slice = Slice::default();
     blocks.drain(..).for_each(|block| slice.push_block(block));
     let sent = table.dispatch(&mut slice, last, &*view)?;
-    table.take_queues_to_wake(&mut to_wake);
-    drop(table);
-    queue::wake(&mut to_wake);
+    Table::unlock_and_wake(table);
     METRICS.storage.events.inc_by(sent);
     Ok(())
 }

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mutants::Mutant;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use state::{Fault, KeyRange};
 
 use crate::observe::metrics::METRICS;
@@ -40,7 +40,7 @@ use crate::observe::metrics::METRICS;
 use super::batch::UnfinishedBatches;
 use super::listeners::Listening;
 use super::matcher::{Form, Matcher, Seat};
-use super::queue::{Item, Queue};
+use super::queue::{self, Item, Queue};
 use super::request::Origin;
 use super::slab::{Key, Slab};
 use super::slice::Slice;
@@ -323,6 +323,14 @@ impl Table {
         if let Some(watcher) = self.watchers.get_mut(key) {
             watcher.state = State::Compacted;
         }
+    }
+
+    /// Wakes the queues that got responses, after it has released the mutex.
+    pub(super) fn unlock_and_wake(mut table: MutexGuard<'_, Self>) {
+        let mut to_wake = Vec::new();
+        table.take_queues_to_wake(&mut to_wake);
+        drop(table);
+        queue::wake(&mut to_wake);
     }
 
     /// Adds the queues that got responses since the last call to `queues`.

@@ -92,3 +92,23 @@ async fn a_member_logs_the_peers_for_which_it_waits() -> Result<()> {
     })
     .await
 }
+
+/// Without a file of trusted CAs, Go trusts those that two variables name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_variable_names_the_authority_of_the_peers() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let files = Authority::new(dir.path())?.issue("peer")?;
+    let start = |variables: [&str; 2]| {
+        start_pair(|at, options| {
+            options.peer_tls = Some(files.clone());
+            options.args.extend(["--peer-trusted-ca-file=".into(), "--peer-client-cert-auth=false".into()]);
+            let path = if variables[at] == "SSL_CERT_DIR" { dir.path() } else { files.ca.as_path() };
+            options.env.push((variables[at].to_owned(), path.display().to_string()));
+        })
+    };
+    logs_once(&start(["UNKNOWN"; 2])?[0], "refused: certificate signed by unknown authority").await?;
+    for member in &mut start(["SSL_CERT_FILE", "SSL_CERT_DIR"])? {
+        member.ready().await?;
+    }
+    Ok(())
+}

@@ -110,11 +110,15 @@ impl Intake {
     }
 }
 
+/// The length of a request's body, if its headers have it.
+pub fn announced_len(headers: &HeaderMap) -> Option<usize> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
 /// Waits for the body of a request that is answered without it. curl loses a response that arrives before it has sent the
 /// body. A body of unknown length may never end, and is not read.
 pub async fn skip_body(headers: &HeaderMap, mut body: RequestBody) {
-    let len = headers.get(CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
-    if headers.contains_key(EXPECT) || len.is_none_or(|len: usize| len > SKIPPED_BYTES_MAX) {
+    if headers.contains_key(EXPECT) || announced_len(headers).is_none_or(|len| len > SKIPPED_BYTES_MAX) {
         return;
     }
     while let Ok(Ok(Some(_))) = timeout(STALL_MAX, data(&mut body)).await {}
