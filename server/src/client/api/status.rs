@@ -132,7 +132,10 @@ fn of_unavailable(unavailable: &Unavailable) -> (Code, &'static str) {
     match unavailable {
         Unavailable::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
         Unavailable::NotLeader { .. } => (Code::FailedPrecondition, "etcdserver: not leader"),
-        Unavailable::LeaderChanged => (Code::Unavailable, "etcdserver: leader changed"),
+        // etcd sends "leader changed" only for reads, so programs take that text for a write that was not applied.
+        Unavailable::LeaderChanged => {
+            (Code::Unavailable, "etcdserver: request timed out, possibly due to previous leader failure")
+        }
         Unavailable::TimedOut => (Code::Unavailable, "etcdserver: request timed out"),
         Unavailable::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
         // etcd intends ResourceExhausted, but a bug in its mapping sends Unknown. Clients use the text.
@@ -398,7 +401,11 @@ mod tests {
         let cases = [
             (Unavailable::NoLeader, Code::Unavailable, "etcdserver: no leader"),
             (Unavailable::NotLeader { leader: 7 }, Code::FailedPrecondition, "etcdserver: not leader"),
-            (Unavailable::LeaderChanged, Code::Unavailable, "etcdserver: leader changed"),
+            (
+                Unavailable::LeaderChanged,
+                Code::Unavailable,
+                "etcdserver: request timed out, possibly due to previous leader failure",
+            ),
             (Unavailable::TimedOut, Code::Unavailable, "etcdserver: request timed out"),
             (Unavailable::Stopped, Code::Unavailable, "etcdserver: server stopped"),
         ];
