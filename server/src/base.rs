@@ -4,7 +4,6 @@ pub mod clock;
 pub mod error;
 #[cfg(test)]
 pub mod golden;
-pub mod rests;
 pub mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulation;

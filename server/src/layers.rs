@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// The floors of the server and their modules, from the lowest one. Each one uses only those before it. A module that is
 /// not listed has the place of its parent.
 const ORDER: [&str; 11] = [
-    "base::clock base::error base::simulation base::shutdown base::threads base::rests base",
+    "base::clock base::error base::simulation base::shutdown base::threads base",
     "config config::version",
     "observe::repeats observe::stages observe::metrics observe::profile observe::spans observe::logging observe",
     "net::descriptors net::forwarding net::tls net::listen net::http net",
@@ -21,8 +21,8 @@ const ORDER: [&str; 11] = [
 
 /// The state machine must not use these.
 const IMPURE: [&str; 6] = ["SystemTime", "Instant", "std::net", "tokio", "async ", "rand::"];
-/// These files of the state machine measure durations, for metrics and time slices. No result depends on them.
-const STOPWATCHES: [&str; 2] = ["mvcc/compaction.rs", "preemption.rs"];
+/// This file of the state machine measures durations for metrics. No result depends on them.
+const STOPWATCH: &str = "mvcc/compaction.rs";
 
 fn server() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -73,7 +73,7 @@ fn upward<'a>(path: &str, code: &'a str) -> Vec<&'static str> {
 }
 
 fn impure(path: &str, code: &str) -> Vec<&'static str> {
-    let is_allowed = |word: &str| word == "Instant" && STOPWATCHES.contains(&path);
+    let is_allowed = |word: &str| word == "Instant" && path == STOPWATCH;
     IMPURE.into_iter().filter(|word| code.contains(word) && !is_allowed(word)).collect()
 }
 

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 
-use server::base::threads;
 use server::config::{self, Stop, help};
 use server::observe::logging;
 use server::process;
@@ -28,7 +27,6 @@ static ALLOCATOR_SETTINGS: &[u8; 100] =
 fn main() -> ExitCode {
     logging::start();
     report_panics();
-    threads::shorten_time_slices();
     let args: Vec<String> =
         std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
     if let Some("gateway" | "grpc-proxy") = args.first().map(String::as_str) {

@@ -36,7 +36,7 @@ use datadir::{DataDir, Founding};
 use tokio::runtime::{Handle, Runtime};
 use tracing::{info, warn};
 
-use crate::base::{rests, shutdown, threads};
+use crate::base::{shutdown, threads};
 use crate::client::ui::Ui;
 use crate::config::Config;
 use crate::config::gates::Gate;
@@ -101,8 +101,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     );
     exit_on_early_signals()?;
     let runtime = threads::runtime("main-files", threads::BLOCKING_MAX).context("main runtime")?;
-    let upkeep =
-        (!config.flags.archive.is_empty()).then(|| threads::runtime_for_upkeep("archive", rests::begin));
+    let upkeep = (!config.flags.archive.is_empty()).then(|| threads::runtime_with_thread("archive"));
     let upkeep = upkeep.transpose().context("runtime of the archive")?;
     let end = runtime.block_on(run_member(config, upkeep.as_ref().map(Runtime::handle)))?;
     drop((runtime, upkeep));

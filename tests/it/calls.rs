@@ -167,7 +167,7 @@ async fn no_thread_has_a_priority_at_which_it_starves() -> Result<()> {
         let id = Pid::from_raw(thread.file_name().to_string_lossy().parse()?);
         // A thread may have ended meanwhile.
         let nice = getpriority_process(id).unwrap_or(usual);
-        ensure!(nice <= usual + 2, "the thread {name} has the nice value {nice}");
+        ensure!(nice == usual, "the thread {name} has the nice value {nice}");
     }
     Ok(())
 }

@@ -212,10 +212,6 @@ impl state::Observer for StateObserver {
         }
     }
 
-    fn compaction_thread_started(&self) {
-        CompactionObserver.compaction_thread_started();
-    }
-
     fn compaction_step(&self, records: usize, took: Duration) {
         CompactionObserver.compaction_step(records, took);
     }

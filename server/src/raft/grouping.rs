@@ -13,21 +13,17 @@ use super::types::state_index;
 pub(super) const LINGER_MAX: Duration = Duration::from_millis(3);
 /// With more entries under way, the leader is busy. So a few clients never wait.
 const BUSY_ENTRIES: usize = 4;
-/// After a group with more entries, the leader lets other threads run before it appends the next one.
-const LARGE_GROUP: u64 = 8;
 
 pub(super) struct Grouping {
     /// `--group-commit-interval`. Zero: only a busy leader waits.
     interval: Duration,
     /// The earliest time for the next group.
     next: Instant,
-    /// The index of the last entry before the previous group.
-    before_group: u64,
 }
 
 impl Grouping {
     pub fn new(interval: Duration) -> Self {
-        Self { interval, next: Instant::now(), before_group: 0 }
+        Self { interval, next: Instant::now() }
     }
 
     /// On the leader, returns when the `waiting` proposals and those that arrive meanwhile may be appended.
@@ -41,10 +37,6 @@ impl Grouping {
             // A group that is large already does not wait.
             if last > status.applied + waiting.max(BUSY_ENTRIES) as u64 {
                 timeout(LINGER_MAX, context.status.wait_applied(last)).await.ok();
-            }
-            if last > std::mem::replace(&mut self.before_group, last) + LARGE_GROUP {
-                // If other threads wait for this core, they may add proposals. Otherwise this returns at once.
-                std::thread::yield_now();
             }
             return;
         }

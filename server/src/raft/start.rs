@@ -30,7 +30,7 @@ use super::state_machine::StateMachine;
 use super::status::Shared;
 use super::types::{Membership, OpenraftEntry, OpenraftNode, Vote, log_index, new_log_id, state_index};
 use super::{codec, reads};
-use crate::base::{rests, threads};
+use crate::base::threads;
 use crate::observe::metrics::METRICS;
 
 use super::{ApplySink, Context, Inner, RaftConfig};
@@ -284,12 +284,10 @@ struct FlushObserver(Arc<Shared>);
 impl Observer for FlushObserver {
     fn flushing(&self) {
         self.0.set_flushing(true);
-        rests::set_writing(true);
     }
 
     fn flushed(&self, bytes: usize, write: Duration, sync: Duration) {
         self.0.set_flushing(false);
-        rests::set_writing(false);
         self.0.log_writes.add(write + sync);
         let storage = &METRICS.storage;
         storage.wal_write_bytes.add(bytes as i64);

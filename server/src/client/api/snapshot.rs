@@ -78,7 +78,6 @@ async fn start(node: Node) -> Result<ReceiverStream<Message>, Status> {
     // receives.
     let started = thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _thread = thread;
-        crate::base::threads::lower_priority();
         read(&reader, &sender);
     });
     started.map_err(|error| {
@@ -235,7 +234,6 @@ impl<'a> Sending<'a> {
         }
         let messages = self.messages;
         self.permit = Some(READ_PERMITS.acquire(&|| !messages.is_closed()).ok_or(ExportError::Unwanted)?);
-        state::preemption::resume();
         Ok(())
     }
 }

@@ -38,7 +38,7 @@ impl Worker {
         stop: watch::Receiver<bool>,
     ) -> io::Result<Self> {
         let (connections, handed) = mpsc::unbounded_channel();
-        let runtime = threads::runtime_with_background_work(&format!("read-{number}"), long_read::THREADS)?;
+        let runtime = threads::runtime(&format!("read-{number}"), long_read::THREADS)?;
         let thread = std::thread::Builder::new().name(format!("grpc-{number}")).spawn(move || {
             // Without tokio's limit for the work of a task: this one serves many clients.
             let work = tokio::task::unconstrained(work(handed, service, transport, stop));

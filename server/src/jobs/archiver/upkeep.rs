@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::{Findings, REPEATED_AFTER, Settings};
-use crate::base::rests;
 use crate::node::long_read;
 use crate::observe::repeats::Repeats;
 
@@ -165,7 +164,9 @@ impl Upkeep {
         let (branch, index) = (place.branch(), place.archived().index);
         let hashing = async move {
             let Moment { revision, time, .. } = now;
-            let (found, took) = long_read::blocking(move || rests::timed(|| reader.hash_kv(revision))).await;
+            let began = Instant::now();
+            let found = long_read::blocking(move || reader.hash_kv(revision)).await;
+            let took = began.elapsed();
             let found =
                 found.inspect_err(|fault| warn!(%fault, "cannot hash the state for the archive")).ok()?;
             let hash = found.ok().filter(|found| found.compact_revision == compacted)?.hash;

@@ -69,10 +69,6 @@ metrics! {
 pub struct CompactionObserver;
 
 impl state::Observer for CompactionObserver {
-    fn compaction_thread_started(&self) {
-        crate::base::threads::end_slices_on_time();
-    }
-
     fn compaction_step(&self, records: usize, took: Duration) {
         METRICS.storage.compacted_keys.inc_by(records as u64);
         METRICS.storage.db_compaction_pause_ms.observe(took.as_secs_f64() * 1000.0);

@@ -54,7 +54,6 @@ impl Etcd {
         let ((planned, plan), (pieces, body)) = (oneshot::channel(), mpsc::channel(PIECES_MAX));
         let (reader, has_read) = (self.settings.reader.clone(), progressed.clone());
         threads::start("snapshot", async move {
-            threads::shorten_time_slices();
             let wanted = || {
                 has_read();
                 !pieces.is_closed()

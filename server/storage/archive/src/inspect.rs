@@ -4,7 +4,6 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use objects::{Seal, Store};
 use snapshot::file::{Checker, Verdict};
-use state::preemption;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -68,11 +67,8 @@ pub async fn state(store: &Store, base: Base) -> Result<(), Error> {
     let (sender, mut pieces) = mpsc::channel::<Bytes>(1);
     let checking = spawn_blocking(move || {
         let mut checker = Checker::default();
-        // The later waits count, because the store may be a folder on the member's disk.
-        preemption::resume();
         while let Some(piece) = pieces.blocking_recv() {
             checker.update(&piece);
-            preemption::point();
         }
         checker.finish()
     });

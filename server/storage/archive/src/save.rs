@@ -6,8 +6,8 @@ use objects::Store;
 use snapshot::bbolt::{Plan, Source};
 use snapshot::directory::{Syncing, write_database};
 use snapshot::file::Hasher;
+use state::Reader;
 use state::snapshot::{ExportError, WithGrants};
-use state::{Reader, preemption};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
@@ -36,15 +36,12 @@ pub async fn base(
     let (sender, position) = oneshot::channel();
     let (pieces, content) = mpsc::channel(PIECES_MAX);
     let reading = spawn_blocking(move || {
-        preemption::resume();
         let wanted = || !pieces.is_closed();
         reader.image(&wanted, |image| {
             let at = Moment { index: image.applied().index, revision: image.revision(), time: clock() };
             // If the receiver is gone, the first piece ends the export.
             sender.send(at).ok();
-            write(&WithGrants(image), &mut |piece| {
-                pieces.blocking_send(piece).map(|()| preemption::resume()).is_ok()
-            })
+            write(&WithGrants(image), &mut |piece| pieces.blocking_send(piece).is_ok())
         })
     });
     let uploaded = match position.await {

@@ -2,10 +2,7 @@
 
 use std::thread::{self, Builder};
 
-use crate::preemption;
-
-/// Runs the work on the caller's thread, and on as many of the further threads as the system gives. They inherit the caller's
-/// priority and preemption points.
+/// Runs the work on the caller's thread, and on as many of the further threads as the system gives.
 ///
 /// # Errors
 /// One of the errors of the work.
@@ -16,14 +13,7 @@ pub fn together<E: Send>(
 ) -> Result<(), E> {
     let work = &work;
     thread::scope(|scope| {
-        let start = |_| {
-            let prepare = preemption::for_helper();
-            let help = move || {
-                prepare();
-                work()
-            };
-            Builder::new().name(name.into()).spawn_scoped(scope, help).ok()
-        };
+        let start = |_| Builder::new().name(name.into()).spawn_scoped(scope, work).ok();
         let threads: Vec<_> = (0..further).map_while(start).collect();
         work()?;
         threads.into_iter().try_for_each(|thread| thread.join().expect("a panic ends the process"))

@@ -42,7 +42,6 @@ mod members;
 mod moment;
 pub mod mvcc;
 mod options;
-pub mod preemption;
 pub mod prefix_quota;
 mod quota;
 mod reader;

@@ -11,8 +11,6 @@ use crate::zstd::Format;
 pub trait Observer: std::fmt::Debug + Send + Sync {
     /// A checksum of the current state has failed for the first time. Runs before the read returns the fault.
     fn damaged(&self, _fault: &Fault) {}
-    /// Runs on the compaction thread before its work.
-    fn compaction_thread_started(&self) {}
     /// One step has deleted this number of records. Commands waited for this time.
     fn compaction_step(&self, records: usize, took: Duration);
     /// A compaction has deleted all records that it made unreachable. The time includes the pauses between its steps.

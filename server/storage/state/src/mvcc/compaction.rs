@@ -116,7 +116,6 @@ struct Worker {
 
 impl Worker {
     fn run(self) {
-        self.observer.compaction_thread_started();
         while self.wait() {
             if let Err(fault) = self.compact() {
                 self.observer.compaction_failed(&fault);

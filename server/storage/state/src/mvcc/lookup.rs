@@ -15,7 +15,7 @@ use super::table::{PageRef, Table};
 use super::view::{Shared, decode_row};
 use crate::storage::{Column, Read};
 use crate::wanted::is_wanted;
-use crate::{Fault, KeyRange, Revision, preemption};
+use crate::{Fault, KeyRange, Revision};
 
 /// A scan for the rows of a long list may pass this many other rows for each row of the list. Beyond that, single
 /// lookups are faster.
@@ -213,7 +213,6 @@ impl Lookup<'_> {
         }
         let (mut place, mut pages) = (Some(self.table.locate(range.start())), 0);
         while let Some(at) = place {
-            preemption::point();
             let page = self.table.page(at);
             let slot = page.slot;
             if range.is_before(&slot.first) {
@@ -285,9 +284,6 @@ impl Shared {
     ) -> Vec<(Revision, usize)> {
         let mut missing = Vec::new();
         for (at, revision) in revisions.iter().enumerate() {
-            if at % SCANNED_AT_ONCE == SCANNED_AT_ONCE - 1 {
-                preemption::point();
-            }
             match self.rows.get(*revision) {
                 Some(row) => visit(at, row),
                 None => missing.push((*revision, at)),
@@ -334,7 +330,6 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
 fn read_by_lookups(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_>) -> Result<(), Fault> {
     let mut without_row = None;
     for part in missing.chunks(LOOKUPS_AT_ONCE) {
-        preemption::point();
         let keys: Vec<_> = part.iter().map(|(revision, _)| revision.to_key(false)).collect();
         from.visit_sorted(
             Column::Rev,

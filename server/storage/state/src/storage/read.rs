@@ -7,7 +7,7 @@ use rocksdb::{
 };
 
 use super::{Column, Storage};
-use crate::{Fault, preemption};
+use crate::Fault;
 
 /// Read-ahead in bytes, for scans over a whole column.
 const READ_AHEAD: usize = 2 << 20;
@@ -162,7 +162,6 @@ impl DbSnapshot<'_> {
         rows.seek_to_first();
         while let Some((key, value)) = rows.item() {
             visit(key, value)?;
-            preemption::after_row(value.len());
             rows.next();
         }
         rows.status().map_err(|e| self.storage.fault(e).into())
@@ -226,7 +225,6 @@ impl Iterator for Scan<'_> {
     type Item = Result<(Bytes, Bytes), Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        preemption::point();
         let row = self.rows.next()?;
         Some(row.map(|(key, value)| (key.into(), value.into())).map_err(|e| self.storage.fault(e)))
     }
@@ -263,7 +261,7 @@ impl Cursor<'_> {
     /// The row after the last one that was found.
     pub(crate) fn next(&mut self) -> Result<Option<Row<'_>>, Fault> {
         self.rows.next();
-        self.found().inspect(|row| preemption::after_row(row.map_or(0, |(_, value)| value.len())))
+        self.found()
     }
 
     fn found(&self) -> Result<Option<Row<'_>>, Fault> {
