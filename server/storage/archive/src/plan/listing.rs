@@ -90,7 +90,8 @@ impl Listing {
             // A state from the future has no known age, and does not protect later ones.
             let old = bases.iter().take_while(|base| base.written <= limit || base.written > now);
             let needed = old.filter(|base| base.written <= limit && !damaged.contains(&base.name)).last();
-            let is_old = |log: &Listed<Log>| log.written <= limit;
+            // Entries without a state restore nothing, so a clock that has leapt ahead costs nothing here.
+            let is_old = |log: &Listed<Log>| now.duration_since(log.written).is_ok_and(|age| age >= keep);
             let successor = self.successor(branch, current, limit, damaged);
             let (until, relies_on) = match (successor, needed) {
                 (Some(successor), _) => (u64::MAX, Some(successor)),
@@ -226,6 +227,18 @@ mod tests {
         let expired =
             |last| listing(&days(last)).expiry(branch(1), Duration::from_secs(8 * DAY), &[]).bases.len();
         assert_eq!([10, 400].map(expired), [1, 2]);
+    }
+
+    /// Regression: after a pause of a month, the entries of a branch without a state stayed.
+    #[test]
+    fn entries_without_a_state_expire_after_a_long_pause_too() {
+        const DAY: u64 = 86_400;
+        let mut listing = listing(&[(2, 1, 31 * DAY)]);
+        let name =
+            Log { branch: branch(1), base: 0, first: 1, end: Moment { index: 1, revision: 1, time: 0 } };
+        listing.logs.push(Listed { name, bytes: 1, written: UNIX_EPOCH });
+        let expired = |days| listing.expiry(branch(2), Duration::from_secs(days * DAY), &[]).logs.len();
+        assert_eq!([7, 31, 32].map(expired), [1, 1, 0]);
     }
 
     #[test]
