@@ -24,6 +24,8 @@ adapt() {
     edit "$1/scenarios/scenarios.go" '0,/WithGoFailEnabled\(true\)/s//WithGoFailEnabled(false)/'
     # The observed history has no compactions, so one that failed may have been applied.
     edit "$1/validate/patch_history.go" 's/if arg\.persistedCount == 0 /if false \&\& arg.persistedCount == 0 /'
+    # It also shows the end of a lease as a delete. So a client's only delete of a key need not be the one in the history.
+    edit "$1/validate/patch_history.go" 's/(clientDeleteCount) := countClientDeletes\(reports\)/&; for key := range \1 { \1[key]++ }/'
     # A member deletes files while the report would copy them.
     edit "$1/report/report.go" 's/(serverDataPaths: )serverDataPaths/\1nil/'
     # Two cores run the clients and three members without optimization.
