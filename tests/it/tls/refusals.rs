@@ -106,7 +106,7 @@ async fn a_variable_names_the_authority_of_the_peers() -> Result<()> {
             options.env.push((variables[at].to_owned(), path.display().to_string()));
         })
     };
-    logs_once(&start(["UNKNOWN"; 2])?[0], "refused: certificate signed by unknown authority").await?;
+    start(["UNKNOWN"; 2])?[0].logs("certificate signed by unknown authority").await?;
     for member in &mut start(["SSL_CERT_FILE", "SSL_CERT_DIR"])? {
         member.ready().await?;
     }
