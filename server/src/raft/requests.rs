@@ -3,8 +3,9 @@
 //! A task takes all waiting requests of a queue at once. On the leader, the proposals become one append, and the reads
 //! share one read index ([`crate::raft::requests::reads`]). Other members send them to the leader together.
 
-pub(super) mod group_commit;
+mod group_commit;
 pub(super) mod membership;
+mod queue;
 pub(super) mod reads;
 
 use std::future::Future;
@@ -13,16 +14,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mutants::Mutant;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
-use parking_lot::Mutex;
 use proto::peer as pb;
 use state::Reply;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::base::error::Unavailable;
 use crate::raft::consensus::Consensus;
-use crate::raft::requests::group_commit::{Grouping, LINGER_MAX};
-use crate::raft::types::{Command, Origin, Read, ResultSender, Term, TypeConfig, Written};
+use crate::raft::requests::group_commit::Grouping;
+use crate::raft::requests::queue::Queue;
+use crate::raft::types::{Command, Origin, Read, ResultSender, Term, TypeConfig, Written, state_index};
 
 /// Proposals that may wait in the queue. Further ones are refused.
 const PROPOSALS_MAX: usize = 65_536;
@@ -33,9 +34,6 @@ const BYTES_MAX: usize = 512 << 20;
 const FORWARD_BYTES: usize = 1 << 20;
 /// … or once it has this many commands.
 const FORWARD_PROPOSALS: usize = 1024;
-/// If this many messages to the leader are without an answer, further proposals wait up to [`LINGER_MAX`], and share the next
-/// message.
-const FORWARDS_IN_FLIGHT: usize = 2;
 
 struct Proposal {
     command: Bytes,
@@ -58,74 +56,6 @@ pub(super) struct ReadRequest {
     pub answer: ResultSender<Read>,
     /// True: another member asks, so the request is not forwarded again.
     pub from_member: bool,
-}
-
-/// A queue that many threads fill and one task empties.
-struct Queue<T> {
-    waiting: Mutex<QueueState<T>>,
-    filled: Notify,
-}
-
-struct QueueState<T> {
-    items: Vec<T>,
-    closed: bool,
-}
-
-impl<T> Default for Queue<T> {
-    fn default() -> Self {
-        Self { waiting: Mutex::new(QueueState { items: Vec::new(), closed: false }), filled: Notify::new() }
-    }
-}
-
-impl<T> Queue<T> {
-    /// # Errors
-    /// When the queue is closed or full. The item is returned with the error.
-    fn push(&self, item: T, items_max: usize) -> Result<(), (Unavailable, T)> {
-        let mut waiting = self.waiting.lock();
-        if waiting.closed {
-            return Err((Unavailable::Stopped, item));
-        }
-        if waiting.items.len() >= items_max {
-            return Err((Unavailable::TooManyRequests, item));
-        }
-        waiting.items.push(item);
-        let first = waiting.items.len() == 1;
-        drop(waiting);
-        if first {
-            self.filled.notify_one();
-        }
-        Ok(())
-    }
-
-    /// Waits for items and takes all of them. Returns `false` when the queue is closed.
-    async fn drain(&self, into: &mut Vec<T>) -> bool {
-        loop {
-            {
-                let mut waiting = self.waiting.lock();
-                std::mem::swap(&mut waiting.items, into);
-                if waiting.closed {
-                    return false;
-                }
-            }
-            if !into.is_empty() {
-                return true;
-            }
-            self.filled.notified().await;
-        }
-    }
-
-    /// Adds the items that arrived in the meantime.
-    fn drain_now(&self, into: &mut Vec<T>) {
-        into.append(&mut self.waiting.lock().items);
-    }
-
-    fn close(&self) {
-        let mut waiting = self.waiting.lock();
-        waiting.closed = true;
-        waiting.items.clear();
-        drop(waiting);
-        self.filled.notify_one();
-    }
 }
 
 pub(crate) struct Requests {
@@ -235,8 +165,7 @@ impl Requests {
 
     /// Waits for requests for a read index, and takes all of them. `None`: the queue is closed.
     pub(super) async fn next_reads(&self) -> Option<Vec<ReadRequest>> {
-        let mut reads = Vec::new();
-        self.reads.drain(&mut reads).await.then_some(reads)
+        self.reads.wait_for(1).await.then(|| self.reads.take())
     }
 
     pub fn close(&self) {
@@ -258,27 +187,20 @@ impl Proposer {
 
 /// Gives proposals to openraft, which appends all waiting ones at once, or sends them to the leader.
 pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensus>) {
-    let mut grouping = Grouping::new(consensus.config.group_interval);
-    let mut proposals = Vec::new();
-    let window = Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT));
-    while requests.proposals.drain(&mut proposals).await {
-        grouping.wait(&consensus, proposals.len()).await;
-        requests.proposals.drain_now(&mut proposals);
+    let mut grouping = Grouping::new(consensus.config.group_interval, Instant::now());
+    while requests.proposals.wait_for(1).await {
+        let mut proposals = next_group(&requests.proposals, &mut grouping, &consensus).await;
         let (leader, term) = consensus.status.leader();
         if leader != 0 && leader != consensus.peers.member_id() {
-            // Proposals that arrive while messages are under way join the next message. The wait is short, because the
-            // leader may hang.
-            let in_flight = timeout(LINGER_MAX, Arc::clone(&window).acquire_owned()).await;
-            requests.proposals.drain_now(&mut proposals);
             let here = proposals.extract_if(.., |proposal| matches!(proposal.from, Proposer::Client(_)));
             let here = here.filter_map(|Proposal { command, from, permit }| match from {
                 Proposer::Client(answer) => Some((command, answer, permit)),
                 Proposer::Leader { .. } | Proposer::Member { .. } => None,
             });
-            forward_all(&consensus, leader, term, here, in_flight.ok().and_then(Result::ok));
+            forward_all(&consensus, leader, term, here);
         }
         let (leader, term) = consensus.status.leader();
-        for Proposal { command, from, permit } in proposals.drain(..) {
+        for Proposal { command, from, permit } in proposals {
             let (term, origin, answer) = match from {
                 // The client may have given up.
                 Proposer::Client(answer) | Proposer::Leader { answer, .. } if leader == 0 => {
@@ -314,6 +236,26 @@ pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensu
     }
 }
 
+/// Takes the waiting proposals. Only the leader waits for more, so that no proposal waits twice.
+async fn next_group(
+    queue: &Queue<Proposal>,
+    grouping: &mut Grouping,
+    consensus: &Consensus,
+) -> Vec<Proposal> {
+    let Consensus { status, peers, log, .. } = consensus;
+    if status.leader().0 != peers.member_id() {
+        return queue.take();
+    }
+    let due = grouping.due(status.core_wait.usual());
+    // Even a timer that is due waits for the next millisecond.
+    if Instant::now() < due.time {
+        timeout_at(due.time, queue.wait_for(due.size)).await.ok();
+    }
+    let (group, last) = (queue.take(), log.state().last.map_or(0, |last| state_index(last.index)));
+    grouping.leaves(group.len() + last.saturating_sub(status.status().applied) as usize, Instant::now());
+    group
+}
+
 /// Sends proposals to the leader, in messages of moderate size. If no answer comes, the clients continue to wait,
 /// because the leader's log may contain their commands.
 fn forward_all(
@@ -321,16 +263,13 @@ fn forward_all(
     leader: u64,
     term: u64,
     proposals: impl Iterator<Item = (Bytes, oneshot::Sender<Written>, OwnedSemaphorePermit)>,
-    mut in_flight: Option<OwnedSemaphorePermit>,
 ) {
     let mut message = pb::ProposeRequest { proposals: Vec::new(), term };
     let (mut bytes, mut permits) = (0, Vec::new());
     for (command, answer, permit) in proposals {
         bytes += command.len();
         permits.push(permit);
-        // The next message may be sent when the first proposal is answered. The others are answered at about the same
-        // time.
-        let number = consensus.status.forwarded.register(term, answer, in_flight.take());
+        let number = consensus.status.forwarded.register(term, answer);
         message.proposals.push(pb::Proposal { number, command });
         if bytes >= FORWARD_BYTES || message.proposals.len() >= FORWARD_PROPOSALS {
             bytes = 0;
@@ -392,7 +331,7 @@ mod tests {
     #[tokio::test]
     async fn commands_beyond_the_memory_limit_are_not_queued() {
         let requests = Arc::new(Requests::default());
-        let queued = || requests.proposals.waiting.lock().items.len();
+        let queued = || requests.proposals.len();
         // Nothing writes to this memory, so the system never allocates it.
         let large = Bytes::from(vec![0; BYTES_MAX / 8]);
         for _ in 0..8 {
@@ -403,8 +342,7 @@ mod tests {
         assert!(futures::poll!(&mut next).is_pending());
         drop(requests.propose(large));
         assert_eq!(queued(), 8);
-        let mut taken = Vec::new();
-        requests.proposals.drain_now(&mut taken);
+        let mut taken = requests.proposals.take();
         drop(taken.pop());
         assert!(futures::poll!(&mut next).is_pending());
         assert_eq!(queued(), 1, "it got the memory of the finished command");
@@ -427,7 +365,7 @@ mod tests {
             let permit = Arc::clone(&permits).try_acquire_owned().expect("a permit is free");
             (large.clone(), oneshot::channel().0, permit)
         });
-        forward_all(consensus, leader, 1, proposals, None);
+        forward_all(consensus, leader, 1, proposals);
         assert!(permits.available_permits() < 3);
         drop(silent);
         drop(permits.acquire_many(3).await.expect("all of it is free again"));

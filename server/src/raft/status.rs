@@ -1,5 +1,6 @@
 //! The member's view of the cluster, for all threads.
 
+mod core_wait;
 pub(super) mod delays;
 pub(super) mod divergence;
 pub(super) mod fence;
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::base::error::Unavailable;
+use crate::raft::status::core_wait::CoreWait;
 use crate::raft::status::delays::Delays;
 use crate::raft::status::divergence::Fingerprints;
 use crate::raft::status::fence::Fence;
@@ -85,6 +87,7 @@ pub(crate) struct Shared {
     pub log_writes: Delays,
     /// Groups of entries that took long to apply.
     pub applies: Delays,
+    pub core_wait: CoreWait,
     /// The first entry that the archive lacks. Indexes begin at 0, as in openraft.
     unarchived: AtomicU64,
     /// The proposals that this member forwarded to the leader.
@@ -124,6 +127,7 @@ impl Shared {
             fence,
             log_writes: Delays::default(),
             applies: Delays::default(),
+            core_wait: CoreWait::default(),
             unarchived: AtomicU64::new(u64::MAX),
             forwarded: Forwarded::default(),
             membership_turn: tokio::sync::Mutex::default(),

@@ -26,7 +26,7 @@ use crate::raft::status::Shared;
 use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
 
 /// Messages that may wait for the connection. When the queue is full, further messages are refused.
-const REQUESTS_MAX: usize = 1024;
+const REQUESTS_MAX: usize = 16_384;
 
 /// Sends requests to the current leader.
 pub(crate) struct ToLeader {
@@ -118,9 +118,6 @@ impl ToLeader {
         // This fails its requests for a read index. The callers repeat them.
         self.stream.lock().take_if(|current| Arc::as_ptr(current) == stream.as_ptr());
         self.refuse_unsent(&mut queue.lock());
-        if self.kind == ConnectionKind::Append {
-            self.status.forwarded.stream_ended();
-        }
         if let Err(status) = ended {
             tracing::debug!(peer = link.name(), %status, "the stream to the leader has ended");
             self.peers.failed(&link, self.kind, &status);

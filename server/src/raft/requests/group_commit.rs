@@ -1,48 +1,98 @@
-//! Decides when the leader appends the waiting proposals.
+//! Decides when the leader appends the waiting proposals (`docs/internals/decisions/0022-cpu-of-a-put.md`).
 //!
-//! Each group costs a sync on each member, and two messages to it. In a small group, that is most of the cost of a write.
-//! So a group waits for the entries that are under way, if they outnumber it. Groups then grow with the load, and one or two
-//! clients rarely wait.
+//! Each group costs a sync on each member, and three messages for each follower. In a small group, that is most of the cost of
+//! a write. So the leader pauses between groups, in proportion to the time that its threads wait for a core. With free cores
+//! there is no pause, however slow the disks and links are.
+//!
+//! Clients that wait for their responses cannot fill a pause. So it ends when most of the recent writers are in the group.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::Instant;
 
-use crate::raft::consensus::Consensus;
-use crate::raft::types::state_index;
+/// The pause, as a multiple of a thread's usual wait for a core.
+const PAUSE_FACTOR: u32 = 64;
+/// The longest pause.
+const PAUSE_MAX: Duration = Duration::from_millis(10);
+/// A timer fires about this much too late.
+const TIMER_STEP: Duration = Duration::from_millis(1);
+/// So many groups count as recent.
+const RECENT: usize = 32;
 
-/// Proposals wait no longer than this for an earlier group. The wait only saves CPU time, and adds little to any round trip.
-pub(crate) const LINGER_MAX: Duration = Duration::from_millis(3);
+/// A group leaves when it has this size, or at this time.
+pub(super) struct Due {
+    pub size: usize,
+    pub time: Instant,
+}
 
-pub(crate) struct Grouping {
+pub(super) struct Grouping {
     /// `--group-commit-interval`. Zero: the load decides.
     interval: Duration,
-    /// The earliest time for the next group.
-    next: Instant,
+    /// When the last group left.
+    last: Instant,
+    /// For each recent group: the writes that were under way when it had left.
+    writers: [usize; RECENT],
 }
 
 impl Grouping {
-    pub fn new(interval: Duration) -> Self {
-        Self { interval, next: Instant::now() }
+    pub fn new(interval: Duration, now: Instant) -> Self {
+        Self { interval, last: now, writers: [0; RECENT] }
     }
 
-    /// On the leader, returns when the `waiting` proposals and those that arrive meanwhile may be appended.
-    pub async fn wait(&mut self, consensus: &Consensus, waiting: usize) {
-        let status = consensus.status.status();
-        if status.leader != status.member_id {
-            return;
+    /// When the next group leaves, if a thread usually waits this long for a core.
+    pub fn due(&self, core_wait: Duration) -> Due {
+        if !self.interval.is_zero() {
+            return Due { size: usize::MAX, time: self.last + self.interval };
         }
-        if self.interval.is_zero() {
-            let last = consensus.log.state().last.map_or(0, |last| state_index(last.index));
-            if last > status.applied + waiting as u64 {
-                timeout(LINGER_MAX, consensus.status.wait_applied(last)).await.ok();
-            }
-            return;
-        }
-        // Even a timer that is due waits for the next millisecond.
-        if Instant::now() < self.next {
-            sleep_until(self.next).await;
-        }
-        self.next = Instant::now() + self.interval;
+        let writers = self.writers.into_iter().max().unwrap_or(0);
+        let pause = (PAUSE_FACTOR * core_wait).min(PAUSE_MAX);
+        Due { size: writers - writers / 4, time: self.last + pause.saturating_sub(TIMER_STEP) }
+    }
+
+    /// A group leaves. With its own, `writers` writes are then under way.
+    pub fn leaves(&mut self, writers: usize, now: Instant) {
+        self.last = now;
+        self.writers.rotate_right(1);
+        self.writers[0] = writers;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BUSY: Duration = Duration::from_millis(5);
+
+    /// The size and the pause of the next group, after groups with these numbers of writers.
+    fn due(interval: Duration, writers: &[usize], core_wait: Duration) -> (usize, Duration) {
+        let now = Instant::now();
+        let mut grouping = Grouping::new(interval, now);
+        writers.iter().for_each(|writers| grouping.leaves(*writers, now));
+        let Due { size, time } = grouping.due(core_wait);
+        (size, time - now)
+    }
+
+    /// On a slow link, many writes are under way.
+    #[test]
+    fn only_busy_cores_cause_a_pause() {
+        let pause = |micros| due(Duration::ZERO, &[1000], Duration::from_micros(micros)).1.as_millis();
+        assert_eq!([0, 10, 100, 5000].map(pause), [0, 0, 5, 9]);
+    }
+
+    #[test]
+    fn a_group_waits_for_no_more_writers_than_there_are() {
+        let size = |clients| due(Duration::ZERO, &[1, clients, 1], BUSY).0;
+        assert_eq!([1, 2, 4, 16, 100].map(size), [1, 2, 3, 12, 75]);
+    }
+
+    #[test]
+    fn a_single_client_does_not_wait_for_the_writers_of_an_old_burst() {
+        assert_eq!(due(Duration::ZERO, &[&[1000][..], &[1; RECENT]].concat(), BUSY).0, 1);
+    }
+
+    #[test]
+    fn the_flag_sets_a_fixed_pause() {
+        let interval = Duration::from_millis(20);
+        assert_eq!(due(interval, &[1], Duration::ZERO), (usize::MAX, interval));
     }
 }

@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::base::error::Unavailable;
 use crate::raft::consensus::Consensus;
-use crate::raft::requests::group_commit::LINGER_MAX;
 use crate::raft::requests::{ReadRequest, Requests};
 use crate::raft::types::{Read, new_log_id, state_index};
 
@@ -23,6 +22,8 @@ const BUSY_READS: usize = 3;
 /// … and the round took at least this long, the processors are busy. Then the next round waits for the same time, but
 /// at most for [`LINGER_MAX`], so that more reads share it.
 const BUSY_ROUND: Duration = Duration::from_micros(400);
+/// The wait only saves CPU time, so it must add little to any round trip.
+const LINGER_MAX: Duration = Duration::from_millis(3);
 
 /// Answers requests for a read index. Requests that arrive during a round share the next one. It begins when the current
 /// round ends, or beside it if the current one is slow.

@@ -16,7 +16,7 @@ use openraft::raft::ClientWriteResponse;
 use parking_lot::Mutex;
 use proto::peer as pb;
 use state::Reply;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use crate::raft::types::{Written, openraft_log_id};
 
@@ -37,8 +37,6 @@ struct Waiters {
 struct Waiter {
     term: u64,
     answer: oneshot::Sender<Written>,
-    /// Held until the proposal is answered, to limit the messages to the leader that are under way.
-    _in_flight: Option<OwnedSemaphorePermit>,
 }
 
 impl Default for Forwarded {
@@ -57,12 +55,7 @@ impl Forwarded {
     }
 
     /// Registers a proposal that will be sent to the leader of `term`. Returns its number.
-    pub fn register(
-        &self,
-        term: u64,
-        answer: oneshot::Sender<Written>,
-        in_flight: Option<OwnedSemaphorePermit>,
-    ) -> u64 {
+    pub fn register(&self, term: u64, answer: oneshot::Sender<Written>) -> u64 {
         let mut waiting = self.0.lock();
         let number = waiting.next;
         waiting.next = number.wrapping_add(1);
@@ -71,7 +64,7 @@ impl Forwarded {
             waiting.sweep_at = SWEEP_MIN.max(2 * waiting.answers.len());
         }
         waiting.term_min = waiting.term_min.min(term);
-        waiting.answers.insert(number, Waiter { term, answer, _in_flight: in_flight });
+        waiting.answers.insert(number, Waiter { term, answer });
         number
     }
 
@@ -86,14 +79,6 @@ impl Forwarded {
         };
         if let Some(waiter) = self.0.lock().answers.remove(&refusal.number) {
             waiter.answer.send(Err(error)).ok();
-        }
-    }
-
-    /// The stream to the leader has ended, so some answers may never come. Releases the permits, so that new messages
-    /// do not wait for them.
-    pub fn stream_ended(&self) {
-        for waiter in self.0.lock().answers.values_mut() {
-            waiter._in_flight = None;
         }
     }
 
@@ -157,7 +142,7 @@ mod tests {
     fn a_proposal_is_lost_once_a_later_term_begins() {
         let forwarded = Forwarded::default();
         let (answer, mut receiver) = oneshot::channel();
-        forwarded.register(3, answer, None);
+        forwarded.register(3, answer);
         for term in [2, 3] {
             forwarded.term_begins(term);
             assert_eq!(receiver.try_recv().err(), Some(oneshot::error::TryRecvError::Empty), "term {term}");
@@ -199,7 +184,7 @@ mod tests {
     /// the reply of an old one.
     #[test]
     fn numbers_are_not_used_again_after_a_restart() {
-        let first_number = || Forwarded::default().register(3, oneshot::channel().0, None);
+        let first_number = || Forwarded::default().register(3, oneshot::channel().0);
         assert_ne!(first_number(), first_number());
     }
 }

@@ -71,24 +71,16 @@ pub(crate) enum Waiter {
 }
 
 enum Job {
-    Apply(Batch, OwnedSemaphorePermit),
+    /// Applies entries, which were queued at this time.
+    Apply(Batch, OwnedSemaphorePermit, Instant),
     /// Returns the last applied entry and the membership.
     Position(oneshot::Sender<Position>),
     /// Makes sure that the state on disk lacks at most `behind_max` of the applied entries.
-    Persist {
-        behind_max: u64,
-        done: oneshot::Sender<Position>,
-    },
+    Persist { behind_max: u64, done: oneshot::Sender<Position> },
     /// Replaces the state by these files of another member.
-    Install {
-        files: PathBuf,
-        done: oneshot::Sender<Position>,
-    },
+    Install { files: PathBuf, done: oneshot::Sender<Position> },
     /// Replaces a damaged state by these files, which may end before the last committed entry.
-    Repair {
-        files: PathBuf,
-        done: oneshot::Sender<anyhow::Result<()>>,
-    },
+    Repair { files: PathBuf, done: oneshot::Sender<anyhow::Result<()>> },
     /// Returns the last committed entry that the thread has got.
     Given(oneshot::Sender<LogId>),
 }
@@ -160,7 +152,7 @@ impl Applier {
     pub async fn apply(&self, batch: Batch, bytes: usize) -> io::Result<()> {
         let permit = Arc::clone(&self.free_bytes).acquire_many_owned(bytes.min(BYTES_MAX) as u32).await;
         let permit = permit.map_err(|_closed| thread_ended())?;
-        self.jobs.send(Job::Apply(batch, permit)).await.map_err(|_| thread_ended())
+        self.jobs.send(Job::Apply(batch, permit, Instant::now())).await.map_err(|_| thread_ended())
     }
 
     pub async fn position(&self) -> io::Result<Position> {
@@ -288,13 +280,18 @@ struct Worker<M, S> {
 
 impl<M: Machine, S: ApplySink> Worker<M, S> {
     async fn run(&mut self) {
+        let mut free_since = Instant::now();
         while let Some(job) = self.inbox.recv().await {
             threads::simulated_delay().await;
             let mut next = Some(job);
             while let Some(job) = next.take() {
                 match job {
-                    Job::Apply(batch, _) if self.skipped.is_some() => self.skip(batch),
-                    Job::Apply(batch, permit) => next = self.apply_queued(batch, permit),
+                    Job::Apply(batch, ..) if self.skipped.is_some() => self.skip(batch),
+                    Job::Apply(batch, permit, queued) => {
+                        // The wait for an earlier job says nothing about the cores.
+                        self.status.core_wait.add(queued.max(free_since).elapsed());
+                        next = self.apply_queued(batch, permit);
+                    }
                     Job::Position(done) => answer(done, self.position()),
                     Job::Persist { behind_max, done } => {
                         if let Err(fault) = self.persist(behind_max, done) {
@@ -305,6 +302,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                     Job::Repair { files, done } => answer(done, self.repair(&files)),
                     Job::Given(done) => answer(done, self.given()),
                 }
+                free_since = Instant::now();
             }
         }
     }
@@ -315,7 +313,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let mut other = None;
         while entries.len() < GROUP_ENTRIES_MAX {
             match self.inbox.try_recv() {
-                Ok(Job::Apply(more, its_permit)) => {
+                Ok(Job::Apply(more, its_permit, _)) => {
                     permit.merge(its_permit);
                     for (entry, waiter) in more {
                         entries.push(entry);

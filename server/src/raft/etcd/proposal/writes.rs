@@ -47,7 +47,7 @@ impl Etcd {
     ) -> Result<Reply, Unavailable> {
         let (answer, written) = oneshot::channel();
         // No later term proves that the entry is lost.
-        let entry = proposal.entry(self.status.forwarded.register(u64::MAX, answer, None));
+        let entry = proposal.entry(self.status.forwarded.register(u64::MAX, answer));
         let (from, term) = (self.peers.member_id(), term.map(consensus_term));
         match self.attempt(entry, from, term).await {
             Attempt::Final => reply(written).await,
