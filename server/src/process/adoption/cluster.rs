@@ -178,7 +178,7 @@ impl StoppedCluster {
             match self.step(&answers)? {
                 Step::Decided(decision) => return Ok(decision),
                 Step::StandBack(doubt) => {
-                    warn!(reason = %doubt, "this member does not continue the cluster: it will get the data of a sound member, and keeps the files of etcd");
+                    warn!(reason = %doubt, "this member does not continue the cluster: it will get the data of a healthy member, and keeps the files of etcd");
                     self.stopped.stands_back = true;
                     continue;
                 }

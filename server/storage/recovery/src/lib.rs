@@ -174,7 +174,10 @@ impl Stored<'_> {
             Err(Lack::Log) if !places.has_files_of_log() && accepts != Accepts::MissingFiles => {
                 let command = places.repair_command();
                 return refuse(
-                    anyhow!("{}; if the log is lost, `{command}` allows one repair", Lack::Log),
+                    anyhow!(
+                        "{}; if the log is lost, `{command}` allows one repair, unless the member is alone or in a mixed cluster",
+                        Lack::Log
+                    ),
                     false,
                 );
             }

@@ -16,7 +16,7 @@ pub(crate) const NO_MAJORITY: &str = "server/docs/emergencies.md#the-majority-is
 pub(crate) const NO_MEMBER: &str = "server/docs/emergencies.md#no-member-runs";
 const RESTORE: &str = "server/docs/backups.md#restore";
 const SETTINGS: &str = "server/docs/emergencies.md#before-you-begin";
-const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
+pub(crate) const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
 const DAMAGE: &str = "server/docs/emergencies.md#a-file-is-damaged";
 /// A repair is worth a warning for this long.
 const DAY_SECONDS: u64 = 24 * 60 * 60;

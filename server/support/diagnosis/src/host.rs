@@ -20,7 +20,7 @@ const CERTIFICATE_ENDS_SOON: i64 = 30 * DAY;
 /// A certificate that ends within this time, or within a fiftieth of its whole validity, is a fault.
 const CERTIFICATE_ENDS_NOW: i64 = 2 * DAY;
 
-const NO_SPACE: &str = "server/docs/emergencies.md#no-space-is-left";
+pub(crate) const NO_SPACE: &str = "server/docs/emergencies.md#no-space-is-left";
 const CERTIFICATES: &str = "server/docs/three-hosts.md#renew-the-certificates";
 
 /// Checks the hosts.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use proto::etcdserverpb::{AlarmMember, AlarmType, StatusResponse};
 
+use crate::answers::CORRUPTION;
+use crate::host::NO_SPACE;
 use crate::text::{at_endpoint, list, size, time};
 use crate::{Cluster, Finding, Hash, Member};
 
@@ -14,8 +16,6 @@ const UNUSED_BYTES_MIN: i64 = 512 << 20;
 /// The time after which a backup is old.
 const BACKUP_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 
-const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
-const NO_SPACE: &str = "server/docs/emergencies.md#no-space-is-left";
 const BACKUPS: &str = "server/docs/backups.md";
 
 /// Checks the data of the members.
