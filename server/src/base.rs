@@ -1,4 +1,4 @@
-//! The lowest floor: time, errors, threads, and how a member stops.
+//! The lowest layer: time, errors, threads, and how a member stops.
 
 pub mod clock;
 pub mod error;
@@ -8,3 +8,4 @@ pub mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod threads;
+pub mod ticks;

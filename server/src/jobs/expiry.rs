@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::base::shutdown::stopped;
+use crate::base::ticks;
 use crate::node::lessor::keep_alive::propose_checkpoints;
 use crate::node::{Encoded, Failure, Node};
 use crate::observe::metrics::METRICS;
@@ -38,8 +39,7 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
     let mut status = node.raft().status_watch();
     // The only member of a cluster may lead already.
     status.mark_changed();
-    let mut ticks = tokio::time::interval(ROUND);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = ticks::every(ROUND);
     // The term shows whether this member was replaced and elected again between two rounds.
     let mut leads_since = None;
     loop {

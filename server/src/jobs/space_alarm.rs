@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::base::shutdown::stopped;
+use crate::base::ticks;
 use crate::node::Node;
 use crate::node::quota::size::{NEARLY_REACHED_PERCENT, Quota};
 use crate::observe::metrics::METRICS;
@@ -31,8 +32,7 @@ const WARNING_PERCENTS: [i64; 2] = [NEARLY_REACHED_PERCENT, 90];
 /// the alarm when there is space again.
 pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
     let quota = node.quota();
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = ticks::every(INTERVAL);
     // An operator may disarm the alarm while the quota is exceeded, in order to delete keys. Deletes need space too,
     // until they are compacted. So only another put raises the alarm again.
     let (mut checked_size, mut checked_puts) = (quota.in_use(), METRICS.storage.puts.get());

@@ -7,6 +7,7 @@ use futures::FutureExt;
 use tracing::{info, warn};
 
 use super::{End, GRACE, PeerPort, PeerView, Survival, Tasks, survivor, systemd};
+use crate::base::ticks;
 use crate::node::Node;
 use crate::raft::transport::dial::Dialer;
 
@@ -93,14 +94,14 @@ pub(super) async fn without_signal(cluster: PeerView, dialer: &Dialer, survival:
 /// Returns once this member was removed from the cluster. Its own state says so, or a peer does: the log entry of the
 /// removal may never reach this member.
 async fn removed(node: &Node) {
-    let mut reported = node.raft().removed();
+    let (mut reported, mut ticks) = (node.raft().removed(), ticks::every(POLL_INTERVAL));
     loop {
         let applied = node.status().applied;
         if node.reader().removed(node.member_id()) {
             return;
         }
         tokio::select! {
-            _ = tokio::time::sleep(POLL_INTERVAL).then(|()| node.raft().wait_applied(applied + 1)) => {}
+            _ = ticks.tick().then(|_| node.raft().wait_applied(applied + 1)) => {}
             removed = reported.wait_for(|removed| *removed) => if removed.is_ok() { return },
         }
     }

@@ -10,6 +10,7 @@ use tracing::{info, warn};
 
 use super::{PeerView, systemd};
 use crate::base::shutdown::stopped;
+use crate::base::ticks;
 use crate::observe::repeats::{Repeats, without_current_time};
 use crate::raft::transport::connection_errors::ConnectionErrors;
 use crate::raft::transport::http::Cluster;
@@ -72,8 +73,14 @@ pub(super) async fn follow(
     let mut before = BTreeMap::new();
     // `None` until there is a first leader: before that, `wait` reports the members.
     let mut checks_without_leader = None;
-    let mut waited_for = String::new();
+    let (mut waited_for, mut ticks) = (String::new(), ticks::every(POLL_INTERVAL));
+    // The first two ticks may be close together.
+    ticks.tick().await;
     loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = stopped(&mut stop) => return,
+        }
         let mut now = BTreeMap::new();
         let missing = missing(&cluster, &connection_errors);
         checks_without_leader = match cluster.node.status().leader {
@@ -108,10 +115,6 @@ pub(super) async fn follow(
             {
                 warn!("remote-peer-id" = format!("{id:x}"), "{text}");
             }
-        }
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = stopped(&mut stop) => return,
         }
     }
 }

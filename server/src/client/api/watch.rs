@@ -17,7 +17,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::time::Interval;
 use tonic::Status;
 
 use self::encoding::Headers;
@@ -27,6 +27,7 @@ use super::body::{Pieces, stream};
 use super::interceptor::{Answer, Call};
 use super::message::Messages;
 use crate::base::error::Unavailable;
+use crate::base::ticks;
 use crate::node::admission::{Connection, SHORT_BYTES};
 use crate::node::{Failure, Permit};
 use crate::watch::{self, Item};
@@ -85,11 +86,6 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
         headers: Headers,
         fragment_bytes: usize,
     ) -> Self {
-        let progress_interval = hub.progress_interval();
-        // A random extra time, so that streams that began together do not report their progress together.
-        let period = progress_interval + progress_interval.mul_f64(rand::random::<f64>() / 10.0);
-        let mut ticker = interval_at(Instant::now() + period, period);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             requests: Some(Box::pin(requests)),
             stream: hub.open_among(Arc::clone(&connection.listeners)),
@@ -97,7 +93,7 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
             connection,
             memory: Memory::default(),
             headers,
-            ticker,
+            ticker: ticks::jittered(hub.progress_interval()),
             fragment_bytes,
             piece: BytesMut::new(),
             big: None,

@@ -38,7 +38,9 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
         let others_serve =
             members.voter_ids().any(|id| id != me && !peers.cannot_call(id) && !peers.is_fenced(id));
         status.fence.check(is_alone(&members, me), status.fingerprints.diverged(), others_serve);
-        let pause = tokio::time::sleep(elections.step(&mut campaign).min(PAUSE_MAX));
+        let next_step = elections.step(&mut campaign).min(PAUSE_MAX);
+        // The only member has no election to watch, once it leads.
+        let pause = tokio::time::sleep(status.read_index_alone().map_or(next_step, |_| PAUSE_MAX));
         if let Err(error) = &metrics.borrow_watched().running_state {
             return format!("raft: {error}");
         }
