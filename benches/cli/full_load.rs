@@ -48,9 +48,11 @@ const CASES: [Case; 16] = [
 ];
 
 /// The cases for clusters.
-const CLUSTER_CASES: [(Case, Via, &str); 13] = [
+const CLUSTER_CASES: [(Case, Via, &str); 15] = [
     (Case::Put(1), Via::Leader, "put, 1 client, leader"),
     (Case::Put(1), Via::Followers, "put, 1 client, follower"),
+    (Case::Put(4), Via::All, "put, 4 clients"),
+    (Case::Put(16), Via::All, "put, 16 clients"),
     (Case::Put(100), Via::All, "put, 100 clients"),
     (Case::Put(1000), Via::All, "put, 1,000 clients"),
     (Case::LargePut, Via::All, "put of 12 KB"),

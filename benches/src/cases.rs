@@ -107,6 +107,7 @@ impl Case {
     fn requests(self, scale: f64) -> u64 {
         let requests = match self {
             Self::Put(1) | Self::WatchLatency => 3_000.0,
+            Self::Put(..100) => 15_000.0,
             Self::Put(_) | Self::Txn => 60_000.0,
             Self::Range { .. } | Self::KeepAlive => 80_000.0,
             Self::LargePut | Self::TenPuts => 20_000.0,

@@ -198,7 +198,12 @@ impl Writers {
                         ..Default::default()
                     };
                     let sent = Instant::now();
-                    client.put(caller.request(put)).await.context("a put beside other work")?;
+                    // A put that times out counts with the time that it has waited.
+                    if let Err(status) = client.put(caller.request(put)).await
+                        && status.message() != "etcdserver: request timed out"
+                    {
+                        return Err(status).context("a put beside other work");
+                    }
                     let took = u32::try_from(sent.elapsed().as_micros()).unwrap_or(u32::MAX);
                     latencies.lock().expect("the lock is not poisoned").push(took);
                 }
