@@ -65,7 +65,10 @@ pub fn describe(status: &Status) -> String {
         return format!("rpc error: code = ResourceExhausted desc = {text}");
     }
     let cause = std::error::Error::source(status).map(causes);
-    format!("rpc error: code = {} desc = {}", code_name(status.code()), cause.as_deref().unwrap_or(message))
+    // tonic has no code for a connection that was cut.
+    let is_cut = status.code() == Code::Unknown && is_connection_error(status);
+    let code = if is_cut { Code::Unavailable } else { status.code() };
+    format!("rpc error: code = {} desc = {}", code_name(code), cause.as_deref().unwrap_or(message))
 }
 
 /// A hint about the next step for errors whose text, which is etcd's, has none. Empty if there is no hint.
@@ -196,6 +199,9 @@ mod tests {
         );
         assert_eq!(describe(&Status::not_found("etcdserver: key not found")), "etcdserver: key not found");
         assert_eq!(describe(&Status::internal("x")), "rpc error: code = Internal desc = x");
+        assert_eq!(describe(&Status::unknown("x")), "rpc error: code = Unknown desc = x");
+        let cut = Status::from_error(std::io::Error::other("x").into());
+        assert_eq!(describe(&cut), "rpc error: code = Unavailable desc = x");
     }
 
     /// Regression: the doctor called a cluster healthy although its certificate named no user.

@@ -42,9 +42,7 @@ impl Directory {
         let member = dir.join("member");
         let db = member.join("snap").join("db");
         match fs::metadata(&db) {
-            Ok(metadata)
-                if metadata.is_file() && metadata.len() > 0 && !snapshot::marker::is_marker_file(&db) =>
-            {
+            Ok(metadata) if metadata.len() > 0 && snapshot::directory::is_database(&db).unwrap_or(true) => {
                 return Err(format!(
                     "{} is a data directory of etcd, or no member has started on it since it was restored: use etcd's own etcdutl to {command} it",
                     dir.display()

@@ -185,6 +185,16 @@ fn refuses_a_directory_of_an_earlier_release() {
     assert!(member.join("snap/db").is_dir() && !member.join("lock").exists());
 }
 
+/// Regression: the tool took this directory for one of etcd.
+#[test]
+fn accepts_a_marker_that_has_lost_its_end() {
+    let folder = folder();
+    member_directory(folder.path());
+    fs::write(folder.path().join("d/member/snap/db"), &snapshot::marker::TEXT[..30]).expect("written");
+    let defragmented = run(folder.path(), "defrag --data-dir d");
+    assert!(defragmented.status.success(), "{defragmented:?}");
+}
+
 #[test]
 fn refuses_a_directory_of_etcd() {
     let folder = folder();
