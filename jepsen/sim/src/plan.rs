@@ -259,7 +259,7 @@ impl Plan {
         self.election / 2
     }
 
-    /// The longest time in which a sound majority may answer no call of some kind: 15 election timeouts, and the time
+    /// The longest time in which a healthy majority may answer no call of some kind: 15 election timeouts, and the time
     /// in which a member notices a dead connection.
     pub fn progress_max(&self) -> Nanos {
         15 * self.election + 5 * SECOND

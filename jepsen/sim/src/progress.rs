@@ -87,7 +87,7 @@ impl Progress {
                 let waited = now - since.max(self.served.get(&(host, call)).copied().unwrap_or(0));
                 if waited > self.time_max {
                     bail!(
-                        "no progress: no {call:?} has succeeded at m{host} for {:.1} s, in the sound majority {majority:?}",
+                        "no progress: no {call:?} has succeeded at m{host} for {:.1} s, in the healthy majority {majority:?}",
                         seconds(waited)
                     );
                 }

@@ -1,4 +1,4 @@
-//! A run has two phases: with faults, no rule may be violated, and a sound majority must make progress; after them, the cluster must recover.
+//! A run has two phases: with faults, no rule may be violated, and a healthy majority must make progress; after them, the cluster must recover.
 
 mod clients;
 mod faults;

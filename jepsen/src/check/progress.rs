@@ -1,14 +1,14 @@
 //! A connected majority serves every kind of call, during a fault too, and keeps its leader.
 //!
-//! A **sound majority** is a majority of running members whose syncs, and whose round trips between each two of them,
+//! A **healthy majority** is a majority of running members whose syncs, and whose round trips between each two of them,
 //! take at most half an election timeout. The rules apply to each period in which the same members and links are within
 //! these limits.
 //!
 //! | anomaly | rule |
 //! |---|---|
-//! | `no-progress` | each kind of call succeeds within [`BOUND`] election timeouts at each member of a sound majority |
-//! | `failed-call` | no call fails at a member of a sound majority that has had its leader for [`SETTLED`] election timeouts |
-//! | `needless-election` | the term does not rise while the leader belongs to a sound majority |
+//! | `no-progress` | each kind of call succeeds within [`BOUND`] election timeouts at each member of a healthy majority |
+//! | `failed-call` | no call fails at a member of a healthy majority that has had its leader for [`SETTLED`] election timeouts |
+//! | `needless-election` | the term does not rise while the leader belongs to a healthy majority |
 //!
 //! `no-progress` has one exception, as in etcd: a member need not serve while it lacks a sound link to a leader that
 //! still serves a quorum. A successful linearizable read at that leader is the evidence.
@@ -44,7 +44,7 @@ pub fn check(history: &History, circumstances: &Circumstances) -> Check {
         judge.check_calls(&period, &mut check);
         judge.check_elections(&period, &mut check);
     }
-    check.count("seconds of members in sound majorities", (checked / 1_000_000_000) as usize);
+    check.count("seconds of members in healthy majorities", (checked / 1_000_000_000) as usize);
     check.count("election timeouts of the longest wait", longest.div_ceil(judge.timeouts(1)) as usize);
     check.count("leaders", judge.reigns.len());
     check.count("stalls of the machine", circumstances.stalls.len());
@@ -74,7 +74,7 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
-    /// Finds waits beyond the bound at a member of a sound majority. Gives the longest wait.
+    /// Finds waits beyond the bound at a member of a healthy majority. Gives the longest wait.
     fn check_waits(&self, period: &Period, member: usize, check: &mut Check) -> Nanos {
         let duties = self.duties(period, member);
         let mut longest = 0;
@@ -96,7 +96,7 @@ impl Judge<'_> {
             check.add("no-progress", failed.iter().map(|(index, _)| *index).collect(), || {
                 let why = failed.last().map(|(_, last)| format!(" For example: {:?}.", last.outcome));
                 format!(
-                    "Member {member} belonged to a sound majority, but served no {call} from {} to {}: for {} election \
+                    "Member {member} belonged to a healthy majority, but served no {call} from {} to {}: for {} election \
                     timeouts.{}",
                     seconds(from),
                     seconds(to),
@@ -127,7 +127,7 @@ impl Judge<'_> {
                 check.add("failed-call", vec![index], || {
                     format!(
                         "A {call} at member {member} failed at {}, although this member and a settled leader belonged to \
-                        a sound majority: {:?}.",
+                        a healthy majority: {:?}.",
                         seconds(returned),
                         operation.outcome
                     )
@@ -144,7 +144,7 @@ impl Judge<'_> {
             {
                 check.add("needless-election", Vec::new(), || {
                     format!(
-                        "Term {term} ended at {}, although its leader, member {leader}, had belonged to a sound majority \
+                        "Term {term} ended at {}, although its leader, member {leader}, had belonged to a healthy majority \
                         since {}.",
                         seconds(to),
                         seconds(period.from)

@@ -47,7 +47,7 @@ impl World<'_> {
             && self.progress.sound_since(members).is_some_and(|since| since <= asked.at)
         {
             return Err(format!(
-                "no progress: {:?} has failed at m{}, in a sound cluster",
+                "no progress: {:?} has failed at m{}, in a healthy cluster",
                 asked.ask, asked.host
             ));
         }
@@ -82,7 +82,7 @@ impl World<'_> {
             && self.progress.must_stay(old, &members, self.plan.pre_vote, now)
         {
             bail!(
-                "an election without a cause: m{old} led a sound majority in term {term}; {}",
+                "an election without a cause: m{old} led a healthy majority in term {term}; {}",
                 self.state_summary()
             );
         }

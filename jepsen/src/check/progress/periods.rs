@@ -60,7 +60,7 @@ impl Period {
         self.sound.links[a][b]
     }
 
-    /// Whether one sound majority contains all of these members.
+    /// Whether one healthy majority contains all of these members.
     pub fn has_majority_with(&self, these: &[usize]) -> bool {
         let count = self.sound.members.len();
         (0..1_u32 << count).any(|set| {

@@ -101,7 +101,7 @@ fn a_cluster_that_serves_has_no_anomalies() {
     let Story { history, circumstances } = Story::new(3);
     let check = check(&history, &circumstances);
     assert_eq!(check.anomalies, []);
-    assert_eq!(check.looked_at["seconds of members in sound majorities"], 3 * END);
+    assert_eq!(check.looked_at["seconds of members in healthy majorities"], 3 * END);
     assert_eq!(check.looked_at["calls under a settled leader"], 3 * 4 * 50);
 }
 
