@@ -252,7 +252,8 @@ async fn next_group(
         timeout_at(due.time, queue.wait_for(due.size)).await.ok();
     }
     let (group, last) = (queue.take(), log.state().last.map_or(0, |last| state_index(last.index)));
-    grouping.leaves(group.len() + last.saturating_sub(status.status().applied) as usize, Instant::now());
+    // The client of a committed entry may have its response from a follower, and be in this group again.
+    grouping.leaves(group.len() + last.saturating_sub(status.status().committed) as usize, Instant::now());
     group
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Grouping {
     interval: Duration,
     /// When the last group left.
     last: Instant,
-    /// For each recent group: the writes that were under way when it had left.
+    /// For each recent group: the writes that were not committed when it had left.
     writers: [usize; RECENT],
 }
 
@@ -46,10 +46,12 @@ impl Grouping {
         }
         let writers = self.writers.into_iter().max().unwrap_or(0);
         let pause = (PAUSE_FACTOR * core_wait).min(PAUSE_MAX);
-        Due { size: writers - writers / 4, time: self.last + pause.saturating_sub(TIMER_STEP) }
+        // Never all of them: such groups would keep the count up, and a quick client would always wait for a rare one.
+        let size = writers.saturating_sub((writers / 4).max(1));
+        Due { size, time: self.last + pause.saturating_sub(TIMER_STEP) }
     }
 
-    /// A group leaves. With its own, `writers` writes are then under way.
+    /// A group leaves. With its own, `writers` writes are then not committed.
     pub fn leaves(&mut self, writers: usize, now: Instant) {
         self.last = now;
         self.writers.rotate_right(1);
@@ -80,14 +82,14 @@ mod tests {
     }
 
     #[test]
-    fn a_group_waits_for_no_more_writers_than_there_are() {
+    fn a_group_waits_for_fewer_writers_than_there_are() {
         let size = |clients| due(Duration::ZERO, &[1, clients, 1], BUSY).0;
-        assert_eq!([1, 2, 4, 16, 100].map(size), [1, 2, 3, 12, 75]);
+        assert_eq!([1, 2, 4, 16, 100].map(size), [0, 1, 3, 12, 75]);
     }
 
     #[test]
     fn a_single_client_does_not_wait_for_the_writers_of_an_old_burst() {
-        assert_eq!(due(Duration::ZERO, &[&[1000][..], &[1; RECENT]].concat(), BUSY).0, 1);
+        assert_eq!(due(Duration::ZERO, &[&[1000][..], &[1; RECENT]].concat(), BUSY).0, 0);
     }
 
     #[test]
