@@ -18,13 +18,11 @@ use server::process;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Few arenas, because there are few threads. Freed pages return to the system after one second. Allocations are
-/// recorded for profiles only after `server::observe::profile::start`. The experimental cleaning of the threads' caches
-/// empties them between two requests of a quiet cluster, which costs about 4 % of the CPU time.
+/// recorded for profiles only after `server::observe::profile::start`.
 #[expect(unsafe_code, reason = "jemalloc reads its settings from a symbol with this name")]
 #[unsafe(export_name = "malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 128] =
-    b"narenas:4,dirty_decay_ms:1000,muzzy_decay_ms:0,background_thread:false,prof:true,prof_active:false,\
-      experimental_tcache_gc:false\0";
+static ALLOCATOR_SETTINGS: &[u8; 100] =
+    b"narenas:4,dirty_decay_ms:1000,muzzy_decay_ms:0,background_thread:false,prof:true,prof_active:false\0\0";
 
 fn main() -> ExitCode {
     logging::start();
