@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The pause, as a multiple of a thread's usual wait for a core.
-const PAUSE_FACTOR: u32 = 64;
+/// The pause is a thread's usual wait for a core, times this factor for each recent writer …
+const PAUSE_FACTOR: u32 = 12;
+/// … up to this many. A slow link has many writes under way, although the load is low.
+const WRITERS_MAX: usize = 8;
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// A timer fires about this much too late.
@@ -45,7 +47,7 @@ impl Grouping {
             return Due { size: usize::MAX, time: self.last + self.interval };
         }
         let writers = self.writers.into_iter().max().unwrap_or(0);
-        let pause = (PAUSE_FACTOR * core_wait).min(PAUSE_MAX);
+        let pause = (PAUSE_FACTOR * writers.min(WRITERS_MAX) as u32 * core_wait).min(PAUSE_MAX);
         // Never all of them: such groups would keep the count up, and a quick client would always wait for a rare one.
         let size = writers.saturating_sub((writers / 4).max(1));
         Due { size, time: self.last + pause.saturating_sub(TIMER_STEP) }
@@ -78,7 +80,7 @@ mod tests {
     #[test]
     fn only_busy_cores_cause_a_pause() {
         let pause = |micros| due(Duration::ZERO, &[1000], Duration::from_micros(micros)).1.as_millis();
-        assert_eq!([0, 10, 100, 5000].map(pause), [0, 0, 5, 9]);
+        assert_eq!([0, 10, 100, 5000].map(pause), [0, 0, 8, 9]);
     }
 
     #[test]
