@@ -395,13 +395,13 @@ flags! {
         /// Store keys and values with Zstandard instead of LZ4. That needs less disk space and more CPU time. Releases without
         /// this flag can then never again open the data directory, or get the state from this member.
         compress_state: bool = "false",
-        /// Threads that send to other members, at most 16; one more receives (0: the thread for Raft does both). For thousands
-        /// of writes per second, use one for each other member or replica. In a mixed cluster, it has no effect
-        /// until the first restart after the move.
+        /// The number of threads that send to other members, from 0 to 16. With 0, the thread for Raft sends and receives, which
+        /// needs the least CPU time. If that thread stays above half a core, use one for each other member. The flag has no
+        /// effect in a mixed cluster: restart the member after the move from etcd.
         replication_threads: u64 = "0",
-        /// The least time between two groups of writes on the leader, from 1ms to --heartbeat-interval. Only the leader's
-        /// value counts. Under steady load it saves CPU time and disk writes, and each write waits up to this long.
-        /// In a mixed cluster, it has no effect.
+        /// The least time between two groups of writes on the leader, from 1ms to --heartbeat-interval. With 0, the leader
+        /// chooses that time by its load. A fixed time saves CPU time and disk writes under steady load, but each write waits up
+        /// to this long. Only the leader's value counts. In a mixed cluster, it has no effect.
         group_commit_interval: Period = "0s",
     }
     "Unsafe" {
