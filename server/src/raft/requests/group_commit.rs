@@ -20,6 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 const TIMER_STEP: Duration = Duration::from_millis(1);
 /// So many groups count as recent.
 const RECENT: usize = 32;
+/// If so many groups in a row have the same number of writers, the others have gone. Independent writes vary in number.
+const STEADY: usize = 3;
 
 /// A group leaves when it has this size, or at this time.
 pub(super) struct Due {
@@ -58,6 +60,9 @@ impl Grouping {
         self.last = now;
         self.writers.rotate_right(1);
         self.writers[0] = writers;
+        if self.writers[..STEADY] == [writers; STEADY] {
+            self.writers.fill(writers);
+        }
     }
 }
 
@@ -89,9 +94,14 @@ mod tests {
         assert_eq!([1, 2, 4, 16, 100].map(size), [0, 1, 3, 12, 75]);
     }
 
+    /// Regression: after a burst, each of the next 32 writes of a single client waited for a whole pause.
     #[test]
-    fn a_single_client_does_not_wait_for_the_writers_of_an_old_burst() {
-        assert_eq!(due(Duration::ZERO, &[&[1000][..], &[1; RECENT]].concat(), BUSY).0, 0);
+    fn steady_clients_do_not_wait_for_the_writers_of_a_burst() {
+        let size = |writers: &[usize]| due(Duration::ZERO, writers, BUSY).0;
+        assert_eq!(size(&[8, 1, 1, 1]), 0);
+        assert_eq!(size(&[1000, 4, 4, 4]), 3);
+        assert_eq!(size(&[8, 3, 5, 4]), 6, "independent writes");
+        assert_eq!(size(&[vec![1000], [3, 4].repeat(RECENT / 2)].concat()), 3);
     }
 
     #[test]
