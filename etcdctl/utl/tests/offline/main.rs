@@ -190,7 +190,9 @@ fn refuses_a_directory_of_an_earlier_release() {
 fn accepts_a_marker_that_has_lost_its_end() {
     let folder = folder();
     member_directory(folder.path());
-    fs::write(folder.path().join("d/member/snap/db"), &snapshot::marker::TEXT[..30]).expect("written");
+    let marker = folder.path().join("d/member/snap/db");
+    fs::remove_file(&marker).expect("the socket is removed");
+    fs::write(marker, &snapshot::marker::TEXT[..30]).expect("written");
     let defragmented = run(folder.path(), "defrag --data-dir d");
     assert!(defragmented.status.success(), "{defragmented:?}");
 }
