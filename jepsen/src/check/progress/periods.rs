@@ -60,7 +60,7 @@ impl Period {
         self.sound.links[a][b]
     }
 
-    /// Whether one healthy majority contains all of these members.
+    /// Returns true if all of these members belong to the same healthy majority.
     pub fn has_majority_with(&self, these: &[usize]) -> bool {
         let count = self.sound.members.len();
         (0..1_u32 << count).any(|set| {
