@@ -367,8 +367,9 @@ mod tests {
 
     use super::*;
     use crate::net::listen::Listener;
+    use crate::node::peers::service::PeerService;
     use crate::raft::transport::http::{Cluster, PeerHttp};
-    use crate::raft::transport::listen::{DeferredService, RaftRuntime, serve};
+    use crate::raft::transport::listen::{DeferredService, serve};
     use crate::raft::transport::timed::Limits;
 
     fn config(line: &str) -> Config {
@@ -494,9 +495,8 @@ mod tests {
         serve(
             sockets,
             None,
-            DeferredService::default(),
+            &DeferredService::<proto::peer::peer_server::PeerServer<PeerService>>::default(),
             http,
-            &RaftRuntime::default(),
             Limits::new(&config("")),
             stopping,
         )

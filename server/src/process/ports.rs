@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use datadir::url::{Url, Urls};
+use proto::peer::peer_server::PeerServer;
 use tracing::{info, warn};
 
 use crate::client::serve::{self, Transport};
@@ -18,7 +19,7 @@ use crate::node::peers::service::PeerService;
 use crate::raft::Feature;
 use crate::raft::transport;
 use crate::raft::transport::http::PeerHttp;
-use crate::raft::transport::listen::{DeferredService, RaftRuntime};
+use crate::raft::transport::listen::DeferredService;
 use crate::raft::transport::timed::Limits;
 
 use super::{GRACE, PeerView, health};
@@ -84,38 +85,28 @@ impl Sockets {
 
 /// The open peer port.
 pub(super) struct PeerPort {
-    grpc: DeferredService,
+    grpc: DeferredService<PeerServer<PeerService>>,
     pub(super) http: PeerHttp,
-    raft_runtime: RaftRuntime,
     stop: tokio::sync::watch::Sender<bool>,
     thread: std::thread::JoinHandle<()>,
 }
 
 impl PeerPort {
     pub(super) fn open(sockets: &mut Sockets, limits: Limits) -> anyhow::Result<PeerPort> {
-        let (grpc, http, raft_runtime) =
-            (DeferredService::default(), PeerHttp::default(), RaftRuntime::default());
+        let (grpc, http) = (DeferredService::default(), PeerHttp::default());
         let (stop, stopping) = tokio::sync::watch::channel(false);
         let peers = std::mem::take(&mut sockets.peers);
-        let thread = transport::listen::serve(
-            peers,
-            sockets.peer_tls.clone(),
-            grpc.clone(),
-            http.clone(),
-            &raft_runtime,
-            limits,
-            stopping,
-        )?;
-        Ok(PeerPort { grpc, http, raft_runtime, stop, thread })
+        let thread =
+            transport::listen::serve(peers, sockets.peer_tls.clone(), &grpc, http.clone(), limits, stopping)?;
+        Ok(PeerPort { grpc, http, stop, thread })
     }
 
     /// From now on, the port answers calls for this node.
     pub(super) fn answer_for(&self, config: &Config, node: &Node, cluster: PeerView) {
         let service = PeerService::new(node.clone());
-        self.grpc.set(service.clone());
-        node.raft().offer_tunnels(service);
+        node.raft().offer_tunnels(service.clone());
         let stays_on_port = config.flags.replication_threads > 0 && node.raft().supports(Feature::Http2);
-        self.raft_runtime.set(node.raft().runtime(), stays_on_port);
+        self.grpc.set(service, node.raft().runtime(), stays_on_port);
         self.http.set(cluster);
     }
 

@@ -6,15 +6,14 @@
 //! HTTP/2, and only the calls run on that runtime.
 //!
 //! The port answers as soon as the process runs. While the member starts, it refuses
-//! requests at once: a peer must not wait in a queue.
+//! requests at once: a peer must not wait in a queue. A connection from that time refuses all
+//! gRPC calls until its end. A stream would keep it half closed, and the peer's next call would fail on it.
 
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
-use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::pin::pin;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -26,7 +25,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -81,59 +79,30 @@ where
 {
 }
 
-/// The response to a call.
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+/// A service that is set after the port has opened. Until then, every call fails as unavailable.
+pub struct DeferredService<G>(watch::Sender<Option<Started<G>>>);
 
-type Handler = dyn Fn(Request<Incoming>) -> ResponseFuture + Send + Sync;
-
-/// A service that is set after the port has opened. Until then, every call fails as unavailable. Clones share the
-/// service.
-#[derive(Clone, Default)]
-pub struct DeferredService(Arc<OnceLock<Box<Handler>>>);
-
-impl DeferredService {
-    /// Sets the service, which answers all later calls.
-    pub fn set(&self, service: impl Grpc) {
-        let service = Mutex::new(service);
-        self.0.get_or_init(|| {
-            Box::new(move |request| {
-                let mut service = service.lock().clone();
-                Box::pin(async move {
-                    std::future::poll_fn(|context| service.poll_ready(context)).await?;
-                    service.call(request).await
-                })
-            })
-        });
-    }
-}
-
-impl Service<Request<Incoming>> for DeferredService {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = ResponseFuture;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        match self.0.get() {
-            Some(answer) => answer(request),
-            None => Box::pin(async { Ok(Status::unavailable("the member is starting").into_http()) }),
-        }
-    }
-}
-
-/// The runtime of consensus. Once it is set, it answers the calls. Clones share it.
+/// The service, and the runtimes of a connection and its calls.
 #[derive(Clone)]
-pub struct RaftRuntime(Arc<watch::Sender<Option<Runtimes>>>);
-
-/// Where a connection and its calls run.
-#[derive(Clone)]
-struct Runtimes {
+struct Started<G> {
+    grpc: G,
     calls: Handle,
     /// False: the connection runs beside its calls.
     stays_on_port: bool,
+}
+
+impl<G> Default for DeferredService<G> {
+    fn default() -> Self {
+        Self(watch::Sender::new(None))
+    }
+}
+
+impl<G> DeferredService<G> {
+    /// Sets the service, and the runtime of consensus for its calls. Existing connections are closed, and the peers connect
+    /// again. `stays_on_port`: the new connections run on the port's thread.
+    pub fn set(&self, grpc: G, calls: Handle, stays_on_port: bool) {
+        self.0.send_replace(Some(Started { grpc, calls, stays_on_port }));
+    }
 }
 
 /// The connection of a request. Each request has it as an extension.
@@ -155,35 +124,20 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Calls {
     }
 }
 
-impl Default for RaftRuntime {
-    fn default() -> Self {
-        Self(Arc::new(watch::Sender::new(None)))
-    }
-}
-
-impl RaftRuntime {
-    /// Sets the runtime. Existing connections are closed, and the peers connect again. `stays_on_port`: the new
-    /// connections run on the port's thread.
-    pub fn set(&self, calls: Handle, stays_on_port: bool) {
-        self.0.send_replace(Some(Runtimes { calls, stays_on_port }));
-    }
-}
-
 /// Serves the peer port on a new thread, until `stop` is true. The running calls then get a short time to finish.
 ///
 /// # Errors
 /// If the system refuses the thread or its runtime.
-pub fn serve<G: Grpc>(
+pub fn serve<G: Grpc + Sync>(
     sockets: Vec<(Listener, Url)>,
     tls: Option<Acceptor>,
-    grpc: G,
+    grpc: &DeferredService<G>,
     http: PeerHttp,
-    raft_runtime: &RaftRuntime,
     limits: Limits,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<JoinHandle<()>> {
     let runtime = threads::runtime("peers-files", threads::BLOCKING_MAX).context("peers runtime")?;
-    let raft_runtime = raft_runtime.0.subscribe();
+    let started = grpc.0.subscribe();
     let serving = move || {
         runtime.block_on(async {
             let mut ports = JoinSet::new();
@@ -192,14 +146,13 @@ pub fn serve<G: Grpc>(
                 let tls = tls.clone().filter(|_| url.is_tls());
                 let port = Port {
                     tls,
-                    grpc: grpc.clone(),
+                    grpc: None,
                     http: http.clone(),
-                    raft_runtime: raft_runtime.clone(),
                     calls: Handle::current(),
                     limits,
                     stop: stop.clone(),
                 };
-                ports.spawn(accept(listener, port));
+                ports.spawn(accept(listener, port, started.clone()));
             }
             while let Some(ended) = ports.join_next().await {
                 match ended {
@@ -219,29 +172,41 @@ pub fn serve<G: Grpc>(
 #[derive(Clone)]
 struct Port<G> {
     tls: Option<Acceptor>,
-    grpc: G,
+    /// `None`: the member is starting.
+    grpc: Option<G>,
     http: PeerHttp,
-    raft_runtime: watch::Receiver<Option<Runtimes>>,
     calls: Handle,
     limits: Limits,
+    /// True: the connections must close.
     stop: watch::Receiver<bool>,
 }
 
-async fn accept<G: Grpc>(listener: Listener, port: Port<G>) -> io::Result<()> {
+async fn accept<G: Grpc + Sync>(
+    listener: Listener,
+    port: Port<G>,
+    mut started: watch::Receiver<Option<Started<G>>>,
+) -> io::Result<()> {
     let mut connections = JoinSet::new();
-    let mut stop = port.stop.clone();
+    let (mut stop, close_early_ones) = (port.stop.clone(), watch::Sender::new(false));
     let listener = AsyncListener::new(listener, Caller::Peer)?;
     loop {
         tokio::select! {
             accepted = listener.accept() => {
-                let runtime = port.raft_runtime.borrow().clone();
-                match runtime {
-                    None => connections.spawn(port.clone().serve(accepted)),
-                    Some(Runtimes { calls, stays_on_port }) => {
+                let started = started.borrow().clone();
+                match started {
+                    None => {
+                        let port = Port { stop: close_early_ones.subscribe(), ..port.clone() };
+                        connections.spawn(port.serve(accepted))
+                    }
+                    Some(Started { grpc, calls, stays_on_port }) => {
                         let place = if stays_on_port { Handle::current() } else { calls.clone() };
-                        connections.spawn_on(port.clone().on_raft_runtime(calls).serve(accepted), &place)
+                        let port = Port { grpc: Some(grpc), calls, ..port.clone() };
+                        connections.spawn_on(port.serve(accepted), &place)
                     }
                 };
+            }
+            Ok(()) = started.changed() => {
+                close_early_ones.send_replace(true);
             }
             Some(ended) = connections.join_next() => {
                 if let Err(broken) = ended
@@ -254,6 +219,7 @@ async fn accept<G: Grpc>(listener: Listener, port: Port<G>) -> io::Result<()> {
         }
     }
     drop(listener);
+    close_early_ones.send_replace(true);
     let ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(GRACE, ended).await.is_err() {
         debug!("closed connections of peers that did not end in time");
@@ -262,14 +228,6 @@ async fn accept<G: Grpc>(listener: Listener, port: Port<G>) -> io::Result<()> {
 }
 
 impl<G: Grpc> Port<G> {
-    /// The same port for a connection whose calls start on the runtime of consensus, and so stay there.
-    fn on_raft_runtime(mut self, calls: Handle) -> Self {
-        self.calls = calls;
-        // Without a sender, the connection waits for no other runtime.
-        self.raft_runtime = watch::Sender::new(None).subscribe();
-        self
-    }
-
     async fn serve(self, accepted: Accepted) {
         match Stream::new(accepted) {
             Ok((stream, remote)) => {
@@ -326,17 +284,8 @@ impl<G: Grpc> Port<G> {
             answer(request, grpc.clone(), http.clone())
         });
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), answering));
-        let moves = async {
-            if self.raft_runtime.wait_for(Option::is_some).await.is_err() {
-                std::future::pending().await
-            }
-        };
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = moves => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
             () = stopped(&mut self.stop) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
@@ -356,18 +305,20 @@ pub async fn serve_connection<G: Grpc>(
     limits: Limits,
 ) {
     let (_stops, stop) = watch::channel(false);
-    let raft_runtime = watch::Sender::new(None).subscribe();
-    let port = Port { tls: None, grpc, http, raft_runtime, calls: Handle::current(), stop, limits };
+    let port = Port { tls: None, grpc: Some(grpc), http, calls: Handle::current(), stop, limits };
     port.serve_stream(stream, FirstRequest::default(), None).await;
 }
 
 async fn answer<G: Grpc>(
     request: Request<Incoming>,
-    mut grpc: G,
+    grpc: Option<G>,
     http: PeerHttp,
 ) -> Result<Response<Body>, Infallible> {
     let kind = request.headers().get(CONTENT_TYPE).map(|kind| kind.as_bytes());
     if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+        let Some(mut grpc) = grpc else {
+            return Ok(Status::unavailable("the member is starting").into_http());
+        };
         std::future::poll_fn(|context| grpc.poll_ready(context)).await?;
         let answer = grpc.call(request);
         drop(grpc);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
 use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use proto::etcdserverpb as pb;
 use proto::peer::ProbeRequest;
@@ -18,9 +19,9 @@ use crate::raft::transport::http::Cluster;
 
 /// Refuses every call as unimplemented. The function gives the message.
 #[derive(Clone)]
-struct Refusing<F>(F);
+struct Refusing(fn(&Request<Incoming>) -> String);
 
-impl<F: Fn(&Request<Incoming>) -> String> Service<Request<Incoming>> for Refusing<F> {
+impl Service<Request<Incoming>> for Refusing {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = std::future::Ready<Result<Response<Body>, Infallible>>;
@@ -66,9 +67,8 @@ fn config(line: &str) -> Config {
 /// A running peer port.
 struct Served {
     url: String,
-    grpc: DeferredService,
+    grpc: DeferredService<Refusing>,
     http: PeerHttp,
-    raft_runtime: RaftRuntime,
     stop: watch::Sender<bool>,
     thread: JoinHandle<()>,
 }
@@ -82,9 +82,12 @@ fn served(scheme: &str, flags: &str) -> Served {
     let (grpc, http) = (DeferredService::default(), PeerHttp::default());
     let (stop, stopping) = watch::channel(false);
     let sockets = vec![(Listener::Tcp(socket), Url::parse(&url).unwrap())];
-    let (raft_runtime, limits) = (RaftRuntime::default(), Limits::new(&config));
-    let thread = serve(sockets, tls, grpc.clone(), http.clone(), &raft_runtime, limits, stopping).unwrap();
-    Served { url, grpc, http, raft_runtime, stop, thread }
+    let thread = serve(sockets, tls, &grpc, http.clone(), Limits::new(&config), stopping).unwrap();
+    Served { url, grpc, http, stop, thread }
+}
+
+fn start(grpc: &DeferredService<Refusing>) {
+    grpc.set(Refusing(path_of), Handle::current(), false);
 }
 
 fn dialer(flags: &str) -> Dialer {
@@ -105,17 +108,41 @@ async fn answers(dialer: &Dialer, url: &str) -> bool {
 /// The handlers rely on running beside consensus, wherever their connection is read.
 #[tokio::test]
 async fn calls_run_on_the_runtime_of_consensus() {
-    for (stays_on_port, expected) in [(false, "[true, true]"), (true, "[true, false]")] {
+    let consensus = Handle::current().id().to_string();
+    for stays_on_port in [false, true] {
         let port = served("http", "");
-        let consensus = Handle::current().id();
-        // The message says whether the call and its connection run on the runtime of consensus.
-        port.grpc.set(Refusing(move |request: &Request<Incoming>| {
+        let runtimes = Refusing(|request| {
             let Connection { runtime: connection, .. } = request.extensions().get().unwrap();
-            format!("{:?}", [Handle::current().id(), connection.id()].map(|id| id == consensus))
-        }));
-        port.raft_runtime.set(Handle::current(), stays_on_port);
-        assert_eq!(probe(&dialer(""), &port.url).await.message(), expected);
+            format!("{} {}", Handle::current().id(), connection.id())
+        });
+        port.grpc.set(runtimes, Handle::current(), stays_on_port);
+        let answer = probe(&dialer(""), &port.url).await;
+        let (call, connection) = answer.message().split_once(' ').unwrap();
+        assert_eq!((call == consensus, connection == consensus), (true, !stays_on_port));
     }
+}
+
+/// Regression: the leader's heartbeats got a stream on such a connection, and kept it half closed. Its next probe failed
+/// there. So `member add` was refused with `unhealthy cluster`, although all members had served for five seconds.
+#[tokio::test]
+async fn a_connection_from_before_the_start_reaches_no_service() {
+    let port = served("http", "");
+    let stream = tokio::net::TcpStream::connect(port.url.trim_start_matches("http://")).await.unwrap();
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(Calls(Handle::current()), TokioIo::new(stream)).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let mut call = async || {
+        let request = Request::post(&port.url).header(CONTENT_TYPE, "application/grpc");
+        let response = sender.send_request(request.body(Body::empty()).unwrap()).await.ok()?;
+        Status::from_header_map(response.headers()).map(|status| status.code())
+    };
+    assert_eq!(call().await, Some(Code::Unavailable));
+    start(&port.grpc);
+    while let Some(code) = call().await {
+        assert_eq!(code, Code::Unavailable);
+    }
+    connection.await.unwrap().ok();
+    assert!(answers(&dialer(""), &port.url).await);
 }
 
 #[tokio::test]
@@ -126,7 +153,7 @@ async fn grpc_and_http_share_the_port_and_refuse_calls_during_the_start() {
     assert_eq!((early.code(), early.message()), (Code::Unavailable, "the member is starting"));
     assert_eq!(dialer.get(&port.url, "/members").await.unwrap().status, 503);
 
-    port.grpc.set(Refusing(path_of));
+    start(&port.grpc);
     port.http.set(NoMembers);
     let late = probe(&dialer, &port.url).await;
     assert_eq!((late.code(), late.message()), (Code::Unimplemented, "/peer.Peer/Probe"));
@@ -151,19 +178,11 @@ async fn a_channel_connects_again() {
     assert_eq!(gone.code(), Code::Unavailable);
     let socket = socket.listen(16).unwrap().into_std().unwrap();
     let grpc = DeferredService::default();
-    grpc.set(Refusing(path_of));
+    start(&grpc);
     let (_stop, stopping) = watch::channel(false);
     let sockets = vec![(Listener::Tcp(socket), Url::parse(&url).unwrap())];
-    let _thread = serve(
-        sockets,
-        None,
-        grpc,
-        PeerHttp::default(),
-        &RaftRuntime::default(),
-        Limits::new(&config("")),
-        stopping,
-    )
-    .unwrap();
+    let _thread =
+        serve(sockets, None, &grpc, PeerHttp::default(), Limits::new(&config("")), stopping).unwrap();
     loop {
         match client.probe(ProbeRequest::default()).await.unwrap_err().code() {
             Code::Unimplemented => break,
@@ -186,7 +205,7 @@ async fn members_verify_each_others_certificates() {
         format!("{} --peer-trusted-ca-file={}", flags(from, name), ca.path("ca.pem"))
     };
     let port = served("https", &trusting(&pki, "a", &pki));
-    port.grpc.set(Refusing(path_of));
+    start(&port.grpc);
     port.http.set(NoMembers);
     let good = dialer(&trusting(&pki, "a", &pki));
     assert_eq!(probe(&good, &port.url).await.code(), Code::Unimplemented);
@@ -226,11 +245,11 @@ async fn names_of_peers_can_be_limited() {
         ("--peer-cert-allowed-cn=somebody", false),
     ] {
         let port = served("https", &flags(allowed));
-        port.grpc.set(Refusing(path_of));
+        start(&port.grpc);
         assert_eq!(answers(&dialer(&flags("")), &port.url).await, lets_in, "{allowed}");
         // The rule holds in both directions.
         let open = served("https", &flags(""));
-        open.grpc.set(Refusing(path_of));
+        start(&open.grpc);
         assert_eq!(answers(&dialer(&flags(allowed)), &open.url).await, lets_in, "{allowed}");
     }
 }
@@ -261,7 +280,7 @@ async fn new_connections_use_a_replaced_certificate() {
 async fn generated_certificates_are_not_verified() {
     let (a, b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let port = served("https", &format!("--peer-auto-tls --data-dir={}", a.path().display()));
-    port.grpc.set(Refusing(path_of));
+    start(&port.grpc);
     let dialer = dialer(&format!("--peer-auto-tls --data-dir={}", b.path().display()));
     assert_eq!(probe(&dialer, &port.url).await.code(), Code::Unimplemented);
     assert!(a.path().join("fixtures/peer/cert.pem").exists());
@@ -273,14 +292,13 @@ async fn a_peer_url_can_be_a_unix_socket() {
     let url = Url::parse(&format!("unix://{}", dir.path().join("peer").display())).unwrap();
     let listener = crate::net::listen::bind(&url, &config("").flags).unwrap();
     let grpc = DeferredService::default();
-    grpc.set(Refusing(path_of));
+    start(&grpc);
     let (_stop, stopping) = watch::channel(false);
     let _thread = serve(
         vec![(listener, url.clone())],
         None,
-        grpc,
+        &grpc,
         PeerHttp::default(),
-        &RaftRuntime::default(),
         Limits::new(&config("")),
         stopping,
     )
