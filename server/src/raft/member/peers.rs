@@ -22,7 +22,7 @@ use crate::raft::types::{is_quorum, state_index};
 pub struct Contact {
     /// The other member's id.
     pub id: u64,
-    /// Since when the member has answered all probes. `None`: it does not answer.
+    /// Since when the member has answered without a failure. `None`: it does not answer.
     pub active_since: Option<std::time::Instant>,
     /// The last entry that the member is known to have in its log. Only the leader knows this.
     pub matched: Option<u64>,

@@ -351,7 +351,7 @@ impl Link {
         self.urls.iter().filter_map(|url| Some(Url::parse(url).ok()?.host().to_owned()))
     }
 
-    /// Records how much of the log the peer has, from its answer to the leader of `term`.
+    /// Records the peer's answer to the leader of `term`, and how much of the log the peer has.
     ///
     /// # Errors
     /// When the peer has lost entries that it had acknowledged: openraft would take this for a fault of its own, and stop.
@@ -360,6 +360,7 @@ impl Link {
         term: u64,
         answer: AppendResult<TypeConfig>,
     ) -> Result<AppendResult<TypeConfig>, Status> {
+        self.probed.lock().note_answer();
         match &answer {
             Ok(Some(matched)) => self.record_matched(term, matched.index),
             Err(AppendError::Conflict { log_id, .. }) => self.record_missing(term, log_id.index)?,

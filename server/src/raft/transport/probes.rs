@@ -19,8 +19,10 @@ use crate::raft::types::preference::Preference;
 /// The results of the probes of one peer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Probed {
-    /// Since when the peer has answered all probes. `None`: it does not answer.
+    /// Since when the peer has answered without a failure. `None`: it has answered no probe since the last failure.
     pub active_since: Option<Instant>,
+    /// The peer's first answer of any kind since the last failure. The next probe may come a second later.
+    first_answer: Option<Instant>,
     /// When the peer last answered. Before its first answer: when this member began to probe it.
     pub answered: Instant,
     /// The last answer.
@@ -37,6 +39,11 @@ impl Probed {
         sorted[sorted.len() / 2]
     }
 
+    /// The peer has answered a call of any kind. Returns the time of its first answer since the last failure.
+    pub fn note_answer(&mut self) -> Instant {
+        *self.first_answer.get_or_insert_with(Instant::now)
+    }
+
     pub fn record(&mut self, answer: Answer) {
         self.last = Some(answer);
         self.round_trips.rotate_right(1);
@@ -46,7 +53,8 @@ impl Probed {
 
 impl Default for Probed {
     fn default() -> Self {
-        Self { active_since: None, answered: Instant::now(), last: None, round_trips: Default::default() }
+        let (active_since, first_answer, last, round_trips) = Default::default();
+        Self { active_since, first_answer, answered: Instant::now(), last, round_trips }
     }
 }
 
@@ -153,9 +161,8 @@ impl Peers {
         let was_active = {
             let mut probed = link.probed.lock();
             probed.answered = Instant::now();
-            let was_active = probed.active_since.is_some();
-            probed.active_since.get_or_insert_with(Instant::now);
-            was_active
+            let since = probed.note_answer();
+            probed.active_since.replace(since).is_some()
         };
         let peer = link.name();
         if !was_active {
@@ -171,7 +178,11 @@ impl Peers {
 
     /// Records that the peer does not answer.
     pub(crate) fn mark_inactive(&self, link: &Link, status: &Status) {
-        let was_active = link.probed.lock().active_since.take().is_some();
+        let was_active = {
+            let mut probed = link.probed.lock();
+            probed.first_answer = None;
+            probed.active_since.take().is_some()
+        };
         let (local, peer) = (format!("{:x}", self.member_id()), link.name());
         let (network, labels) = (&METRICS.network, [local.as_str(), peer.as_str()]);
         network.active_peers.with_label_values(&labels).set(0);
@@ -196,5 +207,35 @@ fn log_other_cluster(link: &Link, status: &Status) {
             error,
             "request sent was ignored by remote peer due to cluster ID mismatch"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::transport::dial::Dialer;
+
+    /// A change of the members needs peers that have answered for five seconds. As in etcd, that time must begin before a
+    /// new member serves its clients.
+    #[tokio::test]
+    async fn a_peer_is_active_since_its_first_answer_after_the_last_failure() {
+        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
+        peers.set(8, &["http://localhost:1".to_owned()]);
+        let link = peers.link(8).expect("was set");
+        let fail = || peers.failed(&link, ConnectionKind::Append, &Status::unavailable("not started"));
+        let append = || assert!(link.record_progress(1, Ok(None)).is_ok());
+        let active_since = || peers.probed()[&8].active_since;
+
+        append();
+        fail();
+        let failed = Instant::now();
+        append();
+        let answered = Instant::now();
+        append();
+        assert_eq!(active_since(), None, "only a probe makes a peer active");
+        peers.record_probe(&link, link.url(), Ok(Answer::new(answered, answered, 0)));
+        assert!(active_since().is_some_and(|since| (failed..=answered).contains(&since)));
+        fail();
+        assert_eq!(active_since(), None);
     }
 }

@@ -113,6 +113,7 @@ impl Etcd {
         loop {
             let bytes = timeout(limit, next_bytes(&mut body)).await??.context("the peer ended the stream")?;
             link.received.inc_by(bytes.len() as u64);
+            link.probed.lock().note_answer();
             frames.push(&bytes);
             // The leader would send a bad frame again and again.
             while let Some(message) = pop(&mut frames).unwrap_or_else(|error| stop(&error)) {
