@@ -316,9 +316,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A state in the archive is damaged or deleted.
+          summary: A base backup in the archive is damaged or deleted.
           description: >-
-            {{ $labels.instance }} of {{ $labels.job }} has found the newest whole state damaged or deleted, and replaces
+            {{ $labels.instance }} of {{ $labels.job }} has found the newest base backup damaged or deleted, and replaces
             it. Check the object store and the rules of the bucket, and run `etcdutl snapshot verify` on the archive.
 
       - alert: quorateArchiveHasGap

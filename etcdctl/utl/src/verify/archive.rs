@@ -37,7 +37,7 @@ pub(super) fn run(command: &Verify, path: &Path, format: Format) -> Result<(), F
         Err(error) if error.is_local() => {
             "cannot check the archive (TMPDIR needs space for three copies of the data)"
         }
-        _ => "the archive is not sound",
+        _ => "the archive has failed the check",
     };
     let report = match verified {
         Ok(verified) => Report::of(verified, command.max_age)?,
@@ -139,7 +139,7 @@ fn findings(verified: &Verified, age_max: Option<Duration>) -> Vec<(Severity, St
         let age_max = gotext::duration(age_max);
         errors.push(format!("the newest change is older than --max-age={age_max}: run `etcdctl doctor`"));
     }
-    let no_hash = "the cluster has recorded no hash since its newest whole state: only digests and revisions were compared";
+    let no_hash = "the cluster has recorded no hash since its newest base backup: only digests and revisions were compared";
     let notes = compared.is_none().then(|| no_hash.to_owned());
     let notes = notes.into_iter().chain(restored.suspect.as_ref().map(commands::suspect_text));
     errors

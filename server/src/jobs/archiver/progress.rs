@@ -98,7 +98,7 @@ pub(super) async fn follow(
                 warn!(
                     lag_seconds = report.lag_ms / 1000,
                     leader = format!("{:x}", status.leader),
-                    "the archive is behind: check that the leader has --archive, and read its log; beside etcd, read this log"
+                    "the archive is behind: check that the leader has --archive, and read its log; in a mixed cluster, read this log"
                 );
             }
         } else if report.has_begun

@@ -44,8 +44,8 @@ impl Release {
     /// Names the release that it needs.
     pub fn check_voting(self, has_users: bool) -> anyhow::Result<()> {
         let (patch, fault) = match (self.minor, has_users) {
-            (5, true) => (30, "skips some rights in transactions"),
-            (6, true) => (11, "skips some rights in transactions"),
+            (5, true) => (30, "skips some permission checks in transactions"),
+            (6, true) => (11, "skips some permission checks in transactions"),
             (5, false) => (20, "can store a voter as a learner"),
             _ => return Ok(()),
         };

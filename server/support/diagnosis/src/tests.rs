@@ -457,7 +457,7 @@ fn quantiles_are_interpolated() {
 #[test]
 fn a_vote_beside_an_outdated_etcd_is_a_fault() {
     let mut cluster = healthy();
-    let outdated = "etcd 3.6.9 skips some rights in transactions".to_owned();
+    let outdated = "etcd 3.6.9 skips some permission checks in transactions".to_owned();
     cluster.members[0].following = Some(proto::insight::Following { outdated, ..Default::default() });
     for is_learner in [false, true] {
         cluster.members[0].is_learner = is_learner;

@@ -90,7 +90,7 @@ impl Storage {
             if let Err(error) =
                 self.db().set_options_cf(self.handle(column), &[("disable_auto_compactions", "true")])
             {
-                tracing::warn!(%error, column = name, "cannot stop the merges of a damaged database");
+                tracing::warn!(%error, column = name, "cannot stop the RocksDB compactions of a damaged database");
             }
         }
     }
