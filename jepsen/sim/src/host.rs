@@ -167,7 +167,7 @@ impl Host {
     }
 
     /// Whether the member runs without a fault, and no sync takes longer than `sync_max`.
-    pub fn is_sound(&self, now: Nanos, sync_max: Nanos) -> bool {
+    pub fn is_healthy(&self, now: Nanos, sync_max: Nanos) -> bool {
         let runs = |process: &Process| process.stopped.is_none() && process.member.lock().is_some();
         let steady = self.paused_until <= now && !self.armed && self.rate == 1.0 && !self.has_damaged_state;
         self.process.as_ref().is_some_and(runs)

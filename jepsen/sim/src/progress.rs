@@ -1,10 +1,10 @@
 //! Checks that a cluster makes progress while faults last.
 //!
-//! A host is sound if it runs, and its syncs take at most half an election timeout. A link is sound if its round trip
-//! takes at most that long. If a majority of sound hosts has sound links among them:
+//! A host is healthy if it runs, and its syncs take at most half an election timeout. A link is healthy if its round trip
+//! takes at most that long. If a majority of healthy hosts has healthy links among them:
 //!
 //!  1. Every kind of call succeeds at each of these hosts within [`Plan::progress_max`]. There are two exceptions, as in
-//!     etcd: a host without a sound link to a leader that still serves, and a leader whose links are too narrow.
+//!     etcd: a host without a healthy link to a leader that still serves, and a leader whose links are too narrow.
 //!  2. A leader among them stays the leader.
 
 use std::collections::BTreeMap;
@@ -31,30 +31,30 @@ pub enum Call {
 /// All kinds of calls.
 pub const CALLS: [Call; 4] = [Call::Write, Call::Read, Call::KeepAlive, Call::TimeToLive];
 
-/// The sound hosts and links, and the last successful calls.
+/// The healthy hosts and links, and the last successful calls.
 pub struct Progress {
     time_max: Nanos,
-    /// Since when each link is sound, with the lower id first. A link from a host to itself stands for the host.
-    sound_since: BTreeMap<(Id, Id), Nanos>,
+    /// Since when each link is healthy, with the lower id first. A link from a host to itself stands for the host.
+    healthy_since: BTreeMap<(Id, Id), Nanos>,
     /// When a call last succeeded, or did not have to.
     served: BTreeMap<(Id, Call), Nanos>,
-    /// The last event that may cause an election although hosts and links are sound.
+    /// The last event that may cause an election although hosts and links are healthy.
     disturbed: Nanos,
 }
 
 impl Progress {
-    /// Starts without any sound host.
+    /// Starts without any healthy host.
     pub fn new(plan: &Plan) -> Self {
         let time_max = plan.progress_max();
-        Self { time_max, sound_since: BTreeMap::new(), served: BTreeMap::new(), disturbed: 0 }
+        Self { time_max, healthy_since: BTreeMap::new(), served: BTreeMap::new(), disturbed: 0 }
     }
 
-    /// Records whether a link is sound now. With `a == b`: whether the host is.
-    pub fn set_sound(&mut self, a: Id, b: Id, sound: bool, now: Nanos) {
-        if sound {
-            self.sound_since.entry(link(a, b)).or_insert(now);
+    /// Records whether a link is healthy now. With `a == b`: whether the host is.
+    pub fn set_healthy(&mut self, a: Id, b: Id, healthy: bool, now: Nanos) {
+        if healthy {
+            self.healthy_since.entry(link(a, b)).or_insert(now);
         } else {
-            self.sound_since.remove(&link(a, b));
+            self.healthy_since.remove(&link(a, b));
         }
     }
 
@@ -74,7 +74,7 @@ impl Progress {
             for call in CALLS {
                 let Some(&at) = self.served.get(&(*leader, call)) else { continue };
                 for host in
-                    members.iter().filter(|host| !self.sound_since.contains_key(&link(**host, *leader)))
+                    members.iter().filter(|host| !self.healthy_since.contains_key(&link(**host, *leader)))
                 {
                     let served = self.served.entry((*host, call)).or_default();
                     *served = at.max(*served);
@@ -82,7 +82,7 @@ impl Progress {
             }
         }
         for majority in majorities(members) {
-            let Some(since) = self.sound_since(&majority) else { continue };
+            let Some(since) = self.healthy_since(&majority) else { continue };
             for (host, call) in majority.iter().flat_map(|host| CALLS.map(|call| (*host, call))) {
                 let waited = now - since.max(self.served.get(&(host, call)).copied().unwrap_or(0));
                 if waited > self.time_max {
@@ -102,15 +102,15 @@ impl Progress {
         majorities(members).filter(around).any(|majority| self.is_settled(&majority, now))
     }
 
-    /// Whether these hosts have been sound and undisturbed for long enough to recover.
+    /// Whether these hosts have been healthy and undisturbed for long enough to recover.
     pub fn is_settled(&self, hosts: &[Id], now: Nanos) -> bool {
-        self.sound_since(hosts).is_some_and(|since| now - since.max(self.disturbed) > self.time_max)
+        self.healthy_since(hosts).is_some_and(|since| now - since.max(self.disturbed) > self.time_max)
     }
 
-    /// Since when these hosts and all links among them are sound.
-    pub fn sound_since(&self, hosts: &[Id]) -> Option<Nanos> {
+    /// Since when these hosts and all links among them are healthy.
+    pub fn healthy_since(&self, hosts: &[Id]) -> Option<Nanos> {
         let mut links = hosts.iter().flat_map(|a| hosts.iter().map(|b| link(*a, *b)));
-        links.try_fold(0, |latest, link| Some(latest.max(*self.sound_since.get(&link)?)))
+        links.try_fold(0, |latest, link| Some(latest.max(*self.healthy_since.get(&link)?)))
     }
 }
 

@@ -10,7 +10,7 @@
 //! | `failed-call` | no call fails at a member of a healthy majority that has had its leader for [`SETTLED`] election timeouts |
 //! | `needless-election` | the term does not rise while the leader belongs to a healthy majority |
 //!
-//! `no-progress` has one exception, as in etcd: a member need not serve while it lacks a sound link to a leader that
+//! `no-progress` has one exception, as in etcd: a member need not serve while it lacks a healthy link to a leader that
 //! still serves a quorum. A successful linearizable read at that leader is the evidence.
 
 mod periods;

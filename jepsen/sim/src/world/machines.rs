@@ -39,7 +39,7 @@ impl World<'_> {
         host.crash(&self.common, death)?;
         host.boots_at = Some(self.now + down);
         // The host may be up again before the next check.
-        self.progress.set_sound(id, id, false, self.now);
+        self.progress.set_healthy(id, id, false, self.now);
         self.common.oracle.lock().trace((id, "dies"));
         for watcher in self.watchers.iter_mut().filter(|watcher| watcher.host == Some(id)) {
             watcher.detach();

@@ -44,7 +44,7 @@ impl World<'_> {
         } else if matches!(asked.ask, Ask::Transfer { .. } | Ask::Change(_) | Ask::FinishAdoption)
             && !members.iter().any(|member| self.plan.defers(*member, members))
             && self.schedule.must_succeed == Some(asked.at)
-            && self.progress.sound_since(members).is_some_and(|since| since <= asked.at)
+            && self.progress.healthy_since(members).is_some_and(|since| since <= asked.at)
         {
             return Err(format!(
                 "no progress: {:?} has failed at m{}, in a healthy cluster",
@@ -54,16 +54,16 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Finds the sound hosts and links, and checks the rules of progress.
+    /// Finds the healthy hosts and links, and checks the rules of progress.
     pub(super) fn check_progress(&mut self) -> anyhow::Result<()> {
         let (now, delay_max) = (self.now, self.plan.delay_max());
         let is_native = self.common.oracle.lock().is_native;
         for (a, host) in &self.hosts {
-            self.progress.set_sound(*a, *a, host.is_sound(now, delay_max), now);
+            self.progress.set_healthy(*a, *a, host.is_healthy(now, delay_max), now);
             for b in self.hosts.keys().filter(|b| *b > a) {
-                let sound =
+                let healthy =
                     self.common.net.round_trip_max(*a, *b, is_native).is_some_and(|time| time <= delay_max);
-                self.progress.set_sound(*a, *b, sound && now >= self.schedule.messages_fail_until, now);
+                self.progress.set_healthy(*a, *b, healthy && now >= self.schedule.messages_fail_until, now);
             }
         }
         if !self.is_time_for(COMPARE_EVERY) {

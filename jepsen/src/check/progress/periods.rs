@@ -1,4 +1,4 @@
-//! Divides a run into periods with the same sound members and links, and into the reigns of its leaders.
+//! Divides a run into periods with the same healthy members and links, and into the reigns of its leaders.
 
 use crate::history::{Circumstances, Conditions, Nanos, Role};
 
@@ -7,12 +7,12 @@ use crate::history::{Circumstances, Conditions, Nanos, Role};
 pub struct Period {
     pub from: Nanos,
     pub to: Nanos,
-    sound: Sound,
+    healthy: Healthy,
 }
 
 /// The members and links that are within the limits.
 #[derive(Debug, PartialEq)]
-struct Sound {
+struct Healthy {
     quorum: usize,
     members: Vec<bool>,
     links: Vec<Vec<bool>>,
@@ -31,13 +31,13 @@ pub struct Reign {
 pub fn of(circumstances: &Circumstances, end: Nanos) -> Vec<Period> {
     let mut periods: Vec<Period> = Vec::new();
     for conditions in circumstances.conditions.iter().filter(|conditions| conditions.since < end) {
-        let sound = Sound::of(conditions, circumstances.election_timeout / 2);
+        let healthy = Healthy::of(conditions, circumstances.election_timeout / 2);
         match periods.last_mut() {
-            Some(last) if last.sound == sound => continue,
+            Some(last) if last.healthy == healthy => continue,
             Some(last) => last.to = conditions.since,
             None => {}
         }
-        periods.push(Period { from: conditions.since, to: end, sound });
+        periods.push(Period { from: conditions.since, to: end, healthy });
     }
     periods
 }
@@ -57,26 +57,26 @@ pub fn reigns(roles: &[Role]) -> Vec<Reign> {
 impl Period {
     /// Whether the round trip between two members is within the limit.
     pub fn is_linked(&self, a: usize, b: usize) -> bool {
-        self.sound.links[a][b]
+        self.healthy.links[a][b]
     }
 
     /// Returns true if all of these members belong to the same healthy majority.
     pub fn has_majority_with(&self, these: &[usize]) -> bool {
-        let count = self.sound.members.len();
+        let count = self.healthy.members.len();
         (0..1_u32 << count).any(|set| {
             let members = || (0..count).filter(move |at| set >> at & 1 == 1);
-            members().count() >= self.sound.quorum
+            members().count() >= self.healthy.quorum
                 && these.iter().all(|at| set >> at & 1 == 1)
-                && members().all(|a| self.sound.members[a] && members().all(|b| self.is_linked(a, b)))
+                && members().all(|a| self.healthy.members[a] && members().all(|b| self.is_linked(a, b)))
         })
     }
 }
 
-impl Sound {
-    fn of(Conditions { quorum, syncs, delays, .. }: &Conditions, limit: Nanos) -> Sound {
+impl Healthy {
+    fn of(Conditions { quorum, syncs, delays, .. }: &Conditions, limit: Nanos) -> Healthy {
         let link =
             |a: usize, b: usize| delays[a][b].zip(delays[b][a]).is_some_and(|(to, fro)| to + fro <= limit);
-        Sound {
+        Healthy {
             quorum: *quorum,
             members: syncs.iter().map(|sync| sync.is_some_and(|sync| sync <= limit)).collect(),
             links: (0..syncs.len()).map(|a| (0..syncs.len()).map(|b| link(a, b)).collect()).collect(),
