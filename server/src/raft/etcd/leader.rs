@@ -184,7 +184,8 @@ impl Replica {
         if term_of(&self.etcd.status.vote()) != term || !is_same_link {
             return Err(Status::cancelled("the term or the members have changed"));
         }
-        if response.is_none() {
+        // The follower would count the question as a heartbeat, and never elect another leader.
+        if response.is_none() && !self.etcd.heartbeats.is_quiet() {
             self.append(entry, Message::default());
         }
         Ok(response)

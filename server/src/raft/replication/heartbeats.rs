@@ -147,6 +147,11 @@ impl Heartbeats {
         accepted.filter(|(_, sent)| sent.term == term).map(|(id, sent)| (id, sent.at)).collect()
     }
 
+    /// True while no heartbeats are sent.
+    pub fn is_quiet(&self) -> bool {
+        self.quiet.load(Ordering::Relaxed)
+    }
+
     /// Stops or resumes all heartbeats. Returns whether this is a change.
     pub fn set_quiet(&self, quiet: bool) -> bool {
         self.quiet.swap(quiet, Ordering::Relaxed) != quiet
@@ -183,7 +188,7 @@ impl Heartbeats {
         request: Append,
         fingerprints: Vec<(u64, state::Fingerprint)>,
     ) {
-        let (Ok(link), false) = (self.peers.link(to), self.quiet.load(Ordering::Relaxed)) else { return };
+        let (Ok(link), false) = (self.peers.link(to), self.is_quiet()) else { return };
         let mut followers = self.followers.lock();
         let Follower { stream, awaited, .. } = followers.entry(to).or_default();
         let (term, round) = (request.vote.leader_id.term, self.round.load(Ordering::Relaxed));
