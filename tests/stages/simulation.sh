@@ -2,11 +2,11 @@
 # simulated clusters for two minutes, and a mutant that the checks must notice
 
 # The output has the failure, and the exit status is that of a failed run.
-notices() { { "$1" --seeds 1..300 --mutant "$2" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
+notices() { { "$1" --seeds 1..300 --mutant "${@:2}" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
 notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*(had acknowledged|without entry)'; }
 
 run() {
-    local mutants=(late-answer-confirms late-answer-dropped impatient-candidate leads-without-quorum) mutant crate fast=()
+    local mutants=(late-answer-confirms late-answer-dropped impatient-candidate leads-without-quorum) mutant crate fast=() only=()
     local sim=${UNDER_TEST:-${target:?}/debug/sim} seeds=$SEED..$((SEED + 5000))
     # Uses the dependencies that were built for the tests, and optimizes only the crates that need the most time. For long
     # runs there is the profile `simulation`, which optimizes everything.
@@ -21,7 +21,10 @@ run() {
     check "each combination of blocked dials" "$sim" --seeds 0..128 --members 3 --fault dial
     check "the term of a member right after its start" "$sim" --seeds 157185435 --beside-etcd
     check "a peer port that drops packets, in etcd's protocol" "$sim" --seeds 265631916 --beside-etcd
+    check "a leader that can send but gets no answers, in etcd's protocol" "$sim" --seeds 262974536 --beside-etcd
     check "the mutant loss-unnoticed" notices_loss "$sim"
     mutant=${mutants[SEED % ${#mutants[@]}]}
-    check "the mutant $mutant" notices "$sim" "$mutant"
+    # Few seeds have a leader that can send but gets no answers.
+    [ "$mutant" != leads-without-quorum ] || only=(--fault one-way)
+    check "the mutant $mutant" notices "$sim" "$mutant" "${only[@]}"
 }

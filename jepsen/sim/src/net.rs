@@ -198,6 +198,15 @@ impl Net {
         self.0.lock().routes.clear();
     }
 
+    /// Lets all data under way arrive now. Data that was sent over a narrow link otherwise keeps its late time.
+    pub fn hurry(&self) {
+        let Inner { now, connections, narrow_until, .. } = &mut *self.0.lock();
+        narrow_until.clear();
+        for pipe in connections.values_mut().flat_map(|connection| &mut connection.pipes) {
+            pipe.flight.iter_mut().for_each(|(at, _)| *at = (*at).min(*now));
+        }
+    }
+
     /// Whether a link from this member carries few bytes per second.
     pub fn is_narrow(&self, from: Id) -> bool {
         let inner = self.0.lock();

@@ -494,6 +494,7 @@ impl World<'_> {
     pub(super) fn heal(&mut self) {
         tracing::info!("the faults are over");
         self.heal_network();
+        self.common.net.hurry();
         self.schedule.events.retain_mut(|(at, _, event)| {
             *at = self.now;
             *event == Event::PowerFails
