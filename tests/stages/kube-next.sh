@@ -1,15 +1,19 @@
 # shellcheck shell=bash
-# the next release of kube-apiserver, and its model check of the watch cache
+# the next release of kube-apiserver, and its model checks of the storage layer and the watch cache
 
-count() { echo $(($(count_tests tests/kube/compressed_test.go) + 1)); }
+count() { echo $(($(count_tests tests/kube/compressed_test.go) + 2)); }
 
 correctness() {
-    local module program=${target:?}/go-tests/storage-delegator package=pkg/storage/cacher/delegator
+    local module package program
     export GOTOOLCHAIN=auto
     module=$(copy_module tests/kube k8s.io/apiserver@v0.38.0)
     use_our_server "$module/pkg/storage/etcd3/testserver"
-    go test -C "$module" -c -o "$program" "./$package"
-    printf 'delegator\t^TestCorrectness$\tcd %q && %q %q\n' "$module/$package" "$PWD/tests/storage/one" "$program" | each --limit 900 go
+    for package in storage/etcd3 storage/cacher/delegator; do
+        program=${target:?}/go-tests/next-${package##*/}
+        go test -C "$module" -c -o "$program" "./pkg/$package"
+        printf '%s\t^TestCorrectness$\tcd %q && %q %q\n' "$package" "$module/pkg/$package" "$PWD/tests/storage/one" "$program"
+    done >"${logs:?}/list"
+    each --limit 900 go <"$logs/list"
 }
 
 run() {

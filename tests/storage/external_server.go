@@ -1,17 +1,17 @@
-// The stage `storage` copies this file into Kubernetes' package of this name. Each test then starts ETCD_BIN instead of an
-// embedded etcd.
+// The stages `storage` and `kube-next` copy this file into Kubernetes' package of this name. Each test then starts ETCD_BIN
+// instead of an embedded etcd.
 
 package testserver
 
 import (
 	"bytes"
+	"fmt"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
-	"testing"
 	"time"
 
 	"go.etcd.io/etcd/server/v3/embed"
@@ -43,12 +43,18 @@ func flagsOf(config *embed.Config) []string {
 	return flags
 }
 
+// tester is the part of testing.TB that each release of Kubernetes passes on.
+type tester interface {
+	Cleanup(func())
+	Errorf(format string, args ...any)
+	TempDir() string
+}
+
 // startExternal returns when the server is ready. The test fails if the server ends before it.
-func startExternal(t testing.TB, config *embed.Config) {
-	t.Helper()
+func startExternal(t tester, config *embed.Config) error {
 	log, err := os.Create(filepath.Join(t.TempDir(), "server.log"))
 	if err != nil {
-		t.Fatal(err)
+		return err
 	}
 	defer log.Close()
 	logged := func() []byte {
@@ -59,7 +65,7 @@ func startExternal(t testing.TB, config *embed.Config) {
 	// The server would take variables that begin with ETCD_ for flags.
 	server.Env, server.Stdout, server.Stderr = []string{}, log, log
 	if err := server.Start(); err != nil {
-		t.Fatal(err)
+		return err
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- server.Wait() }()
@@ -78,8 +84,9 @@ func startExternal(t testing.TB, config *embed.Config) {
 	})
 	for began := time.Now(); !bytes.Contains(logged(), []byte("ready to serve client requests")); {
 		if len(ended) > 0 || time.Since(began) > patience {
-			t.Fatalf("the server is not ready:\n%s", logged())
+			return fmt.Errorf("the server is not ready:\n%s", logged())
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
+	return nil
 }

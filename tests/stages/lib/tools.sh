@@ -92,7 +92,8 @@ edit() {
 # use_our_server FOLDER: makes a copy of Kubernetes' package testserver start ETCD_BIN.
 use_our_server() {
     cp tests/storage/external_server.go "$1"
-    edit "$1/test_server.go" '/e, err := embed\.StartEtcd/,/tlsConfig, err :=/{/tlsConfig, err :=/!d; s/^/startExternal(t, cfg)\n/}'
+    edit "$1/test_server.go" 's/e, (err :?=) embed\.StartEtcd\(cfg\)/\1 startExternal(t, cfg)/; /^\s*e +\*embed\.Etcd$/d'
+    edit "$1/test_server.go" '/t\.Cleanup\(e\.Close\)/,/tlsConfig, err :=/{/tlsConfig, err :=/!d}'
     edit "$1/test_server.go" 's/e\.Server\.Cluster\(\)\.ClientURLs\(\)/urlStrings(cfg.AdvertiseClientUrls)/'
 }
 
