@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use anyhow::Context;
 use parking_lot::Mutex;
 use raftlog::fake::{End, FakeDisk, Fault};
 use rand::rngs::StdRng;
@@ -390,7 +391,7 @@ impl Host {
             Death::PowerCut => common.net.silence(self.id),
         }
         let (old, new) = (self.dir.join(self.run.to_string()), self.dir.join((self.run + 1).to_string()));
-        copy_state(&old, &new)?;
+        copy_state(&old, &new).context("copy the state of a crashed member")?;
         self.run += 1;
         interpose::set_now(self.local);
         drop(process.runtime);
@@ -402,8 +403,7 @@ impl Host {
             Death::PowerCut => End::PowerCut,
         });
         (self.paused_until, self.disk_busy_until) = (0, 0);
-        fs::remove_dir_all(old)?;
-        Ok(())
+        fs::remove_dir_all(old).context("remove the state of a crashed member")
     }
 
     /// Makes the disk of the log fail during one of the next operations, after `after` others.
@@ -463,7 +463,12 @@ fn listing(dir: &Path) -> std::io::Result<Vec<(PathBuf, u64)>> {
     let mut found = Vec::new();
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(dir.join(&folder))? {
+        let entries = match fs::read_dir(dir.join(&folder)) {
+            // A real thread may be deleting this folder.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && dir.exists() => continue,
+            entries => entries?,
+        };
+        for entry in entries {
             let entry = entry?;
             let name = entry.file_name();
             let path = folder.join(&name);

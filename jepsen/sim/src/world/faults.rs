@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use anyhow::Context;
 use datadir::Cause;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -361,7 +362,8 @@ impl World<'_> {
         self.crash(id, Death::Kill)?;
         let down = self.random.random_range(10..500) * MS;
         self.host(id).boots_at = Some(self.now + down);
-        damage::state(&self.hosts[&id].member_dir(), &mut self.random).map(|()| true)
+        damage::state(&self.hosts[&id].member_dir(), &mut self.random).context("damage a state")?;
+        Ok(true)
     }
 
     fn narrow(&mut self, id: Id, ids: &[Id]) {
