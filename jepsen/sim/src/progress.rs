@@ -102,7 +102,7 @@ impl Progress {
         majorities(members).filter(around).any(|majority| self.is_settled(&majority, now))
     }
 
-    /// Whether these hosts have been healthy and undisturbed for long enough to recover.
+    /// Returns true if the hosts have been healthy and undisturbed for long enough to recover.
     pub fn is_settled(&self, hosts: &[Id], now: Nanos) -> bool {
         self.healthy_since(hosts).is_some_and(|since| now - since.max(self.disturbed) > self.time_max)
     }
