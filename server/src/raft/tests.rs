@@ -2,6 +2,7 @@
 
 mod forged;
 mod fuzz;
+mod memory;
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::{Stream, poll};
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
@@ -18,19 +19,18 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError};
 use parking_lot::Mutex;
 use raftlog::{Log, NoObserver, Options, RealDisk};
-use state::{
-    Applied, Awaited, Block, Checkpoint, Entry, EntryBody, Fault, LeaseChange, LogId, Reply, Response,
-};
+use state::{Block, Entry, EntryBody, LeaseChange, LogId};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
+pub(super) use self::memory::Memory;
+use self::memory::{Content, Disk};
 use crate::base::error::Unavailable;
 use crate::raft::status::Shared;
 use crate::raft::storage::apply::{Applier, BYTES_MAX, Record, Surroundings};
 use crate::raft::storage::apply_timing::Timing;
 use crate::raft::storage::codec;
 use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::machine::Checkpointer;
 use crate::raft::storage::machine::Machine;
 use crate::raft::storage::retention::Retention;
 use crate::raft::storage::send_snapshot::SendState;
@@ -39,123 +39,6 @@ use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::peers::Peers;
 use crate::raft::types::TypeConfig;
 use crate::raft::*;
-
-/// The machine applies at most this many entries in one call. The real one stops when replies are long.
-const ENTRIES_A_CALL: usize = 100;
-
-/// The machine's data: the current one, and the one at the last flush.
-#[derive(Default)]
-struct Disk {
-    written: Content,
-    persisted: Content,
-    /// The process has ended: no flush has an effect any more.
-    dead: bool,
-}
-
-#[derive(Clone, Default)]
-struct Content {
-    applied: LogId,
-    membership: Option<(LogId, Bytes)>,
-    commands: Vec<Bytes>,
-}
-
-#[derive(Clone, Default)]
-pub(super) struct Memory {
-    disk: Arc<Mutex<Disk>>,
-}
-
-impl Memory {
-    /// The machine that a new process finds after a crash.
-    fn crashed(&self) -> Self {
-        let persisted = self.disk.lock().persisted.clone();
-        Self { disk: Arc::new(Mutex::new(Disk { written: persisted.clone(), persisted, dead: false })) }
-    }
-
-    fn commands(&self) -> Vec<Bytes> {
-        self.disk.lock().written.commands.clone()
-    }
-}
-
-impl Machine for Memory {
-    fn apply(&mut self, entries: &mut std::vec::IntoIter<Entry>, _: Awaited<'_>) -> Result<Applied, Fault> {
-        let content = &mut self.disk.lock().written;
-        let mut applied = Applied::default();
-        for entry in entries.take(ENTRIES_A_CALL) {
-            match entry.body {
-                EntryBody::Blank => {}
-                EntryBody::Command(command) => content.commands.push(command),
-                EntryBody::Membership { opaque, .. } => content.membership = Some((entry.log_id, opaque)),
-            }
-            content.applied = entry.log_id;
-            let revision = content.commands.len() as i64;
-            applied.replies.push(Reply { revision, result: Ok(Response::Done) });
-        }
-        Ok(applied)
-    }
-
-    fn applied(&self) -> LogId {
-        self.disk.lock().written.applied
-    }
-
-    fn membership(&self) -> Option<(LogId, Bytes)> {
-        self.disk.lock().written.membership.clone()
-    }
-
-    fn persisted(&self) -> Result<LogId, Fault> {
-        Ok(self.disk.lock().persisted.applied)
-    }
-
-    fn flush(&mut self) -> Result<LogId, Fault> {
-        let mut disk = self.disk.lock();
-        if !disk.dead {
-            disk.persisted = disk.written.clone();
-        }
-        // A dead process ignores the result.
-        Ok(disk.written.applied)
-    }
-
-    fn flusher(&self) -> Box<dyn FnOnce() -> Result<LogId, Fault> + Send> {
-        let mut beside = self.clone();
-        Box::new(move || beside.flush())
-    }
-
-    fn checkpointer(&self) -> Checkpointer {
-        let disk = self.disk.clone();
-        Box::new(move |dir| {
-            let Content { applied, membership, commands } = disk.lock().written.clone();
-            let mut file = [applied.term, applied.index].map(u64::to_be_bytes).concat();
-            let (at, opaque) = membership.clone().unwrap_or_default();
-            file.extend([at.term, at.index].map(u64::to_be_bytes).concat());
-            for part in std::iter::once(&opaque).chain(&commands) {
-                file.extend((part.len() as u64).to_be_bytes());
-                file.extend(part);
-            }
-            let io = |source| Fault::Io { path: dir.to_owned(), source };
-            std::fs::create_dir(dir).and_then(|()| std::fs::write(dir.join("content"), file)).map_err(io)?;
-            Ok(Checkpoint { applied, membership, ..Checkpoint::default() })
-        })
-    }
-
-    fn install(&mut self, files: &Path, _: state::Later<'_>) -> Result<(), Fault> {
-        let io = |source| Fault::Io { path: files.to_owned(), source };
-        let mut file = Bytes::from(std::fs::read(files.join("content")).map_err(io)?);
-        let mut log_id = || LogId { term: file.get_u64(), index: file.get_u64() };
-        let (applied, at) = (log_id(), log_id());
-        let mut parts = std::iter::from_fn(|| {
-            (!file.is_empty()).then(|| {
-                let len = file.get_u64() as usize;
-                file.split_to(len)
-            })
-        });
-        let opaque = parts.next().expect("the membership, if only an empty one");
-        let membership = (!opaque.is_empty()).then_some((at, opaque));
-        let commands = parts.collect();
-        let mut disk = self.disk.lock();
-        disk.written = Content { applied, membership, commands };
-        disk.persisted = disk.written.clone();
-        std::fs::remove_dir_all(files).map_err(io)
-    }
-}
 
 /// Remembers the last applied entry.
 #[derive(Clone, Default)]
