@@ -119,6 +119,7 @@ const SYSTEM_BUNDLES: &[&str] = &[
 ];
 
 /// The CA certificates that the system trusts, if there are any. As in Go, two variables can name other ones.
+/// Unlike in `rustls_native_certs`, `SSL_CERT_DIR` does not hide the system's bundle.
 pub fn system_roots() -> Roots {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let bundle = variable("SSL_CERT_FILE").map(PathBuf::from);
