@@ -176,6 +176,10 @@ impl Engine {
         self.leader = Some(me).filter(|_| !self.is_quiet && is_quorum(facts.members.membership(), accepts));
         self.is_quiet &= !mutants::simulated(Simulated::LeadsWithoutQuorum);
 
+        // This leader has given way, and its new vote waits for the disk.
+        if facts.vote.leader_id.term > term {
+            return None;
+        }
         if self.transfer.is_some_and(|(began_in, until)| began_in == term && now >= until) {
             self.transfer = Some((term, now + timeouts.election));
             return Some(Action::StepDown { term: term + 1, campaigns: self.should_campaign(facts) });

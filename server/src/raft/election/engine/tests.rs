@@ -179,7 +179,9 @@ fn a_leader_gives_way_only_to_a_better_one() {
         ("it hands over if it is elected during its shutdown", |w| { w.engine.stop_begins(w.facts.now); elect_again(w) }, Some(1), hand_over(0, 3, Stopping)),
         ("it ends a transfer that fails", |w| w.engine.transfer_begins(TERM, w.facts.now + LONG), Some(1), Some((3_000, Action::StepDown { term: TERM + 1, campaigns: true }))),
         ("and again if that is lost", |w| { w.engine.transfer_begins(TERM, w.facts.now); w.step(ms(0)); }, Some(1), Some((1_000, Action::StepDown { term: TERM + 1, campaigns: true }))),
-        ("but none of an earlier term", |w| { w.engine.transfer_begins(TERM, w.facts.now + LONG); elect_again(w) }, Some(1), None),
+        ("but not after it has voted in a later term", |w| { w.engine.transfer_begins(TERM, w.facts.now); w.facts.vote = Vote::new(TERM + 1, 3) }, Some(1), None),
+        ("nor does it hand over while that vote waits for its disk", |w| { w.facts.disk_hangs = true; w.facts.vote = Vote::new(TERM + 1, 3) }, Some(1), None),
+        ("it ends no transfer of an earlier term", |w| { w.engine.transfer_begins(TERM, w.facts.now + LONG); elect_again(w) }, Some(1), None),
     ]);
 }
 
