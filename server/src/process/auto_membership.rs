@@ -83,6 +83,9 @@ pub async fn found_or_join(
                     warn!(
                         "this member has no data, and waits: {reason}; see {GUIDES}/server/docs/helm.md#lost-volumes"
                     );
+                    if survivor::is_named(config) {
+                        warn!("--survivor names this member, which has no data: name a member that has data");
+                    }
                 }
             }
         }

@@ -73,7 +73,7 @@ async fn create(config: &Config, members: &Named, dialer: &Dialer) -> Result<Fou
         return Ok(founding);
     };
     if known.members.iter().any(|member| member.id == own && !member.client_urls.is_empty()) {
-        return Err(bootstrapped(own));
+        return Err(bootstrapped(own, config));
     }
     if !known.quorate {
         return Err("the other members run etcd: run `etcdctl member add --learner`, and start this member with --initial-cluster-state=existing".to_owned());
@@ -112,7 +112,7 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
     })?;
     // This member has run before, but has lost its votes with its data. It could vote twice in one term.
     if known.members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty()) {
-        return Err(bootstrapped(member_id));
+        return Err(bootstrapped(member_id, config));
     }
     let follows_etcd = !known.quorate;
     if follows_etcd {
@@ -132,9 +132,10 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
 }
 
 /// The error for a member that has run before, but has an empty data directory.
-fn bootstrapped(member_id: u64) -> String {
+fn bootstrapped(member_id: u64, config: &Config) -> String {
     format!(
-        "member {member_id:x} has already been bootstrapped; a member that lost its data directory must be removed from the cluster and added as a new one: see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member"
+        "member {member_id:x} has already been bootstrapped, but {} has no data: first check --data-dir, and that its disk is mounted; a member that lost its data directory must be removed from the cluster and added as a new one: see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member",
+        config.data_dir.display()
     )
 }
 
@@ -557,7 +558,7 @@ mod tests {
         let (url, _stop) = serve_cluster(|url| vec![member(7, url, true), member(own, OWN, true)]);
         let line =
             format!("--name=new --initial-advertise-peer-urls={OWN} --initial-cluster=old={url},new={OWN}");
-        assert_eq!(start(&line).await.unwrap_err(), bootstrapped(own));
+        assert_eq!(start(&line).await.unwrap_err(), bootstrapped(own, &config(&line)));
         let (url, _stop) = serve_cluster(|url| vec![member(7, url, true), member(own, OWN, false)]);
         let line =
             format!("--name=new --initial-advertise-peer-urls={OWN} --initial-cluster=old={url},new={OWN}");

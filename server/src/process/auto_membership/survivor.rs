@@ -36,12 +36,17 @@ pub enum Survival {
     Done,
 }
 
+/// True if the flag names this member.
+pub fn is_named(config: &Config) -> bool {
+    !config.flags.survivor.is_empty() && config.flags.survivor == config.flags.name
+}
+
 /// The progress of the flag. `None`: it does not name this member. It may then act again when it does.
 ///
 /// # Errors
 /// If the disk fails.
 pub fn progress(config: &Config, dir: &DataDir) -> anyhow::Result<Option<Survival>> {
-    if config.flags.survivor.is_empty() || config.flags.survivor != config.flags.name {
+    if !is_named(config) {
         return dir.set_survived(false).map(|()| None);
     }
     Ok(Some(match std::env::var_os(IS_DUE) {

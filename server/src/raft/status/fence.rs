@@ -149,7 +149,10 @@ impl Fence {
             "it lacks the entry {index}, which it had acknowledged: its data directory is lost or old"
         );
         self.raise(Cause::LostLog, &reason);
-        fatal(&format_args!("this member is fenced: {reason}"))
+        fatal(&format_args!(
+            "this member is fenced: {reason}; check --data-dir, and never restore a snapshot on only some members; \
+             the next start on this directory says how the member can rejoin"
+        ))
     }
 
     /// Forgets the finding, because the state was replaced. This waits for the disk.

@@ -126,6 +126,7 @@ impl DataDir {
     }
 
     fn open_and_lock(data_dir: &Path, wal_dir: &Path, adopts: bool) -> anyhow::Result<DataDir> {
+        ensure!(!data_dir.is_file(), "{} is a file, not a data directory", data_dir.display());
         let member = data_dir.join("member");
         restoring::finish_interrupted(data_dir)?;
         Self::complete_giving_back(data_dir, wal_dir)?;
@@ -523,6 +524,14 @@ mod tests {
             assert!(refusal.contains("not a data directory of this server"), "{place}: {refusal}");
             assert!(file.is_file());
         }
+    }
+
+    /// The error advised to salvage the file.
+    #[test]
+    fn a_file_is_refused_as_a_data_directory() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let refusal = open(file.path()).unwrap_err().to_string();
+        assert!(refusal.ends_with("is a file, not a data directory"), "{refusal}");
     }
 
     /// k0s expects a file at this path. It took a directory for a missing database, and let the member join again at
