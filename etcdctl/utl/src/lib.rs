@@ -46,6 +46,7 @@ mod object;
 pub mod print;
 #[cfg(target_os = "linux")]
 pub mod repair;
+#[cfg(target_os = "linux")]
 pub mod restore;
 #[cfg(feature = "state")]
 pub mod salvage;
