@@ -93,6 +93,14 @@ async fn the_survivor_acts_once_and_only_after_the_majority_has_lost_its_data() 
     }
     (0..2).try_for_each(|at| cluster[at].spawn())?;
     cluster[2].logs("--survivor has acted before").await?;
+    restart_all(&mut cluster, "--survivor=").await?;
+    cluster[2].logs("waiting for").await?;
+    restart_all(&mut cluster, "--survivor=m2").await?;
+    has(&cluster, 3).await?;
+
+    for at in [0, 1] {
+        lose_disk(&mut cluster[at]).await?;
+    }
     restart_all(&mut cluster, "--survivor=m0").await?;
     cluster[0].logs("--survivor names this member, which has no data").await?;
     cluster[2].logs("waiting for").await?;
