@@ -50,8 +50,13 @@ async fn a_member_that_diverged_is_detected_and_refuses_requests() -> Result<()>
 
     cluster[diverged].logs("this member's data differs from the majority's").await?;
     await_fence(&cluster[diverged]).await?;
-    let examination = doctor::examine(&cluster.endpoints()[other], &[])?.troubles()?;
-    ensure!(examination == [format!("fault data m{diverged}")], "{examination:?}");
+    // The other members may not yet have noticed its restart.
+    eventually("the doctor names only the member's data", || async {
+        let examination = doctor::examine(&cluster.endpoints()[other], &[])?.troubles()?;
+        ensure!(examination == [format!("fault data m{diverged}")], "{examination:?}");
+        Ok(())
+    })
+    .await?;
     put_eventually(&cluster, other, "c", "3").await?;
     ensure!(alarms(&cluster, other).await?.is_empty(), "one member stops the cluster");
 

@@ -147,3 +147,33 @@ async fn copy(mut incoming: Streaming<pb::Chunk>, write: &mut WriteHalf<DuplexSt
         && write.write_all(&chunk.data).await.is_ok()
     {}
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::transport::dial::Dialer;
+    use crate::raft::transport::probes::Answer;
+
+    /// Regression: after two restarts of a peer, the log and the doctor blamed its URL and the firewall.
+    #[tokio::test]
+    async fn only_a_peer_that_runs_while_a_dial_fails_is_asked_for_a_tunnel() {
+        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
+        peers.set(8, &["http://localhost:1".to_owned()]);
+        let link = peers.link(8).expect("was set");
+        let fail = || {
+            peers.dialer().connection_errors().set_connection_error(link.url(), "refused".to_owned());
+            peers.record_probe(&link, link.url(), Err(Status::unavailable("refused")));
+            // Sets the failure clearly before the next probe.
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        };
+
+        fail();
+        assert!(!probed_by(&peers, &link), "the peer was down");
+        let now = Instant::now();
+        peers.record_probe(&link, link.url(), Ok(Answer::new(now, now, 0)));
+        fail();
+        assert!(!probed_by(&peers, &link), "the peer was down again");
+        fail();
+        assert!(probed_by(&peers, &link), "the dial has failed between two of its probes");
+    }
+}

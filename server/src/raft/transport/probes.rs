@@ -149,6 +149,9 @@ impl Peers {
         // An answer through a tunnel says nothing about the URL.
         if !link.tunnels.has(ConnectionKind::Control) {
             self.dialer().connection_errors().probed(url, answer.as_ref().map(drop));
+            if answer.is_ok() {
+                *link.tunnels.probed_since.lock() = None;
+            }
         }
         let answer = match answer {
             Ok(answer) => answer,
