@@ -126,7 +126,7 @@ impl DataDir {
     }
 
     fn open_and_lock(data_dir: &Path, wal_dir: &Path, adopts: bool) -> anyhow::Result<DataDir> {
-        ensure!(!data_dir.is_file(), "{} is a file, not a data directory", data_dir.display());
+        make_dir(data_dir)?;
         let member = data_dir.join("member");
         restoring::finish_interrupted(data_dir)?;
         Self::complete_giving_back(data_dir, wal_dir)?;
@@ -142,9 +142,8 @@ impl DataDir {
             Some(_) => None,
         };
         let snap = member.join("snap");
-        for dir in [data_dir, &member, &snap] {
-            make_dir(dir)?;
-        }
+        make_dir(&member)?;
+        make_dir(&snap)?;
         let (_lock, founding) = (lock(&member)?, read_founding(&member)?);
         let mut dir = DataDir { member, wal: wal_dir.to_owned(), wal_lock: None, founding, restored, _lock };
         if dir.founding.is_none()
@@ -531,7 +530,7 @@ mod tests {
     fn a_file_is_refused_as_a_data_directory() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let refusal = open(file.path()).unwrap_err().to_string();
-        assert!(refusal.ends_with("is a file, not a data directory"), "{refusal}");
+        assert!(refusal.ends_with("is not a directory"), "{refusal}");
     }
 
     /// k0s expects a file at this path. It took a directory for a missing database, and let the member join again at
