@@ -6,7 +6,7 @@ use tests::{Caller, Client, Cluster, eventually};
 
 use super::words::Words;
 use super::{accounts, keys};
-use crate::cluster::catch_up::{ENTRIES, fill, snapshots_sent};
+use crate::cluster::catch_up::{ENTRIES, await_purge, fill, snapshots_sent, with_short_logs};
 use crate::script::three_members;
 
 /// Everything that a member knows about users, roles and rights, and the hash of its keys.
@@ -53,8 +53,7 @@ async fn change(client: &Client, caller: &Caller, commands: &[&str]) -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_know_the_same_users_and_tokens() -> Result<()> {
-    let shape = three_members().arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200");
-    let mut cluster = Cluster::start(shape.arg("--bcrypt-cost=4")).await?;
+    let mut cluster = Cluster::start(with_short_logs(three_members()).arg("--bcrypt-cost=4")).await?;
     let leader = cluster.leader().await?;
     let others = cluster.others(&[leader]);
     let client = cluster.client(others[0]);
@@ -67,6 +66,7 @@ async fn all_members_know_the_same_users_and_tokens() -> Result<()> {
     change(&client, &Caller::nobody(), &rights).await?;
     fill(&[cluster.client(leader), client.clone()], 0, ENTRIES, 10).await?;
     change(&client, &Caller::nobody(), &["auth enable"]).await?;
+    await_purge(&cluster, &[leader, others[0]]).await?;
     cluster[others[1]].start_again().await?;
     ensure_same(&cluster).await?;
     let sent = snapshots_sent(&cluster, &[leader, others[0]])?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tests::{Client, Cluster, eventually, http};
+use tests::{Client, Cluster, Shape, eventually, http};
 
 use super::shape;
 use super::watcher::Watcher;
@@ -11,6 +11,28 @@ use super::watcher::Watcher;
 /// More than the 1,000 entries that a member's log always keeps, and the few hundred that may not be on disk yet.
 pub const ENTRIES: usize = 2_500;
 const WRITERS: usize = 100;
+
+/// The members purge their logs early, and log it.
+pub fn with_short_logs(shape: Shape) -> Shape {
+    shape.arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200").arg("--log-level=debug")
+}
+
+/// Waits until these members have purged their first 500 entries. They purge in the background, so a member that starts
+/// earlier may still get entries instead of a snapshot.
+pub async fn await_purge(cluster: &Cluster, members: &[usize]) -> Result<()> {
+    let purged = |at: usize| {
+        let log = cluster[at].log();
+        let line = log.lines().rfind(|line| line.contains("compacted Raft logs"))?;
+        serde_json::from_str::<serde_json::Value>(line).ok()?["compact-index"].as_u64()
+    };
+    eventually("the logs are purged", || async {
+        members.iter().try_for_each(|&at| {
+            ensure!(purged(at) > Some(500), "member {at} has purged {:?}", purged(at));
+            Ok(())
+        })
+    })
+    .await
+}
 
 /// Puts `count` keys with values of `value` bytes. Returns their revisions in order, with the keys.
 pub async fn fill(clients: &[Client], from: usize, count: usize, value: usize) -> Result<Vec<(i64, String)>> {
@@ -86,8 +108,7 @@ async fn kill_while_it_receives(cluster: &mut Cluster, at: usize, delay: Duratio
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_down_for_long_gets_a_snapshot() -> Result<()> {
-    let shape = shape(3).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200");
-    let mut cluster = Cluster::start(shape).await?;
+    let mut cluster = Cluster::start(with_short_logs(shape(3))).await?;
     let leader = cluster.leader().await?;
     let others = cluster.others(&[leader]);
     let (away, other) = (others[0], others[1]);
@@ -102,6 +123,7 @@ async fn a_member_that_was_down_for_long_gets_a_snapshot() -> Result<()> {
     .await?;
     cluster[away].kill().await?;
     written.extend(fill(&lives, 1_000_000, ENTRIES, 5000).await?);
+    await_purge(&cluster, &[leader, other]).await?;
     // The member must still start after it was killed at several points of the transfer.
     let mut seen = false;
     for delay in [0, 30, 100] {
@@ -126,9 +148,9 @@ async fn a_member_that_was_down_for_long_gets_a_snapshot() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_gets_a_snapshot() -> Result<()> {
-    let shape = shape(1).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200");
-    let mut cluster = Cluster::start(shape).await?;
+    let mut cluster = Cluster::start(with_short_logs(shape(1))).await?;
     let written = fill(&[cluster.client(0)], 0, ENTRIES, 200).await?;
+    await_purge(&cluster, &[0]).await?;
     let at = cluster.create_member().await?;
     cluster.add(at, false, 0).await?;
     cluster[at].start_again().await?;
@@ -147,11 +169,11 @@ async fn a_member_without_the_flag_reads_a_compressed_state() -> Result<()> {
     if !crate::program().is_ours() {
         return Ok(());
     }
-    let shape = shape(1).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200");
-    let mut cluster = Cluster::prepare(shape).await?;
+    let mut cluster = Cluster::prepare(with_short_logs(shape(1))).await?;
     cluster[0].options_mut().args.push("--compress-state".to_owned());
     cluster[0].start_again().await?;
     let (revision, _) = fill(&[cluster.client(0)], 0, ENTRIES, 200).await?.pop().context("a put")?;
+    await_purge(&cluster, &[0]).await?;
     let at = cluster.create_member().await?;
     cluster.add(at, false, 0).await?;
     ensure!(!cluster[at].options().args.iter().any(|flag| flag == "--compress-state"));
@@ -173,10 +195,10 @@ async fn a_member_without_the_flag_reads_a_compressed_state() -> Result<()> {
 /// leader purged its log while it sent one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_receives_slowly_gets_only_one_snapshot() -> Result<()> {
-    let shape = shape(1).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=200");
-    let mut cluster = Cluster::start(shape).await?;
+    let mut cluster = Cluster::start(with_short_logs(shape(1))).await?;
     let clients = [cluster.client(0)];
     fill(&clients, 0, ENTRIES, 5000).await?;
+    await_purge(&cluster, &[0]).await?;
     let at = cluster.create_member().await?;
     cluster.add(at, true, 0).await?;
     cluster[at].spawn()?;

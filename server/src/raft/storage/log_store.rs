@@ -207,7 +207,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: OpenraftLogId) -> io::Result<()> {
-        self.log.purge(to_raftlog(&upto)).map_err(raftlog::Error::into_io)
+        self.log.purge(to_raftlog(&upto)).map_err(raftlog::Error::into_io)?;
+        // The text and the level are etcd's.
+        tracing::debug!(compact_index = state_log_id(&upto).index, "compacted Raft logs");
+        Ok(())
     }
 }
 
