@@ -1,8 +1,12 @@
 //! Each duty of the leader that fails or hangs is named, with the store's error.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use tests::bucket::{Bucket, Fault, Objects, Request, When};
 use tests::{Member, Options, eventually, free_port, http};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::put;
 use super::tools::{doctor_says, metric};
@@ -46,6 +50,13 @@ async fn a_refused_duty_is_named_until_it_works() -> Result<()> {
     let (bucket, port) = (Bucket::start(Objects::default())?, free_port());
     let ui = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
     let member = archiving_to(&bucket, &["--archive-base-interval=1s", "--archive-keep=1s", &ui]).await?;
+    // Without writes, the last entries may expire. Then the verification reads none, and succeeds.
+    let client = member.connect().await?;
+    let _writer = JoinSet::from_iter([async move {
+        while put(&client, 1).await.is_ok() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }]);
     for (method, folder, duty, words) in [
         ("", "", "log", "the upload of the log is overdue"),
         ("PUT", "log/", "log", "the upload of the log is overdue"),
