@@ -70,9 +70,7 @@ pub(super) fn probed_by(peers: &Peers, link: &Link) -> bool {
 /// earlier failure means only that the peer was down.
 fn next_needed(peers: &Peers, link: &Link) -> Option<(ConnectionKind, String)> {
     let since = (*link.tunnels.probed_since.lock())?;
-    link.tunnels
-        .missing()
-        .zip(peers.dialer().connection_errors().recent_dial_error(link.url(), since.elapsed()))
+    link.tunnels.missing().zip(peers.dialer().connection_errors().dial_error_after(link.url(), Some(since)))
 }
 
 /// Takes a tunnel of a peer. Returns the bytes for that peer.
@@ -163,8 +161,6 @@ mod tests {
         let fail = || {
             peers.dialer().connection_errors().set_connection_error(link.url(), "refused".to_owned());
             peers.record_probe(&link, link.url(), Err(Status::unavailable("refused")));
-            // Sets the failure clearly before the next probe.
-            std::thread::sleep(std::time::Duration::from_millis(20));
         };
 
         fail();

@@ -44,13 +44,14 @@ impl ConnectionErrors {
         (when.elapsed() < age).then(|| reason.clone())
     }
 
-    /// Like [`Self::recent_connection_error`], but a connection to the wrong server counts too.
-    pub fn recent_dial_error(&self, url: &str, age: Duration) -> Option<String> {
-        self.recent_connection_error(url, age).or_else(|| {
-            let connection_errors = self.0.lock();
-            let obstacle = connection_errors.get(url)?;
-            obstacle.answer.clone().filter(|_| obstacle.stranger.is_some_and(|when| when.elapsed() < age))
-        })
+    /// The reason of the last connection that failed or reached the wrong server, if that was after `since`.
+    pub fn dial_error_after(&self, url: &str, since: Option<Instant>) -> Option<String> {
+        let connection_errors = self.0.lock();
+        let obstacle = connection_errors.get(url)?;
+        match &obstacle.connection {
+            Some((when, reason)) if Some(*when) > since => Some(reason.clone()),
+            _ => obstacle.answer.clone().filter(|_| obstacle.stranger > since),
+        }
     }
 
     /// Checks the first bytes of a connection, or its error, and stores or clears the reason. `http2` says whether the

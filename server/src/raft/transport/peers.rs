@@ -240,7 +240,7 @@ impl Peers {
 
     /// The reason why this member's last connection to a peer has failed, unless a later one works.
     pub fn dial_error(&self, link: &Link) -> Option<String> {
-        self.shared.dialer.connection_errors().recent_dial_error(link.url(), Duration::MAX)
+        self.shared.dialer.connection_errors().dial_error_after(link.url(), None)
     }
 
     /// Records the address from which a peer has called.
