@@ -117,7 +117,8 @@ async fn two_members_without_a_state_are_a_quorum_and_change_nothing_until_the_t
     let (own, away) = (cluster[2].data_dir(), cluster.dir().join("away"));
     fs::rename(&own, &away)?;
     cluster[2].spawn()?;
-    let refusal = format!("been bootstrapped, but {} has no data: first check --data-dir", own.display());
+    let refusal =
+        format!("has already been bootstrapped, but {} has no data: first check --data-dir", own.display());
     ends_with(&mut cluster[2], &refusal).await?;
     cluster[2].wipe()?;
     fs::rename(&away, &own)?;

@@ -190,7 +190,8 @@ async fn an_old_image_that_a_leader_has_seen_never_starts_again() -> Result<()> 
     cluster[2].kill().await?;
     files::copy(&image, &cluster[2].data_dir())?;
     cluster[2].spawn()?;
-    ends_with(&mut cluster[2], "acknowledged: its data directory is lost or old; check --data-dir").await?;
+    let refusal = "which it had acknowledged: its data directory is lost or old; check --data-dir";
+    ends_with(&mut cluster[2], refusal).await?;
     ensure!(!starts(&mut cluster[2]).await?, "it has forgotten the fence");
     writes.are_served_by(&cluster.client(1)).await?;
     cluster.finish().await
