@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
 use tests::{Client, Program, eventually};
 use tokio::time::{sleep, timeout};
 
-use super::{leader, next_leader, one, put, run_once, run_scenario, three, value, with_disks};
+use super::{leader, log_count, next_leader, one, put, run_once, run_scenario, three, value, with_disks};
 
 /// The TTL of leases that are expected to expire.
 const TTL: i64 = 4;
@@ -23,8 +23,9 @@ const AWAY: Duration = Duration::from_secs(6);
 const CROWD: usize = 3_000;
 const CROWD_TTL: i64 = 15;
 
-/// Switches on lease checkpoints.
-const CHECKPOINTS: &str = "--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true";
+/// Switches on lease checkpoints, and the line in the log that reports them.
+const CHECKPOINTS: [&str; 2] =
+    ["--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true", "--log-level=debug"];
 
 async fn grant(client: &Client, ttl: i64) -> Result<i64> {
     let request = LeaseGrantRequest { ttl, id: 0 };
@@ -229,11 +230,9 @@ async fn ends(cluster: &Cluster, at: usize, id: i64) -> Result<()> {
 async fn the_third_leader_gives_the_whole_ttl_again() -> Result<()> {
     let mut shape = Shape::new(Program::ours(), 3);
     shape.clocks = true;
-    shape.args = vec![
-        CHECKPOINTS.to_owned(),
-        // The steps of the clock must be shorter than this, so that the leader stays the leader.
-        "--election-timeout=10000".to_owned(),
-    ];
+    shape.args = CHECKPOINTS.map(String::from).into();
+    // The steps of the clock must be shorter than this, so that the leader stays the leader.
+    shape.args.push("--election-timeout=10000".to_owned());
     run_once(shape, &async |cluster: &mut Cluster| {
         let mut at = leader(cluster).await?;
         let id = grant(&cluster.client(at), 600).await?;
@@ -272,7 +271,7 @@ async fn the_third_leader_gives_the_whole_ttl_again() -> Result<()> {
 async fn a_restart_gives_the_whole_ttl_again() -> Result<()> {
     let mut shape = one(Program::ours());
     shape.clocks = true;
-    shape.args = vec![CHECKPOINTS.to_owned()];
+    shape.args = CHECKPOINTS.map(String::from).into();
     run_once(shape, &async |cluster: &mut Cluster| {
         let client = cluster.client(0);
         for _ in 0..40 {
@@ -293,13 +292,15 @@ async fn a_restart_gives_the_whole_ttl_again() -> Result<()> {
 }
 
 /// Moves the leader's clock forward until the leader has written a checkpoint and all members have applied it.
+///
+/// A higher index does not show a checkpoint, because the leader writes other entries too, such as the marker of the
+/// data check after a minute.
 async fn checkpoint(cluster: &Cluster, at: usize) -> Result<()> {
-    let before = cluster.client(at).status().await?.raft_applied_index;
     // Between two steps the leader must hear from the others; the read waits for that.
     for step in 0.. {
         cluster.with_clock(at, |clock| clock.add_monotonic(Duration::from_secs(2)))??;
         timeout(Duration::from_secs(2), cluster.client(at).get("any")).await.ok();
-        if cluster.client(at).status().await?.raft_applied_index > before {
+        if log_count(cluster, "checkpointed leases") > 0 {
             println!("a checkpoint after {step} steps");
             break;
         }
@@ -309,13 +310,10 @@ async fn checkpoint(cluster: &Cluster, at: usize) -> Result<()> {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
+    // A member answers a linearizable read only after it has applied the checkpoint.
     for member in cluster.all() {
-        eventually("a checkpoint is applied", || async {
-            let now = cluster.client(member).status().await?.raft_applied_index;
-            ensure!(now > before, "not yet");
-            Ok(())
-        })
-        .await?;
+        let client = cluster.client(member);
+        eventually("a checkpoint is applied", || value(&client, "any")).await?;
     }
     Ok(())
 }

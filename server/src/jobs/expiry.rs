@@ -130,9 +130,10 @@ async fn checkpoint(node: &Node, term: u64) {
     }
     let checkpoints =
         due.into_iter().map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id, remaining_ttl }).collect();
-    if let Err(failure) = propose_checkpoints(node, term, checkpoints).await {
+    match propose_checkpoints(node, term, checkpoints).await {
+        Ok(()) => debug!("checkpointed leases"),
         // Without a checkpoint, leases only live longer than necessary.
-        warn!(%failure, "failed to checkpoint leases");
+        Err(failure) => warn!(%failure, "failed to checkpoint leases"),
     }
 }
 
