@@ -19,6 +19,13 @@ pub async fn swap(member: &mut Member) -> Result<()> {
     member.start_again().await
 }
 
+/// Kills an etcd after it has committed its database. Before the first commit, Quorate cannot take its place.
+async fn kill_after_a_commit(etcd: &mut Member) -> Result<()> {
+    // etcd commits before it computes this hash.
+    etcd.connect().await?.maintenance.hash(pb::HashRequest {}).await?;
+    etcd.kill().await
+}
+
 /// The output of `etcdctl`, or its error.
 pub fn ctl(member: &Member, args: &str) -> Result<String> {
     let mut command = Command::new(Program::etcdctl());
@@ -260,10 +267,31 @@ async fn etcd_counts_a_replaced_member_as_connected() -> Result<()> {
     let mut cluster = Cluster::start(shape.arg("--strict-reconfig-check=true")).await?;
     // Between two followers, that stream is nearly silent.
     move_leader(&mut cluster, 2).await?;
-    cluster[0].kill().await?;
+    kill_after_a_commit(&mut cluster[0]).await?;
     swap(&mut cluster[0]).await?;
     let new = cluster.create_member().await?;
     cluster.add(new, true, 1).await.map(drop)
+}
+
+/// etcd commits its database for the first time 100 ms after its start. Here it waits for an hour.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_etcd_that_was_killed_before_its_first_commit_is_replaced_as_advised() -> Result<()> {
+    let Some(shape) = etcds(3) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape.arg("--backend-batch-interval=1h")).await?;
+    cluster.client(0).put("k", "first").await?;
+    cluster[0].kill().await?;
+    let refusal = swap(&mut cluster[0]).await.unwrap_err().to_string();
+    ensure!(refusal.contains("start etcd again, and stop it with SIGTERM"), "{refusal}");
+    cluster[0].options_mut().program = Program::etcd().unwrap();
+    cluster[0].start_again().await?;
+    swap(&mut cluster[0]).await?;
+
+    kill_after_a_commit(&mut cluster[1]).await?;
+    swap(&mut cluster[1]).await?;
+    for at in [0, 1] {
+        ensure!(ctl(&cluster[at], "get k")? == "k\nfirst\n");
+    }
+    cluster.finish().await
 }
 
 /// Regression test: each member stored its own shortest time for a lease, and the data check raised the alarm CORRUPT.
@@ -380,8 +408,9 @@ async fn a_restarted_majority_names_the_flag_with_which_it_serves() -> Result<()
     let Some(shape) = etcds(3) else { return Ok(()) };
     let mut cluster = Cluster::start(shape).await?;
     swap(&mut cluster[0]).await?;
-    for at in 0..3 {
-        cluster[at].kill().await?;
+    cluster[0].kill().await?;
+    for at in [1, 2] {
+        kill_after_a_commit(&mut cluster[at]).await?;
     }
     cluster[1].change_program(Program::ours())?;
     cluster[1].spawn()?;
