@@ -98,6 +98,11 @@ async fn no_request_stops_a_member_or_makes_it_differ() -> Result<()> {
         if !has_users {
             call(&etcd, &log_in(&etcd, b"root").await, "Auth/AuthDisable", Vec::new()).await?;
         }
+        // With some seeds, no random request raises NOSPACE.
+        if has_alarms && !has_users {
+            let nospace = pb::AlarmRequest { action: 1, member_id: 1, alarm: pb::AlarmType::Nospace.into() };
+            etcd.clone().maintenance.alarm(nospace).await?;
+        }
         let mut callers = vec![log_in(&etcd, b"root").await, Caller::nobody()];
         for user in USERS {
             callers.push(log_in(&etcd, user).await);
