@@ -9,7 +9,7 @@ const ORDER: [&str; 11] = [
     "base::clock base::error base::simulation base::shutdown base::threads base",
     "config config::version",
     "observe::repeats observe::stages observe::metrics observe::profile observe::spans observe::logging observe",
-    "net::descriptors net::forwarding net::tls net::listen net::http net",
+    "net::descriptors net::forwarding net::timed net::tls net::dial net::listen net::http net",
     "raft::types raft::status raft::transport raft::storage raft::replication raft::consensus raft::election \
      raft::requests raft::grpc raft::etcd raft::member raft",
     "watch",
@@ -68,7 +68,7 @@ fn code(text: &str) -> String {
     lines[..end].iter().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
-/// The place and the name of the listed module that contains an item such as `raft::transport::dial::Dialer`.
+/// The place and the name of the listed module that contains an item such as `net::dial::Dialer`.
 fn place(item: &str) -> (usize, &'static str) {
     let modules = ORDER.iter().flat_map(|floor| floor.split(' ')).enumerate();
     let modules = modules.flat_map(|(at, group)| group.split('+').map(move |module| (at, module)));

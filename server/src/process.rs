@@ -48,13 +48,13 @@ use crate::config::gates::Gate;
 use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
 use crate::jobs::integrity::corruption;
 use crate::net::descriptors;
+use crate::net::dial::Dialer;
+use crate::net::timed::Limits;
 use crate::node::Node;
 use crate::observe::metrics::METRICS;
 use crate::observe::profile;
 use crate::observe::spans;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::{Cluster, PeerHttp};
-use crate::raft::transport::timed::Limits;
 
 use crate::config::value::DbMarker;
 use auto_membership::survivor::{self, Survival};

@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use server::raft::transport::dial::{Connecting, Network, Wire};
+use server::net::dial::{Connecting, Network, Wire};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 

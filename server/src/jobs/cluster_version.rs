@@ -21,10 +21,10 @@ use tracing::{error, info, warn};
 use crate::base::shutdown::stopped;
 use crate::config::help::ETCD_VERSION;
 use crate::config::version::Version;
+use crate::net::dial::Dialer;
 use crate::node::cluster::downgrade;
 use crate::node::{Encoded, Node};
 use crate::observe::repeats::{Repeats, without_current_time};
-use crate::raft::transport::dial::Dialer;
 
 /// The interval at which the leader asks for the members' versions.
 const ROUND: Duration = Duration::from_secs(4);

@@ -77,7 +77,7 @@ impl TestMember {
             preference: Default::default(),
             replication_threads: 0,
             group_interval: Duration::ZERO,
-            dialer: crate::raft::transport::dial::Dialer::default(),
+            dialer: crate::net::dial::Dialer::default(),
             known_peers: Vec::new(),
             receive_dir: dir.path().join("receive"),
             initial_members: members.iter().map(member).collect(),

@@ -25,7 +25,7 @@ pub(super) use cluster::running_report;
 
 use super::systemd;
 use crate::config::Config;
-use crate::raft::transport::dial::Dialer;
+use crate::net::dial::Dialer;
 use crate::raft::transport::http::PeerHttp;
 
 const UNCHANGED: &str = "this member cannot move alone, and has changed nothing";

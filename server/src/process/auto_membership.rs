@@ -33,8 +33,8 @@ use super::bootstrap::{self, RunningCluster};
 use super::join::{Joiner, join};
 use crate::config::Config;
 use crate::config::value::ClusterState;
+use crate::net::dial::Dialer;
 use crate::observe::repeats::Repeats;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::{EMPTY, FOUNDING, PeerHttp};
 
 /// The pause between two attempts.

@@ -21,9 +21,9 @@ use tracing::{debug, warn};
 use crate::config::Config;
 use crate::config::value::ClusterState;
 use crate::config::version::Version;
+use crate::net::dial::Dialer;
 use crate::observe::repeats::Repeats;
 use crate::raft::etcd;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::{CLUSTER_ID, DOWNGRADE, LOG_END, MEMBERS, PROGRAM, SERVING};
 
 /// The advice when `--initial-cluster` does not match the members of the running cluster.
@@ -368,10 +368,10 @@ mod tests {
 
     use super::*;
     use crate::net::listen::Listener;
+    use crate::net::timed::Limits;
     use crate::node::peers::service::PeerService;
     use crate::raft::transport::http::{Cluster, PeerHttp};
     use crate::raft::transport::listen::{DeferredService, serve};
-    use crate::raft::transport::timed::Limits;
 
     fn config(line: &str) -> Config {
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();

@@ -8,8 +8,8 @@ use tracing::{info, warn};
 
 use super::{End, GRACE, PeerPort, PeerView, Survival, Tasks, survivor, systemd};
 use crate::base::ticks;
+use crate::net::dial::Dialer;
 use crate::node::Node;
-use crate::raft::transport::dial::Dialer;
 
 /// How often, at most, a member checks its state for its own removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -14,8 +14,8 @@ use tracing::{info, warn};
 
 use super::bootstrap::{self, RunningCluster};
 use crate::config::Config;
+use crate::net::dial::Dialer;
 use crate::node::peers::calls::NOT_LEADER;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::listed;
 use crate::raft::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 

@@ -11,8 +11,8 @@ use tracing::{info, warn};
 use super::{PeerView, systemd};
 use crate::base::shutdown::stopped;
 use crate::base::ticks;
+use crate::net::dial::connection_errors::ConnectionErrors;
 use crate::observe::repeats::{Repeats, without_current_time};
-use crate::raft::transport::connection_errors::ConnectionErrors;
 use crate::raft::transport::http::Cluster;
 
 /// The interval between two checks. A reason is logged only if two checks in a row find it.

@@ -9,7 +9,7 @@ use super::auto_membership::{self, Beginning, restore};
 use super::parts::{self, Stored};
 use super::{adoption, bootstrap, describe, discovery, replacement};
 use crate::config::Config;
-use crate::raft::transport::dial::Dialer;
+use crate::net::dial::Dialer;
 use crate::raft::transport::http::PeerHttp;
 
 /// A member that may start.

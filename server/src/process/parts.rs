@@ -18,12 +18,12 @@ use crate::config::gates::Gate;
 use crate::jobs::archiver;
 use crate::jobs::cluster_version;
 use crate::net::descriptors;
+use crate::net::dial::Dialer;
 use crate::node::auth::Auth;
 use crate::node::lessor::Lessor;
 use crate::node::{Node, Prefixes, Settings, Sink};
 use crate::observe::audit::AuditLog;
 use crate::observe::metrics::CompactionObserver;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::{Fence, Opened, Raft, RaftConfig, Timeouts, etcd};
 use crate::watch::{self, Hub};
 

@@ -13,6 +13,7 @@ use crate::client::ui::Ui;
 use crate::config::Config;
 use crate::net::http::{HttpContext, Page, Port, listener};
 use crate::net::listen::{self, Listener};
+use crate::net::timed::Limits;
 use crate::net::tls::Acceptor;
 use crate::node::Node;
 use crate::node::peers::service::PeerService;
@@ -20,7 +21,6 @@ use crate::raft::Feature;
 use crate::raft::transport;
 use crate::raft::transport::http::PeerHttp;
 use crate::raft::transport::listen::DeferredService;
-use crate::raft::transport::timed::Limits;
 
 use super::{GRACE, PeerView, health};
 

@@ -25,8 +25,8 @@ use super::bootstrap::RunningCluster;
 use super::join::{Joiner, Leader, join};
 use super::parts::with_advice;
 use crate::config::Config;
+use crate::net::dial::Dialer;
 use crate::observe::repeats::Repeats;
-use crate::raft::transport::dial::Dialer;
 
 /// Ends a member whose start was refused, once the cluster has removed it. The caller opens the directory again.
 ///

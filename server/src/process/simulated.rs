@@ -18,13 +18,13 @@ use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply};
 use super::parts::StateObserver;
 use super::peer_view::PeerView;
 use crate::base::simulation::end_member;
+use crate::net::dial::Wire;
+use crate::net::timed::Limits;
 use crate::node::auth::Auth;
 use crate::node::lessor::Lessor;
 use crate::node::peers::service::PeerService;
 use crate::node::{Node, Settings, Sink};
-use crate::raft::transport::dial::Wire;
 use crate::raft::transport::http::PeerHttp;
-use crate::raft::transport::timed::Limits;
 use crate::raft::{
     ApplySink, Checkpointer, Fence, Machine, Opened, Persistent, Raft, RaftConfig, Verifier, etcd,
 };

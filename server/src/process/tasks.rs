@@ -38,10 +38,10 @@ use crate::jobs::{
     archiver, cluster_version, compactor, expiry, flush, full_disk, host, leader, prefix_sizes, promotion,
     space_alarm,
 };
+use crate::net::dial::Dialer;
 use crate::net::tls::{CertificateFile, PeerAccess};
 use crate::node::Node;
 use crate::raft::Feature;
-use crate::raft::transport::dial::Dialer;
 
 /// How long a member that stops waits for its last upload to the archive.
 const LAST_UPLOAD_MAX: Duration = Duration::from_secs(2);

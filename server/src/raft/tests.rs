@@ -22,12 +22,12 @@ use tokio::sync::oneshot;
 pub(super) use self::memory::Memory;
 use self::memory::{Content, Disk};
 use crate::base::error::Unavailable;
+use crate::net::dial::Dialer;
 use crate::raft::status::Shared;
 use crate::raft::storage::apply::{Applier, BYTES_MAX, Record, Surroundings};
 use crate::raft::storage::apply_timing::Timing;
 use crate::raft::storage::codec;
 use crate::raft::storage::machine::Machine;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::peers::Peers;
 use crate::raft::*;
 

@@ -1,23 +1,18 @@
 //! The interface of a peer protocol, and the connections that each protocol uses.
 //!
 //! ```text
-//!   Transport ──► peers ──► dial ──► TLS ──►  listen ──► gRPC requests
-//!                                                   └► other requests: http (/members, /version)
+//!   Transport ──► peers ──► net::dial ──► TLS ──►  listen ──► gRPC requests
+//!                                                        └► other requests: http (/members, /version)
 //! ```
 //!
 //! `Transport` has two implementations: Quorate's own protocol in `grpc`, and etcd's in `etcd`. Each one also receives the
 //! messages of its protocol.
 
-pub mod client_ports;
-pub mod connection_errors;
-pub mod dial;
 pub mod http;
-pub mod last_addresses;
 pub mod listen;
 pub(super) mod peers;
 pub(super) mod probes;
 pub(super) mod senders;
-pub mod timed;
 pub(super) mod tunnels;
 
 use std::sync::atomic::{AtomicBool, Ordering};

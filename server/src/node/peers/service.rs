@@ -13,12 +13,12 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
+use crate::net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
 use crate::node::Node;
 use crate::node::peers::calls;
 use crate::node::peers::history::History;
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
-use crate::raft::transport::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
 use crate::raft::transport::listen::Connection;
 use crate::raft::{CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
 

@@ -38,10 +38,10 @@ use tracing::warn;
 
 use self::choice::Step;
 use super::trust::Evidence;
+use crate::net::dial::Dialer;
 use crate::observe::repeats::{Repeats, without_current_time};
 use crate::process::bootstrap::fetch_members_from;
 use crate::process::systemd;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::{ADOPTION, PeerHttp};
 
 /// The pause between two rounds in which all other members are asked.

@@ -12,10 +12,10 @@ use tokio::time::{Duration, Instant, timeout_at};
 
 use super::blocking;
 use crate::config::Config;
+use crate::net::dial::Dialer;
 use crate::process::bootstrap::{RunningCluster, fetch_members_from};
 use crate::process::parts::etcd_rules;
 use crate::raft::etcd::{Release, releases};
-use crate::raft::transport::dial::Dialer;
 
 /// The release whose rules this member takes. `None`: the cluster has stopped as a whole.
 ///

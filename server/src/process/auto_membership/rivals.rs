@@ -10,10 +10,10 @@ use tracing::warn;
 
 use super::{PAUSE, REPEAT, is_empty};
 use crate::config::Config;
+use crate::net::dial::Dialer;
 use crate::node::Node;
 use crate::observe::repeats::Repeats;
 use crate::process::bootstrap::{RunningCluster, fetch_members_from};
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::PeerHttp;
 
 /// Returns when no configured member that answers serves another cluster.

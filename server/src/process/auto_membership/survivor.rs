@@ -17,9 +17,9 @@ use tracing::warn;
 use super::rivals::ask;
 use super::{PAUSE, REPEAT, is_empty};
 use crate::config::Config;
+use crate::net::dial::Dialer;
 use crate::observe::repeats::Repeats;
 use crate::process::PeerView;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::Cluster;
 
 /// The variable that [`start_again`] sets. The answers of the voters hold only for a moment, so no file records them.

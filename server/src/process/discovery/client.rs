@@ -25,7 +25,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::debug;
 
 use crate::config::Config;
-use crate::raft::transport::client_ports::Cluster;
+use crate::net::dial::client_ports::Cluster;
 
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(25);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
+use crate::net::dial::Dialer;
 use crate::raft::status::fence::Fence;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::types::preference::Preference;
 use crate::raft::types::timeouts::Timeouts;
 

@@ -10,7 +10,7 @@ use snapshot::schema::Version;
 use tokio::time::timeout;
 
 use super::transport::client::{VERSION, header};
-use crate::raft::transport::dial::Dialer;
+use crate::net::dial::Dialer;
 use crate::raft::transport::http::PROGRAM;
 
 /// A release `3.minor.patch` of etcd 3.5, 3.6 or 3.7.

@@ -149,7 +149,7 @@ async fn copy(mut incoming: Streaming<pb::Chunk>, write: &mut WriteHalf<DuplexSt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::transport::dial::Dialer;
+    use crate::net::dial::Dialer;
     use crate::raft::transport::probes::Answer;
 
     /// Regression: after two restarts of a peer, the log and the doctor blamed its URL and the firewall.

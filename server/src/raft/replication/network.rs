@@ -279,8 +279,8 @@ impl NetTransferLeader<TypeConfig> for Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::dial::Dialer;
     use crate::raft::storage::retention::tests::{ENTRIES, long};
-    use crate::raft::transport::dial::Dialer;
     use crate::raft::types::new_log_id;
 
     /// Whether the stream ends with an error after this many answers. `None`: no answer comes.

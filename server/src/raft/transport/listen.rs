@@ -35,13 +35,13 @@ use tower_service::Service;
 use tracing::{debug, error, info};
 
 use super::http::PeerHttp;
-use super::timed::{Limits, PING_TIMEOUT, Timed};
 use crate::base::shutdown::stopped;
 use crate::base::threads;
 use crate::net::descriptors::Caller;
 use crate::net::listen::{
     Accepted, AsyncListener, FirstRequest, HEAD_BYTES_MAX, Listener, OpeningTimeout, Stream,
 };
+use crate::net::timed::{Limits, PING_TIMEOUT, Timed};
 use crate::net::tls::Acceptor;
 
 /// The bytes that a peer may send on a connection, or on one stream, before this member reads them.

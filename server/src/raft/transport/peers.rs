@@ -29,9 +29,9 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use crate::net::dial::Dialer;
+use crate::net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
 use crate::observe::metrics::METRICS;
-use crate::raft::transport::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::probes::Probed;
 use crate::raft::transport::senders::Senders;
 use crate::raft::transport::tunnels::Tunnels;

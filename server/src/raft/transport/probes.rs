@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::Status;
 
+use crate::net::dial::connection_errors::OTHER_CLUSTER;
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
-use crate::raft::transport::connection_errors::OTHER_CLUSTER;
 use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
 use crate::raft::types::preference::Preference;
 
@@ -216,7 +216,7 @@ fn log_other_cluster(link: &Link, status: &Status) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::transport::dial::Dialer;
+    use crate::net::dial::Dialer;
 
     /// A change of the members needs peers that have answered for five seconds. As in etcd, that time must begin before a
     /// new member serves its clients.

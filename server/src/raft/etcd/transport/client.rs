@@ -21,9 +21,9 @@ use tokio::sync::Semaphore;
 use tonic::body::Body;
 
 use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
+use crate::net::dial::connection_errors::describe_connection_error;
+use crate::net::dial::{Dialer, Stream};
 use crate::raft::consensus::config::RaftConfig;
-use crate::raft::transport::connection_errors::describe_connection_error;
-use crate::raft::transport::dial::{Dialer, Stream};
 use crate::raft::transport::http::{CLUSTER_ID, PROGRAM};
 use crate::raft::transport::peers::Link;
 

@@ -23,10 +23,10 @@ use tracing::warn;
 use super::client::{TO, header, read};
 use super::services;
 use crate::config::help::QUORATE_VERSION;
+use crate::net::dial::connection_errors::OTHER_CLUSTER;
 use crate::net::http::{plain_error, respond};
 use crate::observe::repeats::Repeats;
 use crate::raft::etcd::{Etcd, Release};
-use crate::raft::transport::connection_errors::OTHER_CLUSTER;
 use crate::raft::transport::http::{CLUSTER_ID, PROGRAM};
 
 impl Etcd {

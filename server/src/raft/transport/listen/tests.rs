@@ -13,8 +13,8 @@ use tonic::Code;
 
 use super::*;
 use crate::config::Config;
+use crate::net::dial::Dialer;
 use crate::net::tls::tests::Pki;
-use crate::raft::transport::dial::Dialer;
 use crate::raft::transport::http::Cluster;
 
 /// Refuses every call as unimplemented. The function gives the message.

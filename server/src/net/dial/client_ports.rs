@@ -2,7 +2,7 @@
 
 use datadir::url::Url;
 
-use super::dial::Dialer;
+use super::Dialer;
 use crate::config::Config;
 use crate::net::tls::Connector;
 

@@ -5,6 +5,10 @@
 //! connection is broken, but at most ten times per second. Between two attempts, calls
 //! fail at once, with the reason of the last failure. [`ConnectionErrors`] stores the reasons.
 
+pub mod client_ports;
+pub mod connection_errors;
+pub mod last_addresses;
+
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -26,8 +30,8 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tracing::debug;
 
-use super::connection_errors::{ConnectionErrors, describe_connection_error};
-use super::last_addresses::LastAddresses;
+use self::connection_errors::{ConnectionErrors, describe_connection_error};
+use self::last_addresses::LastAddresses;
 use super::timed::{Limits, PING_TIMEOUT, Timed};
 use crate::config::Config;
 use crate::net::forwarding::{WriteHooks, forward_writes};
