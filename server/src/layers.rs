@@ -179,6 +179,13 @@ fn code_above_raft_asks_for_features_and_not_for_etcd() {
 }
 
 #[test]
+fn the_proxies_use_nothing_of_consensus() {
+    for (path, code) in sources(&server().join("src")) {
+        assert!(!path.starts_with("proxy") || !code.contains("raft::"), "{path}");
+    }
+}
+
+#[test]
 fn raft_has_at_most_twelve_modules_side_by_side() {
     let raft = server().join("src/raft");
     for dir in entries(&raft).filter(|path| path.is_dir()).chain([raft.clone()]) {

@@ -65,7 +65,6 @@ use ports::{PeerPort, Sockets};
 use signals::Signals;
 use tasks::Tasks;
 
-pub use ports::transport;
 pub use signals::exit_on_early_signals;
 
 /// The member does not start if the limit of file descriptors is lower.
@@ -234,7 +233,8 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
         }
     }
     health.set_serving();
-    let serving = member.tasks.serve(ports::client_listeners(&config, sockets, &health), transport(&config));
+    let serving =
+        member.tasks.serve(ports::client_listeners(&config, sockets, &health), ports::transport(&config));
     // Start scripts wait for these texts of etcd.
     info!("ready to serve client requests");
     info!(service = "", status = "SERVING", "grpc service status changed");

@@ -14,7 +14,6 @@ mod gateway;
 mod grpc;
 mod remotes;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::future::Future;
@@ -23,7 +22,6 @@ use std::process::ExitCode;
 
 use gocli::failure::{self, Failure, exit};
 use gocli::output;
-use server::config::{self, Config, Stop};
 use server::net::descriptors;
 use server::process;
 
@@ -52,14 +50,4 @@ fn serve(proxy: impl Future<Output = Result<Infallible, String>>) -> Result<Infa
     process::exit_on_early_signals().map_err(|error| format!("{error:#}"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(|error| error.to_string())?.block_on(proxy)
-}
-
-/// The configuration of a member with these flags. The ports and connections of a proxy have the same settings as those
-/// of a member, and the same checks.
-fn member_config(flags: &[(&str, &str)]) -> Result<Config, String> {
-    let args: Vec<String> = flags.iter().map(|(name, value)| format!("--{name}={value}")).collect();
-    config::load(&args, &BTreeMap::new()).map_err(|stop| match stop {
-        Stop::Usage(reason) | Stop::Refused(reason) | Stop::Fatal { value: reason, .. } => reason,
-        Stop::Help | Stop::Version => "unexpected flag".to_owned(),
-    })
 }

@@ -14,8 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Uri;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use proto::health::HealthCheckRequest;
 use proto::health::health_client::HealthClient;
@@ -155,25 +153,8 @@ impl Connector {
         let tls = tls.map_err(|failure| failure.message.unwrap_or_default())?;
         let connector = Self { tls, ..self.clone() };
         let stream = connector.dial(endpoint).await.map_err(ConnectError::reason)?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| causes(&error))?;
-        let request = http::Request::get(path).header(http::header::HOST, endpoint.authority()?);
-        let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
-        let body = async {
-            let reply = sender.send_request(request).await.map_err(|error| causes(&error))?;
-            let (head, body) = reply.into_parts();
-            let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| causes(&*error))?.to_bytes();
-            Ok(http::Response::from_parts(head, body))
-        };
-        // The future `connection` does the I/O, so it must be polled until the body is complete.
-        tokio::select! {
-            body = body => body,
-            ended = connection => Err(match ended {
-                Ok(()) => "the connection ended".to_owned(),
-                Err(error) => causes(&error),
-            }),
-        }
+        let response = http1::get(stream, &endpoint.authority()?, path, BODY_BYTES_MAX).await;
+        response.map_err(|error| causes(&*error))
     }
 
     async fn dial(&self, endpoint: &Endpoint) -> Result<Box<dyn Stream>, ConnectError> {

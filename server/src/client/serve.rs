@@ -67,6 +67,22 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 const METADATA_BYTES_MAX: u32 = 128 << 10;
 
 impl Transport {
+    /// The limits of `--max-concurrent-streams` and `--grpc-keepalive-*`. As in etcd, 0 streams means no limit, and a ping
+    /// interval or timeout of 0 selects gRPC's defaults.
+    pub fn of_flags(
+        streams_max: u32,
+        ping_min_time: Duration,
+        ping_interval: Duration,
+        ping_timeout: Duration,
+    ) -> Self {
+        let streams_max = if streams_max == 0 { u32::MAX } else { streams_max };
+        let defaults = Self { streams_max, ping_min_time: Some(ping_min_time), ..Self::default() };
+        if ping_interval.is_zero() || ping_timeout.is_zero() {
+            return defaults;
+        }
+        Self { ping_interval, ping_timeout, ..defaults }
+    }
+
     fn http2(&self) -> http2::Settings {
         http2::Settings {
             streams_max: self.streams_max,

@@ -54,7 +54,9 @@ pub fn validate(given: Given, default_host: impl FnOnce() -> Option<String>) -> 
     }
     let auto_compaction = auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)
         .map_err(Stop::at_start)?;
-    let (tls_min, tls_max) = tls::versions(&flags).map_err(Stop::Refused)?;
+    let (tls_min, tls_max) =
+        TlsVersion::limits(&flags.tls_min_version, &flags.tls_max_version, &flags.cipher_suites.0)
+            .map_err(Stop::Refused)?;
     checks::unsupported(&flags).map_err(Stop::Refused)?;
     tls::certificates(&flags).map_err(Stop::at_start)?;
 

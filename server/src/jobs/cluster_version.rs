@@ -219,7 +219,7 @@ async fn fetch_version(member: &pb::Member, dialer: &Dialer) -> Option<Version> 
     for url in &member.peer_ur_ls {
         match timeout(dialer.request_time(), dialer.get(url, "/version")).await {
             Ok(Ok(got)) => {
-                let versions: Option<Versions> = serde_json::from_slice(&got.body).ok();
+                let versions: Option<Versions> = serde_json::from_slice(got.body()).ok();
                 if let Some(version) = versions.and_then(|versions| Version::parse(&versions.etcdserver)) {
                     return Some(version);
                 }

@@ -1,4 +1,4 @@
-//! Connects to other members, and to the cluster that serves discovery.
+//! Connects to other members, and to the [client ports](client_ports) of a cluster.
 //!
 //! A [`Dialer`] connects with or without TLS, over TCP or a Unix socket. For gRPC, it
 //! creates a channel. The channel connects at the first call, and again when the
@@ -18,17 +18,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use bytes::Bytes;
 use datadir::url::Url;
-use http::{HeaderMap, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty, Limited};
+use http::{Response, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
-use tracing::debug;
 
 use self::connection_errors::{ConnectionErrors, describe_connection_error};
 use self::last_addresses::LastAddresses;
@@ -96,17 +94,6 @@ impl fmt::Debug for Dialer {
     }
 }
 
-/// A response to [`Dialer::get`].
-#[derive(Debug)]
-pub struct Got {
-    /// The HTTP status.
-    pub status: StatusCode,
-    /// The headers.
-    pub headers: HeaderMap,
-    /// The body.
-    pub body: Bytes,
-}
-
 /// The time for a new connection with TLS and one request: four round trips of half an election timeout each, and some
 /// more. Even with a short election timeout, a busy host gets two seconds.
 fn peer_request_time(config: &Config) -> Duration {
@@ -154,16 +141,15 @@ impl Dialer {
         }
     }
 
-    /// Creates a dialer for discovery, according to the flags `--discovery-*`.
-    pub fn for_discovery(config: &Config, tls: Option<Connector>) -> Dialer {
-        let flags = &config.flags;
-        let connect = flags.discovery_dial_timeout.get();
+    /// Creates a dialer for the client ports of a cluster.
+    fn for_client_ports(settings: &client_ports::Settings, tls: Option<Connector>) -> Dialer {
+        let connect = settings.dial_timeout;
         Dialer {
             tls: tls.map(Arc::new),
             timeouts: Timeouts {
                 connect: if connect.is_zero() { CONNECT_TIMEOUT } else { connect },
-                ping_interval: flags.discovery_keepalive_time.get().max(CLIENT_PING_INTERVAL_MIN),
-                ping_timeout: flags.discovery_keepalive_timeout.get(),
+                ping_interval: settings.ping_interval.max(CLIENT_PING_INTERVAL_MIN),
+                ping_timeout: settings.ping_timeout,
                 ping_idle: false,
                 ..Timeouts::default()
             },
@@ -220,35 +206,12 @@ impl Dialer {
     ///
     /// # Errors
     /// If the connection fails, or the response is too long.
-    pub async fn get(&self, url: &str, path: &str) -> anyhow::Result<Got> {
+    pub async fn get(&self, url: &str, path: &str) -> anyhow::Result<Response<Bytes>> {
         let url = Url::parse(url).map_err(anyhow::Error::msg)?;
         let stream = self.connect_http1(&url).await.with_context(|| format!("connect to {url}"))?;
         let host = if url.is_unix() { "localhost" } else { url.address() };
-        let request = Request::get(path).header(http::header::HOST, host).body(Empty::<Bytes>::new())?;
-        let asked = async {
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-            let answer = async {
-                let response = sender.send_request(request).await?;
-                let (parts, body) = response.into_parts();
-                match Limited::new(body, BODY_BYTES_MAX).collect().await {
-                    Ok(body) => Ok((parts, body.to_bytes())),
-                    Err(error) => bail!("body: {error}"),
-                }
-            };
-            tokio::pin!(answer);
-            tokio::select! {
-                answer = &mut answer => answer,
-                ended = connection => {
-                    if let Err(error) = ended {
-                        debug!(%error, "a connection to a peer ended early");
-                    }
-                    answer.await
-                }
-            }
-        };
-        let (parts, body) = asked.await.with_context(|| format!("GET {path} from {url}"))?;
-        Ok(Got { status: parts.status, headers: parts.headers, body })
+        let response = http1::get(stream, host, path, BODY_BYTES_MAX).await;
+        response.map_err(anyhow::Error::from_boxed).with_context(|| format!("GET {path} from {url}"))
     }
 
     /// The same dialer, for connections that may be silent for any time.

@@ -5,6 +5,7 @@
 //! warning is logged, and each handshake tries again. The same holds for CA certificates, which etcd reads only once.
 
 mod auto;
+mod ciphers;
 mod dialing;
 mod files;
 mod peer_access;
@@ -28,14 +29,15 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 pub use self::auto::self_signed;
-pub use self::dialing::{Connector, Protocol};
+pub use self::ciphers::Ciphers;
+pub use self::dialing::{ClientTls, Connector, Protocol};
 pub use self::files::CertificateFile;
 pub use self::peer_access::PeerAccess;
 use self::read_ahead::ReadAhead;
 pub use self::rejected::Rejected;
 use self::reload::FromFiles;
 pub use self::reload::load;
-use crate::config::{Config, TlsVersion};
+use crate::config::Config;
 
 /// The limit for the handshake, including the check of the client's address. A handshake takes milliseconds, but on a
 /// busy machine it may wait many seconds for the CPU. The limit can be generous, because the number of connections
@@ -54,7 +56,32 @@ pub struct Acceptor {
     names_users: bool,
 }
 
+/// The certificates of a proxy's port. An empty path means no file.
+#[derive(Clone, Debug)]
+pub struct ProxyTls {
+    /// The proxy's certificate.
+    pub certificate: String,
+    /// Its key.
+    pub key: String,
+    /// With this file, each client needs a certificate from one of its CAs.
+    pub ca: String,
+    /// The revoked certificates of clients.
+    pub crl: String,
+}
+
 impl Acceptor {
+    /// The acceptor of a proxy. As in etcd, the certificate of a client must contain its address.
+    pub fn for_proxy(files: &ProxyTls, ciphers: &Ciphers) -> anyhow::Result<Acceptor> {
+        let names = verify::AllowedNames::new(&[], &[], "")?;
+        let client_auth = non_empty(&files.ca).map(|ca| verify::ClientAuth {
+            ca: Some(ca),
+            crl: non_empty(&files.crl),
+            names,
+        });
+        let tls = server_config(files.certificate.as_ref(), files.key.as_ref(), client_auth, ciphers)?;
+        Ok(Acceptor { tls: Arc::new(tls), matches_address: true, optional: false, names_users: false })
+    }
+
     /// The acceptor of the client port. `None` if no URL uses TLS.
     pub fn for_clients(config: &Config) -> anyhow::Result<Option<Acceptor>> {
         let flags = &config.flags;
@@ -85,7 +112,7 @@ impl Acceptor {
                 crl: non_empty(&flags.client_crl_file),
                 names,
             });
-        let tls = server_config(&certificate, &key, client_auth, config)?;
+        let tls = server_config(&certificate, &key, client_auth, &Ciphers::of(config))?;
         Ok(Some(Acceptor {
             tls: Arc::new(tls),
             matches_address: false,
@@ -110,7 +137,7 @@ impl Acceptor {
             crl: non_empty(&flags.peer_crl_file),
             names,
         });
-        let tls = server_config(&files.certificate, &files.key, client_auth, config)?;
+        let tls = server_config(&files.certificate, &files.key, client_auth, &Ciphers::of(config))?;
         let matches_address = !flags.peer_skip_client_san_verification;
         Ok(Some(Acceptor { tls: Arc::new(tls), matches_address, optional: false, names_users: false }))
     }
@@ -211,10 +238,11 @@ fn server_config(
     certificate: &Path,
     key: &Path,
     client_auth: Option<verify::ClientAuth>,
-    config: &Config,
+    ciphers: &Ciphers,
 ) -> anyhow::Result<FromFiles<ServerConfig>> {
     let resolver = reload::Reloading::open(certificate, key)?;
-    let (provider, versions) = (provider(config)?, versions(config));
+    let provider = ciphers.provider()?;
+    let versions = ciphers.versions();
     let ca = client_auth.iter().filter_map(|auth| auth.ca.clone()).collect();
     FromFiles::new(ca, move || {
         make_server_config(Arc::clone(&resolver), client_auth.clone(), &provider, &versions)
@@ -240,19 +268,6 @@ fn make_server_config(
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
-}
-
-fn provider(config: &Config) -> anyhow::Result<Arc<CryptoProvider>> {
-    let cipher_suites = trust::cipher_suites(&config.flags.cipher_suites.0).map_err(anyhow::Error::msg)?;
-    Ok(Arc::new(CryptoProvider { cipher_suites, ..trust::provider() }))
-}
-
-fn versions(config: &Config) -> Vec<&'static rustls::SupportedProtocolVersion> {
-    [(TlsVersion::Tls12, &rustls::version::TLS12), (TlsVersion::Tls13, &rustls::version::TLS13)]
-        .into_iter()
-        .filter(|(version, _)| (config.tls_min..=config.tls_max).contains(version))
-        .map(|(_, version)| version)
-        .collect()
 }
 
 #[cfg(test)]

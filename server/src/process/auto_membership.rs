@@ -171,11 +171,11 @@ async fn attempt(
 async fn ask(member: &Member, offer: u64, dialer: &Dialer) -> anyhow::Result<Option<RunningCluster>> {
     let asking = async |url: &str| {
         let got = dialer.get(url, FOUNDING).await?;
-        if !got.status.is_success() {
+        if !got.status().is_success() {
             return bootstrap::fetch_members_from(url, dialer).await.map(Some);
         }
         ensure!(
-            got.body == format!("{offer:x}"),
+            *got.body() == format!("{offer:x}"),
             "it has another --initial-cluster, token or --initial-restore"
         );
         Ok(None)
@@ -193,5 +193,5 @@ async fn ask(member: &Member, offer: u64, dialer: &Dialer) -> anyhow::Result<Opt
 /// Asks the member at these URLs. Returns true if it answers that it has no data.
 async fn is_empty(urls: &[String], dialer: &Dialer) -> bool {
     let answers = urls.iter().map(|url| timeout(dialer.request_time(), dialer.get(url, EMPTY)));
-    join_all(answers).await.iter().any(|answer| matches!(answer, Ok(Ok(got)) if got.status.is_success()))
+    join_all(answers).await.iter().any(|answer| matches!(answer, Ok(Ok(got)) if got.status().is_success()))
 }

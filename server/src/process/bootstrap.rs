@@ -200,11 +200,11 @@ async fn fetch_members(
 /// Asks the member with this peer URL for the list of members.
 pub(super) async fn fetch_members_from(url: &str, dialer: &Dialer) -> anyhow::Result<RunningCluster> {
     let got = dialer.get(url, MEMBERS).await?;
-    anyhow::ensure!(got.status.is_success(), "{}", got.status);
-    let header = |name| got.headers.get(name).and_then(|value| value.to_str().ok());
+    anyhow::ensure!(got.status().is_success(), "{}", got.status());
+    let header = |name| got.headers().get(name).and_then(|value| value.to_str().ok());
     let cluster_id = header(CLUSTER_ID).and_then(|id| u64::from_str_radix(id, 16).ok());
     let cluster_id = cluster_id.ok_or_else(|| anyhow::anyhow!("no cluster id in the answer"))?;
-    let mut members: Vec<Member> = serde_json::from_slice(&got.body)?;
+    let mut members: Vec<Member> = serde_json::from_slice(got.body())?;
     anyhow::ensure!(!members.is_empty(), "the answer lists no members");
     members.sort_by_key(|member| member.id);
     let (quorate, is_serving) = (header(PROGRAM).is_some(), header(SERVING).is_some());
@@ -334,8 +334,8 @@ async fn downgrade_enabled(peers: &[Member], dialer: &Dialer, time_limit: Durati
     static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
     for url in peers.iter().flat_map(|peer| &peer.peer_urls) {
         match timeout(time_limit, dialer.get(url, DOWNGRADE)).await {
-            Ok(Ok(got)) if got.status.is_success() && got.body == "true" => return true,
-            Ok(Ok(got)) if got.status.is_success() && got.body == "false" => return false,
+            Ok(Ok(got)) if got.status().is_success() && *got.body() == "true" => return true,
+            Ok(Ok(got)) if got.status().is_success() && *got.body() == "false" => return false,
             _ if LOGGED.allow(url) => {
                 warn!(address = %format!("{url}{DOWNGRADE}"), "failed to get downgrade enabled status")
             }
@@ -349,7 +349,7 @@ async fn cluster_version(peer: &Member, dialer: &Dialer) -> Option<Version> {
     for url in &peer.peer_urls {
         match dialer.get(url, "/version").await {
             Ok(got) => {
-                let versions: Versions = serde_json::from_slice(&got.body).ok()?;
+                let versions: Versions = serde_json::from_slice(got.body()).ok()?;
                 return Version::parse(&versions.etcdcluster);
             }
             Err(error) => {

@@ -1,7 +1,6 @@
 //! Binds the sockets of a member, and opens its ports for peers, metrics and clients.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use datadir::url::{Url, Urls};
@@ -175,22 +174,13 @@ pub(super) fn client_listeners(
     listeners
 }
 
-/// The limits for client connections. As in etcd, `--max-concurrent-streams=0` means no limit, and a ping interval or
-/// timeout of 0 selects gRPC's defaults.
-pub fn transport(config: &Config) -> Transport {
-    let flags = &config.flags;
-    let own = Transport::default();
-    let (ping_interval, ping_timeout) =
-        match (flags.grpc_keepalive_interval.get(), flags.grpc_keepalive_timeout.get()) {
-            (Duration::ZERO, _) | (_, Duration::ZERO) => (own.ping_interval, own.ping_timeout),
-            pings => pings,
-        };
-    Transport {
-        streams_max: if flags.max_concurrent_streams == 0 { u32::MAX } else { flags.max_concurrent_streams },
-        ping_min_time: Some(flags.grpc_keepalive_min_time.get()),
-        ping_interval,
-        ping_timeout,
-        grace: GRACE,
-        ..own
-    }
+/// The limits for client connections.
+pub(super) fn transport(Config { flags, .. }: &Config) -> Transport {
+    let transport = Transport::of_flags(
+        flags.max_concurrent_streams,
+        flags.grpc_keepalive_min_time.get(),
+        flags.grpc_keepalive_interval.get(),
+        flags.grpc_keepalive_timeout.get(),
+    );
+    Transport { grace: GRACE, ..transport }
 }

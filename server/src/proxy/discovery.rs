@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use dns::Service;
 use futures::future::join_all;
-use server::net::tls::{Connector, Protocol};
+use server::net::tls::{ClientTls, Connector, Protocol};
 use tokio::time::timeout;
 use tracing::{info, warn};
-
-use super::member_config;
 
 /// The time limit for the check of a member.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,7 +77,7 @@ impl DiscoveryFlags {
         if self.insecure_discovery {
             return Ok(found);
         }
-        let tls = Connector::for_discovery(&member_config(&[("discovery-cacert", ca)])?.flags)?;
+        let tls = Connector::for_client_ports(&ClientTls { ca: ca.to_owned(), ..ClientTls::default() })?;
         let checks = join_all(found.iter().map(|member| member.check(tls.as_ref(), domain))).await;
         for (member, error) in
             found.iter().zip(&checks).filter_map(|(member, check)| Some((member, check.as_ref().err()?)))

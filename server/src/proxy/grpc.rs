@@ -37,15 +37,15 @@ use proto::etcdserverpb as pb;
 use server::client::api::body::{self, Body, Monitored, Pieces};
 use server::client::api::{Messages, RequestBody, framed};
 use server::client::serve::{Transport, is_grpc, serve_http};
-use server::config::Config;
 use server::config::flags::Flags as MemberFlags;
 use server::net::descriptors;
+use server::net::dial::client_ports::Settings;
 use server::net::listen::{self, Accepted, AsyncListener, Listener, Stream as Connection};
 use server::net::tls::Acceptor;
 use server::node::Invalid;
 use server::observe::logging;
 use server::observe::metrics::METRICS;
-use server::process::{self, systemd};
+use server::process::systemd;
 use tokio::sync::watch as signal;
 use tonic::{Code, Status};
 use tracing::{debug, info};
@@ -91,13 +91,14 @@ pub async fn run(flags: Flags) -> Result<Infallible, String> {
         let debug = MemberFlags { log_level: "debug".to_owned(), ..MemberFlags::default() };
         logging::configure(&debug).map_err(|error| format!("{error:#}"))?;
     }
-    let config = flags.config()?;
-    let tls = Acceptor::for_clients(&config).map_err(|error| format!("{error:#}"))?;
-    // As in etcd, the certificate of a client must contain its address.
-    let tls = tls.map(|tls| tls.matching_address());
+    let port_tls = flags.port_tls()?;
+    let to_members = flags.to_members()?;
+    let ciphers = flags.ciphers()?;
+    let tls = port_tls.as_ref().map(|files| Acceptor::for_proxy(files, &ciphers));
+    let tls = tls.transpose().map_err(|error| format!("{error:#}"))?;
     let listener = bind(&flags.listen_addr)?;
     info!(address = flags.listen_addr, "listening for gRPC proxy client requests");
-    let transport = Arc::new(process::transport(&config));
+    let transport = Arc::new(flags.transport());
     let metrics = match flags.metrics_addr.as_str() {
         "" => None,
         text => {
@@ -112,7 +113,7 @@ pub async fn run(flags: Flags) -> Result<Infallible, String> {
             Some(Port { listener: bind(url.address())?, tls, grpc: false })
         }
     };
-    let proxy = Arc::new(Proxy::new(&flags, &config).await?);
+    let proxy = Arc::new(Proxy::new(&flags, &to_members, flags.to_itself(port_tls)).await?);
     if let Some(port) = metrics {
         info!(address = flags.metrics_addr, "gRPC proxy listening for metrics");
         tokio::spawn(accept(port, Arc::clone(&transport), Arc::clone(&proxy)));
@@ -183,7 +184,7 @@ async fn serve<F>(
 }
 
 impl Proxy {
-    async fn new(flags: &Flags, config: &Config) -> Result<Proxy, String> {
+    async fn new(flags: &Flags, to_members: &Settings, to_itself: Settings) -> Result<Proxy, String> {
         let found = flags.discovery.find(&flags.cacert).await?;
         let mut endpoints: Vec<String> = found.iter().map(Found::url).collect();
         if endpoints.is_empty() {
@@ -197,7 +198,7 @@ impl Proxy {
             timeout: flags.dial_keepalive_timeout,
             while_idle: flags.permit_without_stream,
         };
-        let upstream = Upstream::new(config, &endpoints, pings)?;
+        let upstream = Upstream::new(to_members, &endpoints, pings)?;
         let prefix = flags.namespace.clone().into();
         let namespace =
             Arc::new(Namespace { prefix, orders_reads: flags.experimental_serializable_ordering });
@@ -211,7 +212,7 @@ impl Proxy {
         if let Some(last_user) = &last_user {
             tokio::spawn(sync_endpoints(upstream.clone(), interval, Arc::clone(last_user)));
         }
-        let own_client = OwnClient::new(flags.advertise_client_url.clone(), flags.own_client(config)?, pings);
+        let own_client = OwnClient::new(flags.advertise_client_url.clone(), to_itself, pings);
         let (request_bytes_max, response_bytes_max) = flags.limits();
         let watches =
             Context { upstream: upstream.clone(), namespace, shared: Arc::new(SharedWatches::default()) };

@@ -26,22 +26,26 @@ impl TlsVersion {
             _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
         }
     }
-}
 
-/// The minimum and the maximum version.
-pub(super) fn versions(flags: &Flags) -> Result<(TlsVersion, TlsVersion), String> {
-    let least = TlsVersion::parse(&flags.tls_min_version)?.unwrap_or(TlsVersion::Tls12);
-    let most = TlsVersion::parse(&flags.tls_max_version)?.unwrap_or(TlsVersion::Tls13);
-    if least > most {
-        return Err(format!(
-            "min version ({}) is greater than max version ({})",
-            flags.tls_min_version, flags.tls_max_version
-        ));
+    /// The minimum and the maximum version, from the values of their flags.
+    ///
+    /// # Errors
+    /// When the values contradict each other, or the cipher suites. The text is that of etcd.
+    pub fn limits(
+        min: &str,
+        max: &str,
+        cipher_suites: &[String],
+    ) -> Result<(TlsVersion, TlsVersion), String> {
+        let least = TlsVersion::parse(min)?.unwrap_or(TlsVersion::Tls12);
+        let most = TlsVersion::parse(max)?.unwrap_or(TlsVersion::Tls13);
+        if least > most {
+            return Err(format!("min version ({min}) is greater than max version ({max})"));
+        }
+        if least == TlsVersion::Tls13 && !cipher_suites.is_empty() {
+            return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
+        }
+        Ok((least, most))
     }
-    if least == TlsVersion::Tls13 && !flags.cipher_suites.0.is_empty() {
-        return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
-    }
-    Ok((least, most))
 }
 
 /// The checks that etcd does when it opens its listeners.

@@ -1,10 +1,53 @@
 //! Connections to the client ports of a cluster: that of the discovery service, or that behind a proxy.
 
+use std::time::Duration;
+
 use datadir::url::Url;
 
 use super::Dialer;
-use crate::config::Config;
-use crate::net::tls::Connector;
+use crate::config::flags::Flags;
+use crate::net::tls::{ClientTls, Connector};
+
+/// The settings of the connections.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The certificates.
+    pub tls: ClientTls,
+    /// The time limit for connecting.
+    pub dial_timeout: Duration,
+    /// The time between two pings while a call is open.
+    pub ping_interval: Duration,
+    /// The time limit for the answer to a ping.
+    pub ping_timeout: Duration,
+}
+
+impl Settings {
+    /// These certificates, with the time limits of etcd's client.
+    pub fn new(tls: ClientTls) -> Self {
+        Self {
+            tls,
+            dial_timeout: Duration::from_secs(2),
+            ping_interval: Duration::from_secs(2),
+            ping_timeout: Duration::from_secs(6),
+        }
+    }
+
+    /// The settings of the flags `--discovery-*`.
+    pub fn for_discovery(flags: &Flags) -> Self {
+        Self {
+            tls: ClientTls {
+                certificate: flags.discovery_cert.clone(),
+                key: flags.discovery_key.clone(),
+                ca: flags.discovery_cacert.clone(),
+                skips_verification: flags.discovery_insecure_skip_tls_verify,
+                is_required: !flags.discovery_insecure_transport,
+            },
+            dial_timeout: flags.discovery_dial_timeout.get(),
+            ping_interval: flags.discovery_keepalive_time.get(),
+            ping_timeout: flags.discovery_keepalive_timeout.get(),
+        }
+    }
+}
 
 /// Connects to the members of one cluster.
 #[derive(Clone, Debug)]
@@ -15,19 +58,18 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with this endpoint. Certificates and timeouts come from the flags `--discovery-*`. The scheme of the
-    /// endpoint decides whether all connections use TLS.
+    /// A cluster with this endpoint. The scheme of the endpoint decides whether all connections use TLS.
     ///
     /// # Errors
-    /// When a certificate file cannot be read, or the flags contradict each other.
-    pub fn new(config: &Config, endpoint: &str) -> Result<Cluster, String> {
-        let tls = Connector::for_discovery(&config.flags)?;
+    /// When a certificate file cannot be read, or the settings contradict each other.
+    pub fn new(settings: &Settings, endpoint: &str) -> Result<Cluster, String> {
+        let tls = Connector::for_client_ports(&settings.tls)?;
         let secure = uses_tls(endpoint, tls.is_some());
         let tls = match tls {
             None if secure => Some(Connector::with_system_roots().map_err(|error| format!("{error:#}"))?),
             tls => tls,
         };
-        Ok(Cluster { dialer: Dialer::for_discovery(config, tls), secure })
+        Ok(Cluster { dialer: Dialer::for_client_ports(settings, tls), secure })
     }
 
     /// Converts an endpoint, with or without a scheme, to a URL.

@@ -1,4 +1,4 @@
-//! TLS for outgoing connections, to other members and to the discovery service.
+//! TLS for outgoing connections, to other members and to the client ports of a cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use trust::{Roots, Verifier};
 
-use super::{PeerFiles, non_empty, peer_names, provider, reload, verify, versions};
+use super::{Ciphers, PeerFiles, non_empty, peer_names, reload, verify};
 use crate::config::Config;
-use crate::config::flags::Flags;
 
 /// The protocol inside the encrypted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +23,21 @@ pub enum Protocol {
     Http2,
     /// HTTP/1.1, for single requests.
     Http1,
+}
+
+/// The certificates for connections to client ports. An empty path means no file.
+#[derive(Clone, Debug, Default)]
+pub struct ClientTls {
+    /// The client's certificate.
+    pub certificate: String,
+    /// Its key.
+    pub key: String,
+    /// The trusted CA certificates. Without a file, those of the system.
+    pub ca: String,
+    /// True: every certificate of a server is accepted.
+    pub skips_verification: bool,
+    /// True: connections use TLS, even if no other field asks for it.
+    pub is_required: bool,
 }
 
 /// Does the TLS handshake of outgoing connections.
@@ -42,7 +56,8 @@ impl Connector {
     /// When a file cannot be read, or the flags contradict each other.
     pub fn for_peers(config: &Config) -> anyhow::Result<Connector> {
         let flags = &config.flags;
-        let provider = provider(config)?;
+        let ciphers = Ciphers::of(config);
+        let provider = ciphers.provider()?;
         let files = PeerFiles::of(config)?;
         let ca = non_empty(&flags.peer_trusted_ca_file);
         let verifier = if files.as_ref().is_some_and(|files| files.self_signed) {
@@ -54,7 +69,7 @@ impl Connector {
             Verifier::following(trusted, &provider).restricted(peer_names(config)?)
         };
         let builder = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&versions(config))
+            .with_protocol_versions(&ciphers.versions())
             .context("TLS versions")?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
@@ -81,22 +96,22 @@ impl Connector {
         Ok(Connector { server_name, ..Connector::new(&tls) })
     }
 
-    /// The connector to the discovery service, configured by the flags `--discovery-*`. `None` if it is used without
-    /// TLS.
+    /// The connector to client ports. `None` if the settings do not ask for TLS.
     ///
     /// # Errors
-    /// When a file cannot be read, or the flags contradict each other. The text is the one of etcd if etcd has one.
-    pub fn for_discovery(flags: &Flags) -> Result<Option<Connector>, String> {
-        let (cert, key, ca) = (&flags.discovery_cert, &flags.discovery_key, &flags.discovery_cacert);
-        if cert.is_empty() != key.is_empty() {
-            return Err(format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"));
+    /// When a file cannot be read, or the settings contradict each other. The text is the one of etcd if etcd has one.
+    pub fn for_client_ports(settings: &ClientTls) -> Result<Option<Connector>, String> {
+        let ClientTls { certificate, key, ca, skips_verification, is_required } = settings;
+        if certificate.is_empty() != key.is_empty() {
+            return Err(format!(
+                "KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"
+            ));
         }
-        let skip_verify = flags.discovery_insecure_skip_tls_verify;
-        if flags.discovery_insecure_transport && !skip_verify && cert.is_empty() && ca.is_empty() {
+        if !is_required && !skips_verification && certificate.is_empty() && ca.is_empty() {
             return Ok(None);
         }
-        let certificate = non_empty(cert).zip(non_empty(key));
-        let connector = Connector::verifying(non_empty(ca).as_deref(), skip_verify, certificate);
+        let certificate = non_empty(certificate).zip(non_empty(key));
+        let connector = Connector::verifying(non_empty(ca).as_deref(), *skips_verification, certificate);
         connector.map(Some).map_err(|error| format!("{error:#}"))
     }
 

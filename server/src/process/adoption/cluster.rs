@@ -207,12 +207,12 @@ impl StoppedCluster {
 
     async fn ask_at(&self, url: &str, member_id: u64, dialer: &Dialer) -> anyhow::Result<Answer> {
         let got = dialer.get(url, ADOPTION).await?;
-        if got.status == StatusCode::SERVICE_UNAVAILABLE {
+        if got.status() == StatusCode::SERVICE_UNAVAILABLE {
             return Ok(Answer::Busy(format!("the member at {url} is starting")));
         }
         let mut continued = None;
-        if got.status.is_success() {
-            let Report { cluster_id, member_id: id, state } = serde_json::from_slice(&got.body)?;
+        if got.status().is_success() {
+            let Report { cluster_id, member_id: id, state } = serde_json::from_slice(got.body())?;
             ensure!(
                 (cluster_id, id) == (self.cluster_id, member_id),
                 "at {url} is the member {id:x} of the cluster {cluster_id:x}"

@@ -25,7 +25,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::debug;
 
 use crate::config::Config;
-use crate::net::dial::client_ports::Cluster;
+use crate::net::dial::client_ports::{Cluster, Settings};
 
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -60,7 +60,7 @@ impl Client {
         let flags = &config.flags;
         let mut endpoints = flags.discovery_endpoints.0.clone();
         endpoints.sort();
-        let cluster = Cluster::new(config, &endpoints[0])?;
+        let cluster = Cluster::new(&Settings::for_discovery(&config.flags), &endpoints[0])?;
         let channel = |endpoint: &String| {
             let url = cluster.url(endpoint);
             let url = url.map_err(|reason| format!("--discovery-endpoints {endpoint:?}: {reason}"))?;

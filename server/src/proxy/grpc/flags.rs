@@ -1,15 +1,17 @@
-//! The flags of `etcd grpc-proxy start`, and the configurations that follow from them.
+//! The flags of `etcd grpc-proxy start`, and the settings that follow from them.
 
 use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
-use server::config::{Config, TlsVersion};
-use server::net::tls;
+use server::client::serve::Transport;
+use server::config::TlsVersion;
+use server::config::value::{Strings, Value};
+use server::net::dial::client_ports::Settings;
+use server::net::tls::{self, Ciphers, ClientTls, ProxyTls};
 use tracing::warn;
 
 use super::super::discovery::DiscoveryFlags;
-use super::super::member_config;
 
 /// The largest request to a member if `--max-send-bytes` is 0 or negative, as in etcd's client.
 const SEND_BYTES: usize = 2 << 20;
@@ -199,61 +201,90 @@ impl Flags {
         (limit(self.max_send_bytes, SEND_BYTES), limit(self.max_recv_bytes, i32::MAX as usize))
     }
 
-    /// The configuration of the proxy's ports, and of the connections to the members.
+    /// The certificates of the proxy's ports. `None`: clients use no TLS.
     ///
     /// # Errors
-    /// When a flag or a certificate is wrong.
-    pub fn config(&self) -> Result<Config, String> {
-        let (mut certificate, mut key) = (self.cert_file.clone(), self.key_file.clone());
-        if self.auto_tls && [&certificate, &key, &self.trusted_ca_file].iter().all(|file| file.is_empty()) {
-            let host = gotext::split_host_port(&self.listen_addr).map_or("", |(host, _)| host);
-            let hosts: &[&str] = if host.is_empty() { &[] } else { &[host] };
-            let dir = Path::new(&self.data_dir).join("fixtures").join("proxy");
-            let files = tls::self_signed(&dir, hosts, self.self_signed_cert_validity);
-            let (certificate_path, key_path) = files.map_err(|error| format!("{error:#}"))?;
-            (certificate, key) = (certificate_path.display().to_string(), key_path.display().to_string());
+    /// When the certificate or its key is missing.
+    pub fn port_tls(&self) -> Result<Option<ProxyTls>, String> {
+        if !self.uses_tls() {
+            return Ok(None);
         }
+        let (certificate, key) = match (self.cert_file.as_str(), self.key_file.as_str()) {
+            ("", "") if self.trusted_ca_file.is_empty() => self.self_signed()?,
+            ("", "") => return Err("--trusted-ca-file needs --cert-file and --key-file".to_owned()),
+            (certificate, key) if certificate.is_empty() || key.is_empty() => {
+                return Err(format!(
+                    "KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"
+                ));
+            }
+            (certificate, key) => (certificate.to_owned(), key.to_owned()),
+        };
+        Ok(Some(ProxyTls {
+            certificate,
+            key,
+            ca: self.trusted_ca_file.clone(),
+            crl: self.client_crl_file.clone(),
+        }))
+    }
+
+    /// The paths of the certificate and the key of `--auto-tls`.
+    fn self_signed(&self) -> Result<(String, String), String> {
+        let host = gotext::split_host_port(&self.listen_addr).map_or("", |(host, _)| host);
+        let hosts: &[&str] = if host.is_empty() { &[] } else { &[host] };
+        let dir = Path::new(&self.data_dir).join("fixtures").join("proxy");
+        let files = tls::self_signed(&dir, hosts, self.self_signed_cert_validity);
+        let (certificate, key) = files.map_err(|error| format!("{error:#}"))?;
+        Ok((certificate.display().to_string(), key.display().to_string()))
+    }
+
+    /// The TLS versions and cipher suites of the proxy's ports.
+    ///
+    /// # Errors
+    /// When a cipher suite is unknown, or the flags contradict each other.
+    pub fn ciphers(&self) -> Result<Ciphers, String> {
+        let Strings(suites) = Strings::parse(&self.listen_cipher_suites)?;
+        let (least, most) = TlsVersion::limits(&self.tls_min_version, &self.tls_max_version, &suites)?;
+        trust::cipher_suites(&suites)?;
+        Ok(Ciphers { versions: least..=most, suites })
+    }
+
+    /// The limits for the connections of clients.
+    pub fn transport(&self) -> Transport {
+        Transport::of_flags(
+            self.max_concurrent_streams,
+            self.grpc_keepalive_min_time,
+            self.grpc_keepalive_interval,
+            self.grpc_keepalive_timeout,
+        )
+    }
+
+    /// The settings of the connections to the members.
+    ///
+    /// # Errors
+    /// When the certificate is wrong.
+    pub fn to_members(&self) -> Result<Settings, String> {
         if !self.cert.is_empty() && !self.key.is_empty() {
             self.check_client_certificate()?;
         }
-        let scheme = if self.uses_tls() { "https" } else { "http" };
-        member_config(&[
-            // Only the scheme matters here.
-            ("listen-client-urls", &format!("{scheme}://127.0.0.1:0")),
-            ("advertise-client-urls", "http://127.0.0.1:0"),
-            ("cert-file", &certificate),
-            ("key-file", &key),
-            ("trusted-ca-file", &self.trusted_ca_file),
-            ("client-crl-file", &self.client_crl_file),
-            ("cipher-suites", &self.listen_cipher_suites),
-            ("tls-min-version", &self.tls_min_version),
-            ("tls-max-version", &self.tls_max_version),
-            ("max-concurrent-streams", &self.max_concurrent_streams.to_string()),
-            ("grpc-keepalive-min-time", &gotext::duration(self.grpc_keepalive_min_time)),
-            ("grpc-keepalive-interval", &gotext::duration(self.grpc_keepalive_interval)),
-            ("grpc-keepalive-timeout", &gotext::duration(self.grpc_keepalive_timeout)),
-            ("discovery-cert", &self.cert),
-            ("discovery-key", &self.key),
-            ("discovery-cacert", &self.cacert),
-            ("discovery-insecure-skip-tls-verify", &self.insecure_skip_tls_verify.to_string()),
-        ])
+        Ok(Settings::new(ClientTls {
+            certificate: self.cert.clone(),
+            key: self.key.clone(),
+            ca: self.cacert.clone(),
+            skips_verification: self.insecure_skip_tls_verify,
+            is_required: false,
+        }))
     }
 
-    /// The configuration of connections from the proxy to itself, for `/proxy/health`. `ports` is that of the ports.
-    ///
-    /// # Errors
-    /// When a file cannot be read.
-    pub fn own_client(&self, ports: &Config) -> Result<Config, String> {
-        if !self.uses_tls() {
-            return member_config(&[]);
-        }
-        let is_self_signed = self.cert_file.is_empty();
-        member_config(&[
-            ("discovery-cert", &ports.flags.cert_file),
-            ("discovery-key", &ports.flags.key_file),
-            ("discovery-cacert", &self.trusted_ca_file),
-            ("discovery-insecure-skip-tls-verify", &is_self_signed.to_string()),
-        ])
+    /// The settings of the connections from the proxy to its own port, for `/proxy/health`.
+    pub fn to_itself(&self, port: Option<ProxyTls>) -> Settings {
+        let tls = port.map(|ProxyTls { certificate, key, ca, .. }| ClientTls {
+            certificate,
+            key,
+            ca,
+            skips_verification: self.cert_file.is_empty(),
+            is_required: true,
+        });
+        Settings::new(tls.unwrap_or_default())
     }
 
     /// Refuses a certificate with a common name. The members could take all clients of the proxy for the user with this

@@ -11,7 +11,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use server::config::Config;
+use server::net::dial::client_ports::Settings;
 use server::net::http::{plain_error, respond};
 use server::observe::metrics::METRICS;
 use tokio::time::timeout;
@@ -30,22 +30,22 @@ const KEY: &[u8] = b"a";
 /// A client of this proxy, which checks the proxy itself. It connects at the first check.
 pub struct OwnClient {
     address: String,
-    config: Config,
+    settings: Settings,
     pings: Pings,
     upstream: OnceLock<Result<Upstream, String>>,
 }
 
 impl OwnClient {
     /// A client for the proxy at this address.
-    pub fn new(address: String, config: Config, pings: Pings) -> OwnClient {
-        OwnClient { address, config, pings, upstream: OnceLock::new() }
+    pub fn new(address: String, settings: Settings, pings: Pings) -> OwnClient {
+        OwnClient { address, settings, pings, upstream: OnceLock::new() }
     }
 
     async fn check(&self) -> Result<(), String> {
         if self.address.is_empty() {
             return Err("no connection to proxy".to_owned());
         }
-        let connect = || Upstream::new(&self.config, std::slice::from_ref(&self.address), self.pings);
+        let connect = || Upstream::new(&self.settings, std::slice::from_ref(&self.address), self.pings);
         let upstream = self.upstream.get_or_init(connect).as_ref().map_err(Clone::clone)?;
         check_read(upstream, &Namespace::default()).await?;
         let create = pb::WatchCreateRequest { key: KEY.into(), ..Default::default() };

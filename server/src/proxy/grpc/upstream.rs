@@ -16,8 +16,7 @@ use http::{Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use server::config::Config;
-use server::net::dial::client_ports::Cluster;
+use server::net::dial::client_ports::{Cluster, Settings};
 use server::net::dial::connection_errors::describe_connection_error;
 use server::net::tls::Protocol;
 use tokio::sync::{Notify, watch};
@@ -97,8 +96,8 @@ impl Upstream {
     ///
     /// # Errors
     /// When an endpoint or a certificate is invalid.
-    pub fn new(config: &Config, endpoints: &[String], pings: Pings) -> Result<Upstream, String> {
-        let cluster = Cluster::new(config, &endpoints[0])?;
+    pub fn new(settings: &Settings, endpoints: &[String], pings: Pings) -> Result<Upstream, String> {
+        let cluster = Cluster::new(settings, &endpoints[0])?;
         let members = watch::Sender::new(Vec::new());
         let upstream = Upstream(Arc::new(Inner { cluster, pings, members, turn: AtomicUsize::new(0) }));
         upstream.set_endpoints(endpoints)?;
@@ -133,7 +132,7 @@ impl Upstream {
     /// When the member does not answer.
     pub async fn get(&self, path: &str) -> anyhow::Result<bytes::Bytes> {
         let (url, _) = self.connection().await?;
-        Ok(self.0.cluster.dialer.get(url.as_str(), path).await?.body)
+        Ok(self.0.cluster.dialer.get(url.as_str(), path).await?.into_body())
     }
 
     /// Sends a request to a member. If its connection turns out to be closed, sends the request to another one.

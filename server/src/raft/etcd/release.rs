@@ -115,6 +115,6 @@ pub async fn releases(urls: impl Iterator<Item = &String>, dialer: &Dialer) -> a
         .into_iter()
         .flatten()
         .flatten()
-        .filter_map(|answer| serde_json::from_slice(&answer.body).ok());
+        .filter_map(|answer| serde_json::from_slice(answer.body()).ok());
     versions.map(|Versions { etcdserver }| Release::parse(&etcdserver)).collect()
 }

@@ -158,7 +158,7 @@ async fn grpc_and_http_share_the_port_and_refuse_calls_during_the_start() {
     let late = probe(&dialer, &port.url).await;
     assert_eq!((late.code(), late.message()), (Code::Unimplemented, "/peer.Peer/Probe"));
     let members = dialer.get(&port.url, "/members").await.unwrap();
-    assert_eq!((members.status.as_u16(), members.body.as_ref()), (200, b"[]\n".as_ref()));
+    assert_eq!((members.status().as_u16(), members.body().as_ref()), (200, b"[]\n".as_ref()));
     assert_eq!(members.headers["x-etcd-cluster-id"], "1f");
 
     port.stop.send_replace(true);
