@@ -27,6 +27,12 @@ static ALLOCATOR_SETTINGS: &[u8; 100] =
 fn main() -> ExitCode {
     logging::start();
     report_panics();
+    let code = run();
+    logging::flush();
+    code
+}
+
+fn run() -> ExitCode {
     let args: Vec<String> =
         std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
     if let Some("gateway" | "grpc-proxy") = args.first().map(String::as_str) {

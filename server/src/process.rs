@@ -51,6 +51,7 @@ use crate::net::descriptors;
 use crate::net::dial::Dialer;
 use crate::net::timed::Limits;
 use crate::node::Node;
+use crate::observe::logging;
 use crate::observe::metrics::METRICS;
 use crate::observe::profile;
 use crate::observe::spans;
@@ -122,6 +123,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     let end = end?;
     spans::flush();
     info!(%end, "stopped");
+    logging::flush();
     if end == End::Survives {
         return survivor::start_again();
     }

@@ -23,6 +23,7 @@ use std::process::ExitCode;
 use gocli::failure::{self, Failure, exit};
 use gocli::output;
 use server::net::descriptors;
+use server::observe::logging;
 use server::process;
 
 use self::command_line::Command;
@@ -38,6 +39,7 @@ pub fn run(args: &[String]) -> ExitCode {
             Some(Command::GrpcProxy(flags)) => serve(grpc::run(*flags)),
         };
         ended.map(|never| match never {}).map_err(|reason| {
+            logging::flush();
             output::eprint_line(reason);
             Failure::silent(exit::ERROR)
         })

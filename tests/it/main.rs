@@ -34,6 +34,7 @@ mod lease;
 mod local_cluster;
 mod lock;
 mod log_phrases;
+mod log_reader;
 mod long_answer;
 mod packaging;
 mod profiles;

@@ -9,6 +9,18 @@ use tokio::sync::watch;
 /// Advice for a member that cannot trust its files. It has their paths.
 static IF_DAMAGED: OnceLock<String> = OnceLock::new();
 
+/// Writes the log lines that still wait for their reader.
+static LOG_FLUSH: OnceLock<fn()> = OnceLock::new();
+
+/// Sets the function that runs between the last line of a fault and the end of the process.
+pub fn set_log_flush(flush: fn()) {
+    LOG_FLUSH.get_or_init(|| flush);
+}
+
+fn flush_log() {
+    LOG_FLUSH.get().into_iter().for_each(|flush| flush());
+}
+
 /// Sets the result of [`if_damaged`].
 pub fn set_advice(places: &datadir::Places) {
     IF_DAMAGED.get_or_init(|| places.if_damaged());
@@ -33,6 +45,7 @@ pub fn fatal(error: &dyn Display) -> ! {
         false => if_damaged(),
     };
     tracing::error!(%error, "the member stops after a fault; {advice}");
+    flush_log();
     #[cfg(feature = "simulation")]
     crate::base::simulation::end_member(error);
     #[cfg(not(feature = "simulation"))]
@@ -51,6 +64,7 @@ pub fn stop_following(reason: &dyn Display) -> ! {
         "this member stops following etcd; {}",
         if_not_following()
     );
+    flush_log();
     #[cfg(feature = "simulation")]
     crate::base::simulation::end_member(&format!("{reason:#}"));
     // `exit` would destroy RocksDB's static objects while its threads run.

@@ -3,12 +3,13 @@
 //! `tracing-subscriber` has neither of zap's formats, and most of its work is for spans.
 //!
 //! This is a [`tracing::Subscriber`] without spans. A disabled line costs one atomic load. An enabled line is written
-//! by the thread that logs it, under a lock and in one call. In field names, dashes replace underscores, as in etcd.
+//! in one call, and no thread that logs waits for the log's reader (`logging/output.rs`). In field names, dashes replace underscores, as in etcd.
 
 mod file;
 mod line;
 mod output;
 mod parts;
+mod queue;
 mod rotate;
 
 pub use rotate::Rotating;
@@ -22,6 +23,7 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use self::line::{Format, Line};
 use self::output::Output;
+use crate::base::shutdown;
 use crate::config::flags::Flags;
 use crate::config::{Note, value::Strings};
 
@@ -32,7 +34,7 @@ static LOGGER: LazyLock<ArcSwap<Logger>> = LazyLock::new(|| {
     ArcSwap::from_pointee(Logger {
         ours: LevelFilter::INFO,
         format: Format::Json,
-        outputs: vec![Output::Stderr],
+        outputs: vec![Output::stderr(Format::Json)],
     })
 });
 
@@ -45,13 +47,17 @@ struct Logger {
 impl Logger {
     fn open(flags: &Flags) -> anyhow::Result<Logger> {
         let rotation = flags.enable_log_rotation.then_some(flags.log_rotation_config_json.as_str());
+        let format = if flags.log_format == "console" { Format::Console } else { Format::Json };
         let Strings(targets) = &flags.log_outputs;
         let outputs = if targets.is_empty() {
-            vec![Output::Stderr]
+            vec![Output::stderr(format)]
         } else if targets.iter().any(|target| target == "/dev/null") {
             Vec::new()
         } else {
-            targets.iter().map(|target| Output::open(target, rotation)).collect::<anyhow::Result<_>>()?
+            targets
+                .iter()
+                .map(|target| Output::open(target, rotation, format))
+                .collect::<anyhow::Result<_>>()?
         };
         let ours = match flags.log_level.to_ascii_lowercase().as_str() {
             "debug" => LevelFilter::DEBUG,
@@ -61,7 +67,6 @@ impl Logger {
             // Lines with level panic or fatal are written without this filter.
             _ => LevelFilter::OFF,
         };
-        let format = if flags.log_format == "console" { Format::Console } else { Format::Json };
         Ok(Logger { ours, format, outputs })
     }
 
@@ -96,6 +101,7 @@ impl Logger {
 
 /// Starts logging: JSON to stderr, until [`configure`] sets the outputs.
 pub fn start() {
+    shutdown::set_log_flush(flush);
     // In tests, a second call has no effect.
     if tracing::subscriber::set_global_default(Zap).is_err() {
         tracing::debug!("logging was started before");
@@ -105,9 +111,15 @@ pub fn start() {
 /// Sets outputs, level and format from the flags.
 pub fn configure(flags: &Flags) -> anyhow::Result<()> {
     let logger = Logger::open(flags).context("log outputs")?;
+    flush();
     LOGGER.store(Arc::new(logger));
     tracing::callsite::rebuild_interest_cache();
     Ok(())
+}
+
+/// Gives the log's reader a few seconds to take the last lines. Call this before the process ends.
+pub fn flush() {
+    LOGGER.load().outputs.iter().for_each(Output::flush);
 }
 
 /// Logs a note from reading the configuration.
@@ -130,6 +142,7 @@ pub fn fatal(message: &str, fields: &[(&str, &str)]) {
         line.text(name, value);
     }
     LOGGER.load().write(&line);
+    flush();
 }
 
 struct Zap;

@@ -39,7 +39,8 @@ impl Line {
         quote(&mut self.fields, value);
     }
 
-    fn raw(&mut self, name: &str, value: impl fmt::Display) {
+    /// Adds a field whose value is JSON already, such as a number.
+    pub fn raw(&mut self, name: &str, value: impl fmt::Display) {
         self.name(name);
         self.fields += &value.to_string();
     }
