@@ -47,8 +47,9 @@ pub use storage::machine::Opened;
 #[cfg(feature = "simulation")]
 pub(crate) use storage::machine::{Checkpointer, Machine, Persistent, Verifier};
 pub use transport::Feature;
+pub use transport::link::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 pub use transport::peers::{
-    CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER,
+    HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, is_refusal_of_removed, refusal_of_removed,
 };
 pub use types::Change;
 pub use types::preference::Preference;

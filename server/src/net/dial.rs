@@ -8,6 +8,7 @@
 pub mod client_ports;
 pub mod connection_errors;
 pub mod last_addresses;
+pub mod progress;
 
 use std::fmt;
 use std::future::Future;
@@ -26,10 +27,12 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
+use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::{Channel, Endpoint};
 
 use self::connection_errors::{ConnectionErrors, describe_connection_error};
 use self::last_addresses::LastAddresses;
+use self::progress::Progress;
 use super::timed::{Limits, PING_TIMEOUT, Timed};
 use crate::config::Config;
 use crate::net::forwarding::{WriteHooks, forward_writes};
@@ -177,12 +180,20 @@ impl Dialer {
     /// # Errors
     /// If the URL is invalid.
     pub fn channel(&self, url: &str) -> anyhow::Result<Channel> {
+        self.watched_channel(url, Arc::default())
+    }
+
+    /// Creates a channel that reports the state of its connection.
+    ///
+    /// # Errors
+    /// If the URL is invalid.
+    pub fn watched_channel(&self, url: &str, progress: Arc<Progress>) -> anyhow::Result<Channel> {
         let url = Url::parse(url).map_err(anyhow::Error::msg)?;
         // The connector ignores this name and dials `url`. It is only sent as the host of the HTTP requests.
         let authority = if url.is_unix() { "localhost" } else { url.address() };
         let endpoint =
             Endpoint::from_shared(format!("http://{authority}")).with_context(|| format!("URL {url}"))?;
-        let connector = ChannelConnector { dialer: self.clone(), url };
+        let connector = ChannelConnector { dialer: self.clone(), url, progress };
         Ok(self.configure(endpoint).connect_with_connector_lazy(connector))
     }
 
@@ -251,8 +262,9 @@ impl Dialer {
             connection_errors: self.connection_errors.clone(),
             url: url.to_string(),
             http2,
+            abandoned: None,
         });
-        Ok(Stream { wire, first })
+        Ok(Stream { wire, first, progress: None })
     }
 }
 
@@ -311,6 +323,8 @@ pub struct Stream {
     wire: Box<dyn Wire>,
     /// `Some` until the first read. With TLS 1.3, a peer that refuses this member's certificate reports it only then.
     first: Option<FirstRead>,
+    /// `Some` if the connection belongs to a channel.
+    progress: Option<Arc<Progress>>,
 }
 
 /// Reports the first bytes of a connection, or its end, to [`ConnectionErrors`].
@@ -318,6 +332,8 @@ struct FirstRead {
     connection_errors: ConnectionErrors,
     url: String,
     http2: bool,
+    /// Ends the wait for the first bytes.
+    abandoned: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 impl AsyncRead for Stream {
@@ -326,14 +342,40 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut tokio::io::ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if let Some(FirstRead { abandoned: Some(abandoned), .. }) = &mut self.first
+            && abandoned.as_mut().poll(context).is_ready()
+        {
+            return Poll::Ready(Err(was_abandoned()));
+        }
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut *self.wire).poll_read(context, buffer));
-        if let Some(FirstRead { connection_errors, url, http2 }) = self.first.take() {
+        if let Some(FirstRead { connection_errors, url, http2, .. }) = self.first.take() {
             let first = read.as_ref().map(|()| &buffer.filled()[before..]);
-            connection_errors.first_read(&url, http2, first);
+            let is_open = connection_errors.first_read(&url, http2, first);
+            self.progress.iter().filter(|_| is_open).for_each(|progress| progress.open());
         }
         Poll::Ready(read)
     }
+}
+
+impl Stream {
+    fn report_to(mut self, progress: Arc<Progress>) -> Self {
+        if let Some(first) = &mut self.first {
+            first.abandoned = Some(Box::pin(progress.abandoned.clone().cancelled_owned()));
+        }
+        self.progress = Some(progress);
+        self
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.progress.iter().for_each(|progress| progress.close());
+    }
+}
+
+fn was_abandoned() -> io::Error {
+    io::Error::other("another connection has taken the place of this one")
 }
 
 impl AsyncWrite for Stream {
@@ -347,18 +389,28 @@ impl WriteHooks for Stream {}
 struct ChannelConnector {
     dialer: Dialer,
     url: Url,
+    progress: Arc<Progress>,
 }
 
 impl ChannelConnector {
     async fn dial(self) -> io::Result<TokioIo<Stream>> {
+        self.progress.begin();
+        let connected = self.progress.abandoned.run_until_cancelled(self.connect()).await;
+        let stream =
+            connected.unwrap_or_else(|| Err(was_abandoned())).inspect_err(|_| self.progress.close())?;
+        Ok(TokioIo::new(stream.report_to(self.progress)))
+    }
+
+    async fn connect(&self) -> io::Result<Stream> {
         let (connection_errors, url) = (&self.dialer.connection_errors, self.url.as_str());
-        if let Some(reason) = connection_errors.recent_connection_error(url, RETRY_PAUSE) {
+        let skips_pause = std::mem::take(&mut *self.progress.skips_pause.lock());
+        if !skips_pause && let Some(reason) = connection_errors.recent_connection_error(url, RETRY_PAUSE) {
             return Err(io::Error::other(format!("connect to {url}: {reason}")));
         }
         let connect = self.dialer.connect(&self.url, Protocol::Http2);
         let connected = timeout(self.dialer.timeouts.connect, connect).await;
         let connected = connected.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()));
-        connected.map(TokioIo::new).map_err(|error| {
+        connected.map_err(|error| {
             let reason = describe_connection_error(&error);
             let text = format!("connect to {url}: {reason}");
             connection_errors.set_connection_error(url, reason);

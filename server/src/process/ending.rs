@@ -94,7 +94,7 @@ pub(super) async fn without_signal(cluster: PeerView, dialer: &Dialer, survival:
 /// Returns once this member was removed from the cluster. Its own state says so, or a peer does: the log entry of the
 /// removal may never reach this member.
 async fn removed(node: &Node) {
-    let (mut reported, mut ticks) = (node.raft().removed(), ticks::every(POLL_INTERVAL));
+    let (mut reported, mut ticks) = (node.raft().refused(), ticks::every(POLL_INTERVAL));
     loop {
         let applied = node.status().applied;
         if node.reader().removed(node.member_id()) {

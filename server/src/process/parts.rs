@@ -142,7 +142,7 @@ pub(super) fn start_node(
             group_interval: flags.group_commit_interval.get(),
             advance_first_election: flags.initial_election_tick_advance,
             dialer: dialer.clone(),
-            known_peers: founding.peers.iter().map(|peer| (peer.id, peer.peer_urls.clone())).collect(),
+            known_peers: first_peers(founding, &reader),
             receive_dir: dir.state().with_file_name("receive"),
             initial_members: founders,
             timeouts,
@@ -180,6 +180,15 @@ pub(super) fn start_node(
         serves_as_learner: flags.serve_as_learner,
     };
     Ok(Node::new(raft, reader, hub, lessor, auth, settings))
+}
+
+/// The members at this one's first start, until it has caught up. Its own client URLs are later in the log.
+fn first_peers(founding: &Founding, reader: &state::Reader) -> Vec<(u64, Vec<String>)> {
+    let own = reader.members().into_iter().find(|member| member.id == founding.identity.member_id);
+    if own.is_some_and(|own| !own.client_ur_ls.is_empty()) {
+        return Vec::new();
+    }
+    founding.peers.iter().map(|peer| (peer.id, peer.peer_urls.clone())).collect()
 }
 
 /// The settings by which this member applies etcd's entries.

@@ -103,9 +103,9 @@ impl PeerPort {
     /// From now on, the port answers calls for this node.
     pub(super) fn answer_for(&self, config: &Config, node: &Node, cluster: PeerView) {
         let service = PeerService::new(node.clone());
-        node.raft().offer_tunnels(service.clone());
         let stays_on_port = config.flags.replication_threads > 0 && node.raft().supports(Feature::Http2);
-        self.grpc.set(service, node.raft().runtime(), stays_on_port);
+        self.grpc.set(service.clone(), node.raft().runtime(), stays_on_port);
+        node.raft().offer_tunnels(service);
         self.http.set(cluster);
     }
 

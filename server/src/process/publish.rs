@@ -38,6 +38,7 @@ pub async fn publish(node: &Node, config: &Config) {
         tokio::time::sleep(PAUSE).await;
     }
     info!(local_member_id, "published local member to cluster through raft");
+    node.raft().forget_first_peers();
     // The first client must already find the limits. After a failure, a regular task tries again and logs the reason.
     node.publish_prefix_limits().await.ok();
     // A single member decides the cluster version now, so that the first client already sees it.

@@ -128,6 +128,14 @@ pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Memb
     let (raft, log) = started;
     let node = Node::new(raft, reader, hub, lessor, auth, parts.settings);
     node.raft().offer_tunnels(PeerService::new(node.clone()));
+    // A real member publishes its name instead.
+    let reading = node.clone();
+    tokio::spawn(async move {
+        while reading.linearizable_view().await.is_err() {
+            tokio::time::sleep(reading.raft().timeouts().election).await;
+        }
+        reading.raft().forget_first_peers();
+    });
     Ok(Member { node, log })
 }
 

@@ -23,8 +23,9 @@ use crate::raft::storage::retention::Retention;
 use crate::raft::storage::send_snapshot::SendState;
 use crate::raft::storage::state_machine::StateMachine;
 use crate::raft::transport::peers::Peers;
+use crate::raft::transport::roster::Fact;
 use crate::raft::transport::{Transport, Transports};
-use crate::raft::types::{OpenraftNode, TypeConfig};
+use crate::raft::types::{OpenraftNode, TypeConfig, peer_urls, state_index};
 use config::{KEPT_MIN, RaftConfig};
 
 /// A member has caught up when it lacks no more entries than this.
@@ -88,6 +89,13 @@ impl Consensus {
             Openraft::new(id, Arc::new(config::settings(config)?), network, machine.log_store(), machine)
                 .await?;
         self.openraft.0.store(Some(Arc::new(raft.clone())));
+        let logged = raft.with_raft_state(|state| {
+            [state.membership_state.committed(), state.membership_state.effective()].map(Arc::clone)
+        });
+        for members in logged.await? {
+            let index = members.log_id().map_or(0, |at| state_index(at.index));
+            self.peers.learn(Fact::Appended(index, peer_urls(members.membership())));
+        }
         if !config.initial_members.is_empty() && !raft.is_initialized().await? {
             let members = config.initial_members.iter().cloned();
             let members: BTreeMap<u64, OpenraftNode> =

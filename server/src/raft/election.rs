@@ -17,7 +17,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::raft::consensus::{Consensus, LAG_MAX, forged, has_caught_up};
 use crate::raft::storage::log_store::last_log_id;
 use crate::raft::transport::Feature;
-use crate::raft::transport::peers::Link;
+use crate::raft::transport::link::Link;
 use crate::raft::types::preference::Preference;
 use crate::raft::types::{Candidate, TypeConfig};
 use engine::facts::{Facts, Peer};

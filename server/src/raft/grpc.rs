@@ -1,6 +1,7 @@
 //! Quorate's own peer protocol (`proto/quorate/peer.proto`). [`Grpc`] sends its messages, and [`service`] answers them.
 
 mod append;
+mod detour;
 pub(super) mod fetch;
 pub(super) mod keepalive;
 mod lend;
@@ -26,7 +27,9 @@ use crate::base::error::Unavailable;
 use crate::raft::replication::heartbeats::Heartbeats;
 use crate::raft::status::Shared;
 use crate::raft::storage::send_snapshot::SendState;
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
+use crate::raft::transport::connections::ConnectionKind;
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::Peers;
 use crate::raft::transport::probes::Answer;
 use crate::raft::transport::{Answers, Append, Feature, Heartbeat, Transport};
 use crate::raft::types::{Read, TypeConfig, Vote};

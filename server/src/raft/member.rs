@@ -103,9 +103,9 @@ impl Raft {
         self.consensus().status.read_index_alone()
     }
 
-    /// Becomes true once a peer reports that this member was removed from the cluster.
-    pub fn removed(&self) -> watch::Receiver<bool> {
-        self.consensus().peers.removed()
+    /// Becomes true once a peer refuses this member as a removed one.
+    pub fn refused(&self) -> watch::Receiver<bool> {
+        self.consensus().peers.refused()
     }
 
     /// `Some` while this member's data differs from its leader's, and no majority has said that it is right.

@@ -359,7 +359,7 @@ mod tests {
         let consensus = member.node.raft().consensus();
         // Not a member, so that the membership does not change its URL.
         let leader = MEMBER + 7;
-        consensus.peers.set(leader, &[url]);
+        consensus.peers.add(leader, &url);
         let permits = Arc::new(Semaphore::new(3));
         let large = Bytes::from(vec![0; FORWARD_BYTES]);
         let proposals = (0..3).map(|_| {

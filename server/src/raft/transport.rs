@@ -8,12 +8,14 @@
 //! `Transport` has two implementations: Quorate's own protocol in `grpc`, and etcd's in `etcd`. Each one also receives the
 //! messages of its protocol.
 
+pub(super) mod connections;
 pub mod http;
+pub(super) mod link;
 pub mod listen;
 pub(super) mod peers;
 pub(super) mod probes;
+pub(super) mod roster;
 pub(super) mod senders;
-pub(super) mod tunnels;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -30,7 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, RwLockWriteGuard, mpsc, watch};
 use tonic::Status;
 
 use crate::raft::types::{Read, TypeConfig, Vote};
-use peers::Link;
+use link::Link;
 use probes::Answer;
 
 /// The things that a peer protocol may lack.
@@ -193,6 +195,14 @@ impl Transports {
     /// Notifies when the protocol changes.
     pub fn switches(&self) -> watch::Receiver<()> {
         self.switches.subscribe()
+    }
+
+    /// Returns once this member uses its own protocol.
+    pub async fn until_own(&self) {
+        let mut switches = self.switches();
+        while !Arc::ptr_eq(self.current(), &self.own) {
+            switches.changed().await.expect("`self` has the sender");
+        }
     }
 
     pub fn current(&self) -> &Arc<dyn Transport> {

@@ -3,7 +3,7 @@
 pub(super) mod preference;
 pub(super) mod timeouts;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::{Buf, Bytes};
@@ -183,6 +183,11 @@ pub(crate) fn is_quorum(membership: &Membership, counts: impl Fn(u64) -> bool) -
     let is_majority =
         |voters: &BTreeSet<u64>| 2 * voters.iter().filter(|id| counts(**id)).count() > voters.len();
     !configs.is_empty() && configs.iter().all(is_majority)
+}
+
+/// The peer URLs of all members, by id.
+pub(crate) fn peer_urls(membership: &Membership) -> BTreeMap<u64, Vec<String>> {
+    membership.nodes().map(|(id, node)| (*id, node.peer_urls.clone())).collect()
 }
 
 /// Converts a log id of the state. `None`: no entry.

@@ -13,6 +13,8 @@ use tonic::{Code, Status};
 pub const OTHER_CLUSTER: &str = "cluster ID mismatch";
 /// The refusal of a call for another member begins with this text.
 pub const OTHER_MEMBER: &str = "this is member";
+/// In tonic's error for a response that is not gRPC, the HTTP status follows this text.
+const HTTP_STATUS: &str = "mapped from HTTP status code ";
 /// The first bytes of a TLS alert and of an HTTP/1.1 response. No HTTP/2 connection begins with them.
 const TLS_ALERT: &[u8] = &[21, 3];
 const HTTP1: &[u8] = b"HTTP/1";
@@ -27,8 +29,8 @@ struct Obstacle {
     connection: Option<(Instant, String)>,
     /// The reason why the last probe failed.
     answer: Option<String>,
-    /// When a probe was last answered by another server than the member.
-    stranger: Option<Instant>,
+    /// True if another server than the member has answered the last probe.
+    is_stranger: bool,
 }
 
 impl ConnectionErrors {
@@ -44,19 +46,19 @@ impl ConnectionErrors {
         (when.elapsed() < age).then(|| reason.clone())
     }
 
-    /// The reason of the last connection that failed or reached the wrong server, if that was after `since`.
-    pub fn dial_error_after(&self, url: &str, since: Option<Instant>) -> Option<String> {
+    /// The reason of the last connection, if it has failed or reached the wrong server.
+    pub fn dial_error(&self, url: &str) -> Option<String> {
         let connection_errors = self.0.lock();
         let obstacle = connection_errors.get(url)?;
         match &obstacle.connection {
-            Some((when, reason)) if Some(*when) > since => Some(reason.clone()),
-            _ => obstacle.answer.clone().filter(|_| obstacle.stranger > since),
+            Some((_, reason)) => Some(reason.clone()),
+            None => obstacle.answer.clone().filter(|_| obstacle.is_stranger),
         }
     }
 
     /// Checks the first bytes of a connection, or its error, and stores or clears the reason. `http2` says whether the
-    /// connection is for HTTP/2.
-    pub fn first_read(&self, url: &str, http2: bool, first: Result<&[u8], &io::Error>) {
+    /// connection is for HTTP/2. Returns true if the connection works.
+    pub fn first_read(&self, url: &str, http2: bool, first: Result<&[u8], &io::Error>) -> bool {
         let reason = match first {
             Err(error) => describe_connection_error(error),
             Ok([]) => "it closed the connection at once".to_owned(),
@@ -73,10 +75,11 @@ impl ConnectionErrors {
                 if let Some(obstacle) = self.0.lock().get_mut(url) {
                     obstacle.connection = None;
                 }
-                return;
+                return true;
             }
         };
         self.set_connection_error(url, reason);
+        false
     }
 
     /// Stores the result of a probe.
@@ -87,8 +90,9 @@ impl ConnectionErrors {
             Err(status) => {
                 let obstacle = connection_errors.entry(url.to_owned()).or_default();
                 obstacle.answer = Some(describe_refusal(status));
-                obstacle.stranger = matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented)
-                    .then(Instant::now);
+                obstacle.is_stranger =
+                    matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented)
+                        || status.message().contains(HTTP_STATUS);
             }
         }
     }
@@ -154,6 +158,9 @@ fn describe_refusal(status: &Status) -> String {
             format!("another member answers at this URL ({message}); check the URL, and that member's data directory")
         }
         Code::Unimplemented => "this URL is not the peer port of a member".to_owned(),
+        _ if let Some((_, http_status)) = message.split_once(HTTP_STATUS) => {
+            format!("another server, such as a proxy, answers at this URL with the HTTP status {http_status}")
+        }
         // hyper's error for a call whose connection ended.
         _ if message == "operation was canceled" => "the connection ended before an answer came".to_owned(),
         _ => message.to_owned(),

@@ -20,7 +20,9 @@ use crate::node::peers::history::History;
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
 use crate::raft::transport::listen::Connection;
-use crate::raft::{CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER};
+use crate::raft::{
+    CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER, refusal_of_removed,
+};
 
 /// The maximum number of unknown callers with their own metrics. Any caller can invent ids.
 const STRANGERS_MAX: usize = 32;
@@ -57,6 +59,11 @@ impl PeerService {
     }
 
     fn check(&self, metadata: &MetadataMap) -> Result<u64, Status> {
+        let from = self.check_receiver(metadata)?;
+        self.refuse_removed(from).map(|()| from)
+    }
+
+    fn check_receiver(&self, metadata: &MetadataMap) -> Result<u64, Status> {
         let (cluster, from, to) =
             (id(metadata, CLUSTER_HEADER)?, id(metadata, FROM_HEADER)?, id(metadata, TO_HEADER)?);
         let logs = |reason: &str| LOGGED.allow(&format!("{reason} {cluster:x} {from:x} {to:x}"));
@@ -85,17 +92,21 @@ impl PeerService {
             }
             return Err(Status::failed_precondition(format!("{OTHER_MEMBER} {:x}", self.node.member_id())));
         }
-        if self.node.reader().removed(from) {
-            if logs("removed") {
-                warn!(
-                    local_member_id = format!("{:x}", self.node.member_id()),
-                    removed_member_id = format!("{from:x}"),
-                    "rejected message from removed member"
-                );
-            }
-            return Err(Status::permission_denied(format!("member {from:x} was removed from the cluster")));
-        }
         Ok(from)
+    }
+
+    fn refuse_removed(&self, from: u64) -> Result<(), Status> {
+        if !self.node.reader().removed(from) {
+            return Ok(());
+        }
+        if LOGGED.allow(&format!("removed {from:x}")) {
+            warn!(
+                local_member_id = format!("{:x}", self.node.member_id()),
+                removed_member_id = format!("{from:x}"),
+                "rejected message from removed member"
+            );
+        }
+        Err(refusal_of_removed(from))
     }
 
     /// The caller's label in metrics.
@@ -215,9 +226,20 @@ impl Peer for PeerService {
         Ok(Response::new(self.node.raft().service().on_probe(from, remote, request).await))
     }
 
+    async fn tunnel_wanted(
+        &self,
+        request: Request<pb::TunnelWantedRequest>,
+    ) -> Answer<pb::TunnelWantedResponse> {
+        let (from, _) = self.accept(request).await?;
+        self.node.raft().service().on_tunnel_wanted(from).await?;
+        // So a removed member learns of its removal at once, and not at its next probe.
+        self.refuse_removed(from)?;
+        Ok(Response::new(pb::TunnelWantedResponse {}))
+    }
+
     async fn tunnel(&self, request: Request<Streaming<pb::Chunk>>) -> Answer<Self::TunnelStream> {
         let (from, chunks) = self.accept(request).await?;
-        Ok(Response::new(Box::pin(self.node.raft().service().on_tunnel(from, chunks)?.map(Ok))))
+        Ok(Response::new(Box::pin(self.node.raft().service().on_tunnel(from, chunks).await?.map(Ok))))
     }
 
     async fn pulses(&self, request: Request<pb::PulseRequest>) -> Answer<Self::PulsesStream> {

@@ -42,7 +42,7 @@ pub struct RaftConfig {
     pub group_interval: Duration,
     /// Opens the connections to peers.
     pub dialer: Dialer,
-    /// For a member without a log that joins a running cluster: the ids and peer URLs of the cluster's members.
+    /// For a member that has joined a running cluster, and has not caught up yet: the ids and peer URLs of the others.
     pub known_peers: Vec<(u64, Vec<String>)>,
     /// The directory for the files of a state that a leader sends.
     pub receive_dir: PathBuf,

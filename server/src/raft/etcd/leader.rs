@@ -21,7 +21,7 @@ use crate::raft::replication::inflights::{Inflights, limit_in_flight};
 use crate::raft::status::consensus_term;
 use crate::raft::storage::codec;
 use crate::raft::storage::log_store::last_log_id;
-use crate::raft::transport::peers::Link;
+use crate::raft::transport::link::Link;
 use crate::raft::types::{OpenraftEntry, OpenraftLogId, TypeConfig, log_index, state_index};
 
 type Request = AppendEntriesRequest<TypeConfig>;

@@ -22,7 +22,8 @@ use crate::raft::election::Elections;
 use crate::raft::requests::membership;
 use crate::raft::storage::log_store::{LogStore, last_log_id};
 use crate::raft::storage::state_machine::StateMachine;
-use crate::raft::types::{OpenraftNode, SnapshotMeta, state_index};
+use crate::raft::transport::roster::Fact;
+use crate::raft::types::{OpenraftNode, SnapshotMeta, peer_urls, state_index};
 
 impl Etcd {
     /// Starts openraft with the applied members.
@@ -42,12 +43,13 @@ impl Etcd {
 
     /// Records that openraft has the members of this position.
     fn use_members(&self, SnapshotMeta { last_log_id, last_membership: members }: &SnapshotMeta) {
-        self.changes.took_effect(last_log_id.map_or(0, |last| state_index(last.index)));
+        let index = last_log_id.map_or(0, |last| state_index(last.index));
+        self.changes.took_effect(index);
         let own = members.membership().get_node(&self.peers.member_id());
         self.status.set_learner(own.is_none_or(|own| own.learner));
         // Until the state has this member, the peers from its first start are newer.
         if own.is_some() {
-            self.peers.set_all(members.nodes().map(|(id, node)| (*id, &node.peer_urls[..])));
+            self.peers.learn(Fact::Applied(index, peer_urls(members.membership())));
             self.programs.lock().retain(|id, _| members.membership().get_node(id).is_some());
         }
         self.outbox.retain(|id| !self.settings.reader.removed(id));

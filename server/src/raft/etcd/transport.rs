@@ -26,7 +26,7 @@ use tonic::Status;
 use super::Etcd;
 use crate::raft::status::{FOUNDING_TERM, consensus_term};
 use crate::raft::storage::send_snapshot::{STALL_MAX, SendState};
-use crate::raft::transport::peers::Link;
+use crate::raft::transport::link::Link;
 use crate::raft::transport::probes::Answer;
 use crate::raft::transport::{Answers, Append, Feature, Heartbeat, Sent, Transport};
 use crate::raft::types::{Read, TypeConfig, Vote};

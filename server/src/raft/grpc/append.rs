@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
 
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use mutants::Mutant;
 use parking_lot::Mutex;
 use prost::Message;
@@ -18,7 +19,9 @@ use super::keepalive::with_pulses;
 use super::{Grpc, wire};
 use crate::raft::replication::inflights::{Inflights, limit_in_flight};
 use crate::raft::status::divergence;
-use crate::raft::transport::peers::{ConnectionKind, HEARTBEATS_HEADER, Link, OMITS_RESPONSES_HEADER};
+use crate::raft::transport::connections::{Connection, ConnectionKind};
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::{HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER};
 use crate::raft::transport::{Answers, Append, Heartbeat};
 use crate::raft::types::new_log_id;
 
@@ -28,7 +31,13 @@ impl Grpc {
         link: Arc<Link>,
         input: BoxStream<'static, Append>,
     ) -> Result<Answers, Status> {
-        let mut client = self.peers.client(&link, ConnectionKind::Append)?;
+        let connection = self.peers.connection(&link, ConnectionKind::Append)?;
+        let mut client = connection.client();
+        let moving = Arc::clone(&link);
+        let mut replaced = Box::pin(async move {
+            moving.connections.replaced(ConnectionKind::Append, &connection).await;
+            Status::cancelled("another connection has taken the place of this one")
+        });
         let inflights = Arc::new(Inflights::new(Arc::clone(&link), self.peers.timeouts().linger()));
         let (assumed_sender, assumed) = mpsc::unbounded_channel();
         let term = Arc::new(AtomicU64::new(0));
@@ -60,8 +69,10 @@ impl Grpc {
                 request
             });
         let requests = self.peers.senders().relay(requests);
-        let (response, pulses) =
-            with_pulses(&link, client.clone(), client.append(link.request(requests))).await;
+        let (response, pulses) = tokio::select! {
+            opened = with_pulses(&link, client.clone(), client.append(link.request(requests))) => opened,
+            status = &mut replaced => return Err(status),
+        };
         let response = response?;
         omits_responses.store(response.metadata().contains_key(OMITS_RESPONSES_HEADER), Ordering::Relaxed);
         let mut answers = response.into_inner();
@@ -82,12 +93,28 @@ impl Grpc {
             link.received.inc_by(answer.encoded_len() as u64);
             link.record_progress(term.load(Ordering::Relaxed), wire::to_append_response(answer)?)
         });
-        Ok(answers.inspect_err(move |status| peers.failed(&failing, ConnectionKind::Append, status)).boxed())
+        let answers =
+            answers.inspect_err(move |status| peers.failed(&failing, ConnectionKind::Append, status));
+        Ok(fail_when(answers.boxed(), replaced))
+    }
+
+    /// Ends when another connection takes the place of this one. The next heartbeat then opens a new stream.
+    pub(super) async fn send_heartbeats(
+        &self,
+        link: &Link,
+        heartbeats: mpsc::Receiver<Heartbeat>,
+    ) -> Result<(), Status> {
+        let connection = self.peers.connection(link, ConnectionKind::Control)?;
+        tokio::select! {
+            ended = self.send_heartbeats_over(&connection, link, heartbeats) => ended,
+            () = link.connections.replaced(ConnectionKind::Control, &connection) => Ok(()),
+        }
     }
 
     /// Each heartbeat gets exactly one answer: none has `omit_response`. So the order names the heartbeat of an answer.
-    pub(super) async fn send_heartbeats(
+    async fn send_heartbeats_over(
         &self,
+        connection: &Connection,
         link: &Link,
         heartbeats: mpsc::Receiver<Heartbeat>,
     ) -> Result<(), Status> {
@@ -103,8 +130,7 @@ impl Grpc {
             });
         let mut requests = link.request(requests);
         requests.metadata_mut().insert(HEARTBEATS_HEADER, MetadataValue::from_static("true"));
-        let mut answers =
-            self.peers.client(link, ConnectionKind::Control)?.append(requests).await?.into_inner();
+        let mut answers = connection.client().append(requests).await?.into_inner();
         while let Some(answer) = answers.message().await? {
             link.received.inc_by(answer.encoded_len() as u64);
             let sent = unanswered
@@ -119,4 +145,17 @@ impl Grpc {
         }
         Ok(())
     }
+}
+
+/// Passes the answers on, until `failure` gives an error. openraft then sends the unanswered entries again.
+fn fail_when(
+    mut answers: Answers,
+    failure: impl Future<Output = Status> + Send + Unpin + 'static,
+) -> Answers {
+    let mut failure = failure.fuse();
+    let answers = futures::stream::poll_fn(move |context| match answers.poll_next_unpin(context) {
+        Poll::Pending => failure.poll_unpin(context).map(|status| Some(Err(status))),
+        answer => answer,
+    });
+    answers.boxed()
 }

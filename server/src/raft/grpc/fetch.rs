@@ -13,7 +13,9 @@ use super::keepalive::pulses;
 use super::service::blocking;
 use crate::raft::storage::receive_snapshot::ReceiveState;
 use crate::raft::storage::send_snapshot::{INSTALL_MAX, STALL_MAX};
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
+use crate::raft::transport::connections::ConnectionKind;
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::Peers;
 
 /// A transfer from one member.
 pub(crate) struct Fetch<'a> {

@@ -9,25 +9,39 @@ use std::time::{Duration, Instant};
 use proto::peer as pb;
 use tonic::Status;
 
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
+use super::detour;
+use crate::raft::transport::connections::ConnectionKind;
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::Peers;
 use crate::raft::transport::probes::Answer;
 use crate::raft::types::preference::Preference;
 
-/// Probes all peers for as long as they are members. A slow peer does not delay the probes of the others.
+/// Probes all peers for as long as they are members, and ends the detours to them. A slow peer does not delay the probes of the others.
 pub(crate) async fn probe_all(peers: Peers) -> Infallible {
-    peers.for_each_link(|link| probe_repeatedly(peers.clone(), link)).await
+    let watch = |link| {
+        let peers = peers.clone();
+        async move {
+            tokio::join!(probe_repeatedly(&peers, &link), detour::leave_all(&peers, &link));
+        }
+    };
+    peers.for_each_link(watch).await
 }
 
-async fn probe_repeatedly(peers: Peers, link: Arc<Link>) {
+async fn probe_repeatedly(peers: &Peers, link: &Arc<Link>) {
     let timeouts = peers.timeouts();
     loop {
-        let (url, answer) = (link.url(), probe(&peers, &link).await);
+        // A failure may change the URL.
+        let url = peers
+            .connection(link, ConnectionKind::Control)
+            .ok()
+            .and_then(|_| link.connections.url_in_use(ConnectionKind::Control));
+        let answer = probe(peers, link).await;
         let pause =
             answer.as_ref().map_or(timeouts.retry_pause(), |answer| timeouts.probe_pause(answer.round_trip));
         if answer.is_ok() && link.probed.lock().active_since.is_none() {
-            connect_ahead(&peers, &link, ConnectionKind::Append);
+            connect_ahead(peers, link, ConnectionKind::Append);
         }
-        peers.record_probe(&link, url, answer);
+        peers.record_probe(link, url, answer);
         tokio::time::sleep(pause).await;
     }
 }
@@ -49,7 +63,7 @@ pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> 
     };
     link.probed.lock().record(answer);
     if response.wants_tunnel {
-        link.tunnels.asked.notify_one();
+        link.tunnel_wanted.notify_one();
     }
     Ok(answer)
 }

@@ -197,20 +197,30 @@ impl Service {
             peers_reached: peers.answers().len() as u32,
             cannot_call_back,
             is_fenced: status.fence.finding().is_some(),
-            wants_tunnel: link.is_some_and(|link| tunnel::probed_by(peers, &link)),
+            wants_tunnel: link.is_some_and(|link| tunnel::wanted(peers, &link).is_some()),
         }
+    }
+
+    /// Returns when this member wants a tunnel from the member `from`, or has removed that member.
+    ///
+    /// # Errors
+    /// When that member is unknown.
+    pub async fn on_tunnel_wanted(&self, from: u64) -> Result<(), Status> {
+        let peers = &self.consensus.peers;
+        tunnel::until_wanted(peers, &*peers.link(from)?).await;
+        Ok(())
     }
 
     /// The member `from` opens a connection for this one. Returns the bytes for it.
     ///
     /// # Errors
     /// When this member needs no further tunnel.
-    pub fn on_tunnel(
+    pub async fn on_tunnel(
         &self,
         from: u64,
         chunks: Streaming<pb::Chunk>,
     ) -> Result<impl Stream<Item = pb::Chunk> + use<>, Status> {
-        tunnel::accept(&self.consensus.peers, from, chunks)
+        tunnel::accept(&self.consensus.peers, from, chunks).await
     }
 
     /// The leader hands over to this member or another one.

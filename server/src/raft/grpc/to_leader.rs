@@ -3,7 +3,7 @@
 //! A message on a stream costs one frame, a separate call costs three. Proposals
 //! can be long, so they do not share a connection with reads and votes. The
 //! stream is opened when there is something to send. It is replaced when
-//! another member leads, or when it breaks. After a break, the leader's log may
+//! another member leads, when another connection takes the place of its own, or when it breaks. After a break, the leader's log may
 //! contain the last proposals or not. So their clients continue to wait, as
 //! [`crate::raft::status::forwarded`] describes. Proposals that have not left the queue are proposed again.
 
@@ -23,7 +23,9 @@ use tonic::transport::Channel;
 
 use crate::raft::grpc::keepalive::with_pulses;
 use crate::raft::status::Shared;
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
+use crate::raft::transport::connections::{Connection, ConnectionKind};
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::Peers;
 
 /// Messages that may wait for the connection. When the queue is full, further messages are refused.
 const REQUESTS_MAX: usize = 16_384;
@@ -43,7 +45,7 @@ type QueuedMessage = (pb::LeadRequest, Vec<OwnedSemaphorePermit>);
 
 struct LeaderStream {
     link: Arc<Link>,
-    is_tunneled: bool,
+    connection: Arc<Connection>,
     requests: mpsc::Sender<QueuedMessage>,
     /// The requests for a read index that have no answer yet, by number.
     reads: Mutex<BTreeMap<u64, oneshot::Sender<pb::ReadIndexResponse>>>,
@@ -88,16 +90,14 @@ impl ToLeader {
     /// The stream to this leader. Opens a new one if necessary.
     fn stream(self: &Arc<Self>, leader: u64) -> Result<Arc<LeaderStream>, Status> {
         let link = self.peers.link(leader)?;
-        let (mut current, is_tunneled) = (self.stream.lock(), link.tunnels.has(self.kind));
-        if let Some(stream) = &*current
-            && Arc::ptr_eq(&stream.link, &link)
-            && stream.is_tunneled == is_tunneled
-        {
+        let connection = self.peers.connection(&link, self.kind)?;
+        let mut current = self.stream.lock();
+        if let Some(stream) = current.as_ref().filter(|stream| Arc::ptr_eq(&stream.connection, &connection)) {
             return Ok(Arc::clone(stream));
         }
-        let client = self.peers.client(&link, self.kind)?;
+        let client = connection.client();
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
-        let stream = Arc::new(LeaderStream { link, is_tunneled, requests, reads: Mutex::default() });
+        let stream = Arc::new(LeaderStream { link, connection, requests, reads: Mutex::default() });
         self.peers.runtime().spawn(Arc::clone(self).run_stream(Arc::downgrade(&stream), client, receiver));
         *current = Some(Arc::clone(&stream));
         Ok(stream)

@@ -1,29 +1,35 @@
 //! Lets a member call a peer that it cannot connect to, if that peer can connect to it.
 //!
 //! ```text
-//!   A ── probe ──► B             B's own connections to A fail, so its answer asks for tunnels
-//!   A ── Tunnel ─► B             a call that carries the bytes of one connection
-//!   A ◄══ B's calls ══ B         A serves that connection like one on its peer port
+//!   A ── TunnelWanted ─► B       stays open, and returns when one of B's connections to A has failed
+//!   A ── Tunnel ───────► B       B tries once more to connect, and takes the tunnel only if that fails too
+//!   A ◄══ B's calls ════ B       the call carries the bytes of one connection, and A serves it like one on its peer port
 //! ```
 //!
-//! etcd also needs only one of the two directions. B keeps trying its own way, and leaves the tunnels when that works.
+//! etcd also needs only one of the two directions. B decides for each kind of connection, and leaves a tunnel when its own
+//! way works again (`detour.rs`). A release without `TunnelWanted` says and learns the same in the answer to a probe.
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
+use mutants::Rule;
 use proto::peer as pb;
 use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::io::ReaderStream;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
+use super::detour;
 use super::probes::connect_ahead;
+use crate::net::dial::progress::Progress;
+use crate::raft::transport::connections::{Connection, ConnectionKind};
 use crate::raft::transport::http::PeerHttp;
+use crate::raft::transport::link::Link;
 use crate::raft::transport::listen::{Grpc, serve_connection};
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers, client_of};
+use crate::raft::transport::peers::Peers;
 
 /// The bytes that may wait at each end of a tunnel, and the most bytes in one message.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -34,14 +40,21 @@ pub(crate) async fn offer_all(peers: Peers, service: impl Grpc + Sync) -> Infall
 }
 
 async fn offer(peers: Peers, link: Arc<Link>, service: impl Grpc) {
+    let timeouts = peers.timeouts();
     let mut tunnels = JoinSet::new();
     loop {
-        link.tunnels.asked.notified().await;
+        tokio::select! {
+            () = link.tunnel_wanted.notified() => {}
+            () = until_asked(&peers, &link) => {}
+        }
         while tunnels.try_join_next().is_some() {}
         // The peer refuses a tunnel when it has enough.
-        while let Ok(mut client) = peers.dial(&link) {
+        while let Ok(outer) =
+            peers.dial(&link, ConnectionKind::State, link.connections.url(), Progress::default())
+        {
             let (connection, read, write) = pipe();
-            let opening = timeout(peers.timeouts().request(), client.tunnel(link.request(chunks(read))));
+            let mut client = outer.client();
+            let opening = timeout(timeouts.request(), client.tunnel(link.request(chunks(read))));
             let Ok(Ok(incoming)) = opening.await else { break };
             let serving =
                 serve_connection(connection, service.clone(), PeerHttp::default(), peers.dialer().limits());
@@ -53,78 +66,102 @@ async fn offer(peers: Peers, link: Arc<Link>, service: impl Grpc) {
                 }
             });
         }
+        sleep(timeouts.retry_pause()).await;
     }
 }
 
-/// A peer's probe has arrived. Returns whether this member wants a tunnel from it.
-pub(super) fn probed_by(peers: &Peers, link: &Link) -> bool {
-    let own_dial_works =
-        link.probed.lock().active_since.is_some() && !link.tunnels.has(ConnectionKind::Control);
-    let mut probed_since = link.tunnels.probed_since.lock();
-    *probed_since = (!own_dial_works).then(|| probed_since.unwrap_or_else(Instant::now));
-    drop(probed_since);
-    next_needed(peers, link).is_some()
+/// Keeps the call `TunnelWanted` open at the peer, until it returns. The peer also ends it when it removes this member.
+async fn until_asked(peers: &Peers, link: &Link) {
+    let ask = async || {
+        let connection = peers.connection(link, ConnectionKind::Control)?;
+        let mut client = connection.client();
+        tokio::select! {
+            answer = client.tunnel_wanted(link.request(pb::TunnelWantedRequest {})) => answer,
+            () = link.connections.replaced(ConnectionKind::Control, &connection) => Err(Status::cancelled("")),
+        }
+    };
+    while let Err(status) = ask().await {
+        peers.note_refusal(&status);
+        let is_older_release = status.code() == Code::Unimplemented;
+        sleep(if is_older_release { peers.timeouts().election } else { peers.timeouts().retry_pause() })
+            .await;
+    }
 }
 
-/// The kind of connection that needs a tunnel, and the reason. A dial must have failed after the peer's first probe: an
-/// earlier failure means only that the peer was down.
-fn next_needed(peers: &Peers, link: &Link) -> Option<(ConnectionKind, String)> {
-    let since = (*link.tunnels.probed_since.lock())?;
-    link.tunnels.missing().zip(peers.dialer().connection_errors().dial_error_after(link.url(), Some(since)))
+/// Returns when this member wants a tunnel from the peer, or has removed that peer.
+pub(super) async fn until_wanted(peers: &Peers, link: &Link) {
+    let mut changes = link.connections.changes();
+    let mut link_changes = peers.link_changes();
+    while peers.link(link.id).is_ok() && wanted(peers, link).is_none() {
+        let now = Instant::now();
+        let due = link.connections.next_stuck(patience(peers, link), now);
+        tokio::select! {
+            () = sleep(due.map_or(Duration::ZERO, |(_, at)| at - now)), if due.is_some() => {}
+            _ = changes.changed() => {}
+            _ = link_changes.changed() => {}
+        }
+    }
+}
+
+/// The kind of connection for which this member wants a tunnel now.
+pub(super) fn wanted(peers: &Peers, link: &Link) -> Option<ConnectionKind> {
+    let now = Instant::now();
+    let (kind, from) = link.connections.next_stuck(patience(peers, link), now)?;
+    let is_ignored = mutants::breaks(Rule::TunnelForEachKind)
+        && kind != ConnectionKind::Control
+        && !link.connections.has_tunnel();
+    (from <= now && !is_ignored).then_some(kind)
+}
+
+/// The time after which a tunnel is better than a connection that has not answered yet. TCP, TLS and a call take four round
+/// trips at most. If this is too short, a needless tunnel ends when the connection answers.
+fn patience(peers: &Peers, link: &Link) -> Duration {
+    let timeouts = peers.timeouts();
+    link.probed.lock().last.map_or(timeouts.election, |answer| timeouts.heartbeat + 4 * answer.round_trip)
 }
 
 /// Takes a tunnel of a peer. Returns the bytes for that peer.
-pub(super) fn accept(
+pub(super) async fn accept(
     peers: &Peers,
     from: u64,
     incoming: Streaming<pb::Chunk>,
 ) -> Result<impl Stream<Item = pb::Chunk> + use<>, Status> {
-    let (peers, link) = (peers.clone(), peers.link(from)?);
-    let (kind, error) =
-        next_needed(&peers, &link).ok_or_else(|| Status::failed_precondition("no tunnel is needed"))?;
-    let (connection, read, mut write) = pipe();
-    link.tunnels.set(kind, Some(client_of(peers.dialer().channel_on(connection))));
-    connect_ahead(&peers, &link, kind);
-    if kind == ConnectionKind::Control {
+    let link = peers.link(from)?;
+    let needless = || Status::failed_precondition("no tunnel is needed");
+    let kind = wanted(peers, &link).ok_or_else(needless)?;
+    let is_first = !link.connections.has_tunnel();
+    // The peer runs now. An earlier failure may mean only that it was down.
+    if is_first {
+        let error =
+            detour::reconnect(peers, &link, kind, patience(peers, &link)).await.err().ok_or_else(needless)?;
         tracing::warn!(
             peer = link.name(),
-            url = link.url(),
+            url = link.connections.url(),
             error,
             "cannot connect to a peer: this member uses connections that the peer opens"
         );
     }
+    let (inner, read, mut write) = pipe();
+    let connection = Connection::tunnel(peers.dialer().channel_on(inner));
+    // The tunnel ends when no call and no link uses it. So its task holds neither.
+    let (tunnel, weak_link) = (Arc::downgrade(&connection), Arc::downgrade(&link));
+    link.connections.replace(kind, connection);
+    // With the first one, the other kinds find out whether they need a tunnel too.
+    for other in ConnectionKind::ALL.into_iter().filter(|other| is_first || *other == kind) {
+        connect_ahead(peers, &link, other);
+    }
+    let peers = peers.clone();
     tokio::spawn(async move {
-        let mut copying = Box::pin(copy(incoming, &mut write));
-        let is_open = tokio::select! {
-            () = &mut copying => false,
-            () = until_needless(&peers, &link, kind) => true,
-        };
-        link.tunnels.set(kind, None);
-        if is_open {
-            // Short calls end meanwhile. The streams of a leader break then, and it opens new ones.
-            timeout(peers.timeouts().request(), &mut copying).await.ok();
-        } else if kind == ConnectionKind::Control {
-            // So a peer that restarts is asked for new tunnels at its first probe.
+        copy(incoming, &mut write).await;
+        if let Some(link) = weak_link.upgrade()
+            && link.connections.remove(kind, &tunnel)
+            && kind == ConnectionKind::Control
+        {
             peers.mark_inactive(&link, &Status::unavailable("the tunnel has ended"));
         }
-        drop(copying);
         write.shutdown().await.ok();
     });
     Ok(chunks(read))
-}
-
-/// Returns when this member can connect to the peer, or the peer has other URLs or is removed.
-async fn until_needless(peers: &Peers, link: &Arc<Link>, kind: ConnectionKind) {
-    while peers.link(link.id).is_ok_and(|current| Arc::ptr_eq(&current, link)) {
-        sleep(peers.timeouts().silence()).await;
-        let probe = async { peers.dial(link)?.probe(link.request(pb::ProbeRequest::default())).await };
-        if matches!(timeout(peers.timeouts().request(), probe).await, Ok(Ok(_))) {
-            return;
-        }
-        if kind == ConnectionKind::Control {
-            link.next_url();
-        }
-    }
 }
 
 /// A connection in memory, and the two halves of its other end.
@@ -144,32 +181,4 @@ async fn copy(mut incoming: Streaming<pb::Chunk>, write: &mut WriteHalf<DuplexSt
     while let Ok(Some(chunk)) = incoming.message().await
         && write.write_all(&chunk.data).await.is_ok()
     {}
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::net::dial::Dialer;
-    use crate::raft::transport::probes::Answer;
-
-    /// Regression: after two restarts of a peer, the log and the doctor blamed its URL and the firewall.
-    #[tokio::test]
-    async fn only_a_peer_that_runs_while_a_dial_fails_is_asked_for_a_tunnel() {
-        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
-        peers.set(8, &["http://localhost:1".to_owned()]);
-        let link = peers.link(8).expect("was set");
-        let fail = || {
-            peers.dialer().connection_errors().set_connection_error(link.url(), "refused".to_owned());
-            peers.record_probe(&link, link.url(), Err(Status::unavailable("refused")));
-        };
-
-        fail();
-        assert!(!probed_by(&peers, &link), "the peer was down");
-        let now = Instant::now();
-        peers.record_probe(&link, link.url(), Ok(Answer::new(now, now, 0)));
-        fail();
-        assert!(!probed_by(&peers, &link), "the peer was down again");
-        fail();
-        assert!(probed_by(&peers, &link), "the dial has failed between two of its probes");
-    }
 }

@@ -11,9 +11,11 @@ use openraft::async_runtime::WatchReceiver;
 use proto::peer::Method;
 
 use super::Raft;
+use crate::raft::consensus::Consensus;
 use crate::raft::grpc::tunnel;
+use crate::raft::transport::link::Link;
 use crate::raft::transport::listen::Grpc;
-use crate::raft::transport::peers::ConnectionKind;
+use crate::raft::transport::roster::Fact;
 use crate::raft::types::preference::Preference;
 use crate::raft::types::{is_quorum, state_index};
 
@@ -58,11 +60,16 @@ impl Raft {
     /// The members that run although this one cannot connect to them, and the reason for each.
     pub fn undialable_peers(&self) -> Vec<(u64, String)> {
         let (peers, transport) = (&self.consensus().peers, self.consensus().transport());
-        let running = peers.links().into_iter().filter(|link| {
-            link.tunnels.has(ConnectionKind::Control)
-                || transport.has_stream_from(link.id) && peers.cannot_call(link.id)
-        });
-        running.filter_map(|link| Some((link.id, peers.dial_error(&link)?))).collect()
+        let reason = |link: &Link| match transport.has_stream_from(link.id) && peers.cannot_call(link.id) {
+            true => peers.dial_error(link),
+            false => link.connections.detour_reason(),
+        };
+        peers.links().iter().filter_map(|link| Some((link.id, reason(link)?))).collect()
+    }
+
+    /// Records that the state has all entries from before this member's first start. The log then names all its peers.
+    pub fn forget_first_peers(&self) {
+        self.consensus().peers.learn(Fact::CaughtUp);
     }
 
     /// Returns when this member has shown that it can call its leader, and the leader can call it. A leader shows this for a
@@ -104,7 +111,12 @@ impl Raft {
 
     /// Opens connections for the members that cannot connect to this one, and answers their calls with `service`.
     pub fn offer_tunnels(&self, service: impl Grpc + Sync) {
-        self.runtime().spawn(tunnel::offer_all(self.consensus().peers.clone(), service));
+        let Consensus { peers, transports, .. } = self.consensus();
+        let (peers, transports) = (peers.clone(), Arc::clone(transports));
+        self.runtime().spawn(async move {
+            transports.until_own().await;
+            tunnel::offer_all(peers, service).await
+        });
     }
 
     /// True if this other member has `--leadership=never`, is fenced, or stops.

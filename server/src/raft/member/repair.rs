@@ -27,7 +27,7 @@ use crate::raft::grpc::fetch::Fetch;
 use crate::raft::storage::apply::Applier;
 use crate::raft::storage::receive_snapshot::ReceiveState;
 use crate::raft::transport::Feature;
-use crate::raft::transport::peers::Link;
+use crate::raft::transport::link::Link;
 
 /// The same obstacle is logged at most once in this time.
 const REPEAT: Duration = Duration::from_secs(60);

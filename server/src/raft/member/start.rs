@@ -33,6 +33,7 @@ use crate::raft::storage::state_machine::StateMachine;
 use crate::raft::storage::{codec, open_log};
 use crate::raft::transport::Transports;
 use crate::raft::transport::peers::Peers;
+use crate::raft::transport::roster::Fact;
 use crate::raft::transport::senders::Senders;
 
 /// A stop reports its end here.
@@ -167,9 +168,7 @@ fn assemble(
         config.timeouts,
         senders,
     );
-    for (id, urls) in &config.known_peers {
-        peers.set(*id, urls);
-    }
+    peers.learn(Fact::Joined(config.known_peers.iter().cloned().collect()));
     if let Some(vote) = log.vote() {
         let vote = codec::decode_vote(&vote)?;
         status.set_vote(vote, false);
@@ -186,8 +185,9 @@ fn assemble(
     };
     let (applier, thread) = Applier::start(machine, sink, surroundings)?;
     let retention = Consensus::retention(&config, &log, &snapshots);
-    let (store, behind_max) =
-        (LogStore::new(log.clone(), Arc::clone(&status)), config.snapshot_count.saturating_mul(5));
+    let mut store = LogStore::new(log.clone(), Arc::clone(&status));
+    store.peers = Some(peers.clone());
+    let behind_max = config.snapshot_count.saturating_mul(5);
     let machine = StateMachine::new(config.member_id, applier, store, behind_max, Arc::clone(&retention));
     let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status)));
     let grpc = Grpc::new(peers.clone(), &status, Arc::clone(&heartbeats), Arc::clone(&snapshots));

@@ -23,7 +23,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::raft::status::Shared;
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
+use crate::raft::transport::connections::ConnectionKind;
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::Peers;
 use crate::raft::transport::{Append, Heartbeat, Sent, Transport, Transports};
 use crate::raft::types::{Membership, TypeConfig, Vote, is_quorum};
 

@@ -9,7 +9,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::raft::transport::peers::Link;
+use crate::raft::transport::link::Link;
 use crate::raft::types::TypeConfig;
 
 /// Append requests to one peer that may be without an answer. While the peer writes one to disk, the next is on its

@@ -25,7 +25,9 @@ use super::heartbeats::Heartbeats;
 use crate::raft::status::{Shared, consensus_term};
 use crate::raft::storage::retention::Retention;
 use crate::raft::storage::state_machine::StateFiles;
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
+use crate::raft::transport::connections::ConnectionKind;
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::Peers;
 use crate::raft::transport::{Append, Transports};
 use crate::raft::types::{Membership, OpenraftNode, Term, TypeConfig, Vote, state_index};
 
@@ -64,8 +66,7 @@ impl Network {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
-    async fn new_client(&mut self, id: u64, node: &OpenraftNode) -> Client {
-        self.parts.peers.set(id, &node.peer_urls);
+    async fn new_client(&mut self, id: u64, _node: &OpenraftNode) -> Client {
         Client { id, parts: self.parts.clone(), alive: self.alive.subscribe(), heartbeats: None }
     }
 
@@ -299,8 +300,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let retention = Arc::new(long(dir.path()));
         let peers = Peers::new(9, 7, Dialer::default(), Default::default());
-        peers.set(8, &["http://localhost:1".to_owned()]);
-        let link = peers.link(8).expect("was set");
+        let link = peers.add(8, "http://localhost:1");
         let silent =
             || end_when_too_far_behind(futures::stream::pending(), Arc::clone(&link), Arc::clone(&retention));
         let answering = |index| {

@@ -159,8 +159,8 @@ mod tests {
         let raft = member.node.raft().consensus();
         // This leader takes the connection, and never answers. After a refused connection, no log could have the proposal.
         let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let (leader, urls) = (MEMBER + 1, [format!("http://{}", port.local_addr().expect("an address"))]);
-        raft.peers.set(leader, &urls);
+        let leader = MEMBER + 1;
+        raft.peers.add(leader, &format!("http://{}", port.local_addr().expect("an address")));
         let put = Encoded::new(Op::Put(PutRequest { key: "k".into(), ..Default::default() }));
         let mut proposal = Box::pin(member.node.propose(put));
         let next = || raft.status.forwarded.0.lock().next;

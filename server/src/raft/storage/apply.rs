@@ -31,7 +31,8 @@ use crate::raft::storage::apply_timing::Timing;
 use crate::raft::storage::codec;
 use crate::raft::storage::machine::Machine;
 use crate::raft::transport::peers::Peers;
-use crate::raft::types::TypeConfig;
+use crate::raft::transport::roster::Fact;
+use crate::raft::types::{TypeConfig, peer_urls};
 pub(crate) use covered::Record;
 
 /// A group of this many entries takes no more from the queue. This limits its memory.
@@ -392,15 +393,15 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
     fn publish_membership(&self) {
         self.record.store(self.position());
         if let Some((_, opaque)) = self.machine.membership() {
-            self.set_members(&opaque);
+            self.set_members(self.machine.applied().index, &opaque);
         }
     }
 
-    fn set_members(&self, membership: &[u8]) {
+    /// Publishes the members after the entry at `index`.
+    fn set_members(&self, index: u64, membership: &[u8]) {
         match codec::decode_membership(membership) {
             Ok(membership) => {
-                let nodes = membership.nodes().map(|(id, node)| (*id, node.peer_urls.as_slice()));
-                self.peers.set_all(nodes);
+                self.peers.learn(Fact::Applied(index, peer_urls(&membership)));
                 let own = membership.get_node(&self.status.status().member_id);
                 self.status.set_learner(own.is_some_and(|node| node.learner));
                 self.status.check_again.notify_one();

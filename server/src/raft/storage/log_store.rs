@@ -17,7 +17,11 @@ use crate::base::threads;
 use crate::raft::status::Shared;
 use crate::raft::storage::Feed;
 use crate::raft::storage::codec;
-use crate::raft::types::{Command, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, state_log_id};
+use crate::raft::transport::peers::Peers;
+use crate::raft::transport::roster::Fact;
+use crate::raft::types::{
+    Command, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, peer_urls, state_index, state_log_id,
+};
 
 /// Bytes of entries in one read: for one message to a follower, or for the state machine.
 const READ_BYTES_MAX: usize = 2 << 20;
@@ -30,11 +34,19 @@ pub(crate) struct LogStore {
     /// The term of the last vote that this store has written, if that vote was for a candidate.
     voted_in: Option<u64>,
     pub feed: Option<Arc<dyn Feed>>,
+    /// They learn of each membership that the log gains or drops.
+    pub peers: Option<Peers>,
 }
 
 impl LogStore {
     pub fn new(log: Log, status: Arc<Shared>) -> Self {
-        Self { log, status, voted_in: None, feed: None }
+        Self { log, status, voted_in: None, feed: None, peers: None }
+    }
+
+    fn tell_peers(&self, fact: Fact) {
+        if let Some(peers) = &self.peers {
+            peers.learn(fact);
+        }
     }
 
     /// Waits until all earlier writes are on disk.
@@ -182,10 +194,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let encode = |mut entry: OpenraftEntry| {
-            if matches!(entry.payload, EntryPayload::Membership(_)) {
+            if let EntryPayload::Membership(membership) = &entry.payload {
                 self.status.set_not_alone();
                 if self.feed.as_ref().is_some_and(|feed| feed.conceals_membership()) {
                     entry.payload = EntryPayload::Blank;
+                } else {
+                    self.tell_peers(Fact::Appended(state_index(entry.log_id.index), peer_urls(membership)));
                 }
             }
             codec::encode_entry(entry)
@@ -201,7 +215,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<OpenraftLogId>) -> io::Result<()> {
         let (done, receiver) = waiter();
-        self.feed.iter().for_each(|feed| feed.truncated(last.map_or(0, |last| last.index + 1)));
+        let kept = last.map_or(0, |last| state_index(last.index));
+        self.feed.iter().for_each(|feed| feed.truncated(kept));
+        self.tell_peers(Fact::Truncated(kept));
         self.log.truncate_after(last.as_ref().map(to_raftlog), done).map_err(raftlog::Error::into_io)?;
         durable(receiver).await
     }

@@ -13,7 +13,8 @@ use tonic::Status;
 use crate::net::dial::connection_errors::OTHER_CLUSTER;
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
-use crate::raft::transport::peers::{ConnectionKind, Link, Peers};
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::Peers;
 use crate::raft::types::preference::Preference;
 
 /// The results of the probes of one peer.
@@ -126,7 +127,7 @@ impl Peers {
         self.link(of).ok()?.probed.lock().last.map(|answer| answer.log_version)
     }
 
-    /// Runs a task for each peer. It begins again when the URLs of the peer change.
+    /// Runs a task for each peer, for as long as the peer is a member.
     pub async fn for_each_link<F>(&self, task: impl Fn(Arc<Link>) -> F) -> Infallible
     where
         F: Future<Output = ()> + Send + 'static,
@@ -144,14 +145,11 @@ impl Peers {
         }
     }
 
-    /// Records and logs whether a peer has answered at this URL.
-    pub(crate) fn record_probe(&self, link: &Link, url: &str, answer: Result<Answer, Status>) {
-        // An answer through a tunnel says nothing about the URL.
-        if !link.tunnels.has(ConnectionKind::Control) {
-            self.dialer().connection_errors().probed(url, answer.as_ref().map(drop));
-            if answer.is_ok() {
-                *link.tunnels.probed_since.lock() = None;
-            }
+    /// Records and logs whether a peer has answered at this URL. `None`: the probe took a detour, and says nothing about
+    /// the peer's URLs.
+    pub(crate) fn record_probe(&self, link: &Link, url: Option<String>, answer: Result<Answer, Status>) {
+        if let Some(url) = url {
+            self.dialer().connection_errors().probed(&url, answer.as_ref().map(drop));
         }
         let answer = match answer {
             Ok(answer) => answer,
@@ -217,14 +215,14 @@ fn log_other_cluster(link: &Link, status: &Status) {
 mod tests {
     use super::*;
     use crate::net::dial::Dialer;
+    use crate::raft::transport::connections::ConnectionKind;
 
     /// A change of the members needs peers that have answered for five seconds. As in etcd, that time must begin before a
     /// new member serves its clients.
     #[tokio::test]
     async fn a_peer_is_active_since_its_first_answer_after_the_last_failure() {
         let peers = Peers::new(9, 7, Dialer::default(), Default::default());
-        peers.set(8, &["http://localhost:1".to_owned()]);
-        let link = peers.link(8).expect("was set");
+        let link = peers.add(8, "http://localhost:1");
         let fail = || peers.failed(&link, ConnectionKind::Append, &Status::unavailable("not started"));
         let append = || assert!(link.record_progress(1, Ok(None)).is_ok());
         let active_since = || peers.probed()[&8].active_since;
@@ -236,7 +234,7 @@ mod tests {
         let answered = Instant::now();
         append();
         assert_eq!(active_since(), None, "only a probe makes a peer active");
-        peers.record_probe(&link, link.url(), Ok(Answer::new(answered, answered, 0)));
+        peers.record_probe(&link, None, Ok(Answer::new(answered, answered, 0)));
         assert!(active_since().is_some_and(|since| (failed..=answered).contains(&since)));
         fail();
         assert_eq!(active_since(), None);

@@ -1,6 +1,6 @@
-//! Mutants that break one rule about damaged files. The tests in `tests/it/damage` must notice them.
+//! Mutants that break one rule about damaged files, members or links. The tests in `tests/it` must notice them.
 
-/// A rule of the decisions 0030 and 0031 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
+/// A rule of the decisions 0007 and 0030 to 0033 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// A start opens the state for writing only after it has read the log.
@@ -19,6 +19,16 @@ pub enum Rule {
     RetireFirst,
     /// A repair takes no data from another history.
     SameHistory,
+    /// A member marks itself as removed only on its own evidence.
+    OwnEvidence,
+    /// A new voter waits for its vote only if the quorum would grow.
+    VoteAtOnce,
+    /// A change of the members is checked against those that are not applied yet.
+    CheckPendingChanges,
+    /// Each kind of connection can ask for a tunnel.
+    TunnelForEachKind,
+    /// A leader that has lost its quorum counts all leases again.
+    RecountLeases,
 }
 
 /// Returns true if this process runs the mutant for this rule.

@@ -25,7 +25,7 @@ use crate::net::dial::connection_errors::describe_connection_error;
 use crate::net::dial::{Dialer, Stream};
 use crate::raft::consensus::config::RaftConfig;
 use crate::raft::transport::http::{CLUSTER_ID, PROGRAM};
-use crate::raft::transport::peers::Link;
+use crate::raft::transport::link::Link;
 
 /// The header with the sender's release.
 pub(crate) const VERSION: &str = "x-server-version";
@@ -67,7 +67,7 @@ impl Client {
 
     /// Sends a request whose URI is only a path. The caller sets the time limit.
     pub async fn open(&self, link: &Link, head: Builder, body: Body) -> anyhow::Result<Response<Incoming>> {
-        let url = Url::parse(link.url()).map_err(anyhow::Error::msg)?;
+        let url = Url::parse(&link.connections.url()).map_err(anyhow::Error::msg)?;
         let mut request = head.header(TO, link.name()).body(body)?;
         request.headers_mut().extend(self.headers.clone());
         let host = if url.is_unix() { "localhost" } else { url.address() };

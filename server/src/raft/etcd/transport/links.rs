@@ -15,11 +15,13 @@ use tracing::warn;
 
 use super::client::{VERSION, next_bytes, read};
 use super::frames::Frames;
+use crate::observe::metrics::METRICS;
 use crate::observe::repeats::{Repeats, without_current_time};
 use crate::raft::etcd::release::Versions;
 use crate::raft::etcd::{Etcd, Release, stop};
 use crate::raft::transport::http::PROGRAM;
-use crate::raft::transport::peers::{ConnectionKind, Link};
+use crate::raft::transport::link::Link;
+use crate::raft::transport::peers::refusal_of_removed;
 use crate::raft::transport::probes::Answer;
 
 /// Takes the next message of a stream.
@@ -101,7 +103,7 @@ impl Etcd {
         let (head, mut body) =
             timeout(limit, self.client.open(link, head, Body::empty())).await??.into_parts();
         if head.status == StatusCode::GONE {
-            self.peers.failed(link, ConnectionKind::Control, &Status::permission_denied("removed"));
+            self.peers.note_refusal(&refusal_of_removed(self.peers.member_id()));
         }
         if head.status != StatusCode::OK {
             let text = timeout(limit, read(body)).await??;
@@ -127,19 +129,23 @@ impl Etcd {
         // The last time when the peer was connected, or did not run.
         let mut in_order = Instant::now();
         while !self.is_finished() {
-            let (url, answer) = (link.url(), self.ping(link).await);
+            let url = link.connections.url();
+            let answer = self.ping(link).await;
             let pause = answer
                 .as_ref()
                 .map_or(timeouts.retry_pause(), |answer| timeouts.probe_pause(answer.round_trip));
             match &answer {
                 Ok(answer) => link.probed.lock().record(*answer),
-                Err(status) => self.peers.failed(link, ConnectionKind::Control, status),
+                Err(_) => {
+                    METRICS.network.peer_sent_failures.with_label_values(&[&link.name()]).inc();
+                    link.connections.next_url();
+                }
             }
             if answer.is_err() || self.outbox.reaches(link.id) {
                 in_order = Instant::now();
             }
             self.outbox.set_one_way(link.id, in_order.elapsed() > timeouts.election);
-            self.peers.record_probe(link, url, answer);
+            self.peers.record_probe(link, Some(url), answer);
             if in_order.elapsed() > timeouts.request() && LOGGED.allow(&link.name()) {
                 warn!(
                     remote_peer_id = link.name(),

@@ -25,7 +25,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         for (entry, waiter) in batch {
             self.skipped = self.skipped.max(Some(entry.log_id));
             if let EntryBody::Membership { opaque, .. } = &entry.body {
-                self.set_members(opaque);
+                self.set_members(entry.log_id.index, opaque);
             }
             if let Some(Waiter::Local(responder) | Waiter::ForMember(responder)) = waiter {
                 responder.send(state::Reply { revision: 0, result: Err(state::Refusal::Corrupt) });

@@ -1,0 +1,147 @@
+//! One peer: its connections, and this member's knowledge of it. A link lasts as long as its peer is a member.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use datadir::url::Url;
+use openraft::raft::{AppendError, AppendResult};
+use parking_lot::Mutex;
+use prometheus::IntCounter;
+use tokio::sync::Notify;
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::{Request, Status};
+
+use super::connections::Connections;
+use super::probes::Probed;
+use crate::observe::metrics::METRICS;
+use crate::raft::types::{TypeConfig, state_index};
+
+/// The header with the cluster's id. Every call has all three headers.
+pub const CLUSTER_HEADER: &str = "quorate-cluster";
+/// The header with the caller's member id.
+pub const FROM_HEADER: &str = "quorate-from";
+/// The header with the member id of the receiver.
+pub const TO_HEADER: &str = "quorate-to";
+
+/// One peer.
+pub(crate) struct Link {
+    pub id: u64,
+    pub connections: Connections,
+    /// Notified when the peer's answer to a probe asks for a tunnel.
+    pub tunnel_wanted: Notify,
+    headers: MetadataMap,
+    pub probed: Mutex<Probed>,
+    /// The last entry that the peer acknowledged, and the term of the leader that got the acknowledgement.
+    matched: Mutex<(u64, u64)>,
+    loss_logged: AtomicBool,
+    /// Bytes of messages to and from the peer.
+    pub sent: IntCounter,
+    pub received: IntCounter,
+}
+
+impl Link {
+    /// The link from the member `from` to the member `id`.
+    pub(super) fn new(cluster_id: u64, from: u64, id: u64, urls: Vec<String>) -> Self {
+        let mut headers = MetadataMap::new();
+        for (name, id) in [(CLUSTER_HEADER, cluster_id), (FROM_HEADER, from), (TO_HEADER, id)] {
+            let value: MetadataValue<Ascii> =
+                format!("{id:x}").parse().expect("hexadecimal digits are ASCII");
+            headers.insert(name, value);
+        }
+        let name = format!("{id:x}");
+        Self {
+            id,
+            connections: Connections::new(urls),
+            tunnel_wanted: Notify::new(),
+            headers,
+            probed: Mutex::default(),
+            matched: Mutex::default(),
+            loss_logged: AtomicBool::new(false),
+            sent: METRICS.network.peer_sent_bytes.with_label_values(&[&name]),
+            received: METRICS.network.peer_received_bytes.with_label_values(&[&name]),
+        }
+    }
+
+    /// The hosts in the peer's URLs.
+    pub(super) fn hosts(&self) -> impl Iterator<Item = String> {
+        self.connections.urls().into_iter().filter_map(|url| Some(Url::parse(&url).ok()?.host().to_owned()))
+    }
+
+    /// Records the peer's answer to the leader of `term`, and how much of the log the peer has.
+    ///
+    /// # Errors
+    /// When the peer has lost entries that it had acknowledged: openraft would take this for a fault of its own, and stop.
+    pub fn record_progress(
+        &self,
+        term: u64,
+        answer: AppendResult<TypeConfig>,
+    ) -> Result<AppendResult<TypeConfig>, Status> {
+        self.probed.lock().note_answer();
+        match &answer {
+            Ok(Some(matched)) => self.record_matched(term, matched.index),
+            Err(AppendError::Conflict { log_id, .. }) => self.record_missing(term, log_id.index)?,
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// Whether the peer has lost its log since it last became active.
+    pub fn has_lost_log(&self) -> bool {
+        self.loss_logged.load(Ordering::Relaxed)
+    }
+
+    /// The peer is active again, perhaps with its old log.
+    pub fn forget_loss(&self) {
+        self.loss_logged.store(false, Ordering::Relaxed);
+    }
+
+    /// The peer has acknowledged all entries up to `index` to the leader of `term`.
+    pub fn record_matched(&self, term: u64, index: u64) {
+        let mut matched = self.matched.lock();
+        *matched = (*matched).max((term, index));
+    }
+
+    /// The number of entries that the peer has acknowledged to the leader of `term`.
+    pub fn acknowledged(&self, term: u64) -> u64 {
+        let (known_term, index) = *self.matched.lock();
+        if known_term == term { index + 1 } else { 0 }
+    }
+
+    /// The first entry that the peer may not have.
+    pub fn next_index(&self) -> u64 {
+        let (term, index) = *self.matched.lock();
+        if term == 0 { 0 } else { index + 1 }
+    }
+
+    /// The peer reports to the leader of `term` that it lacks the entry at `index`.
+    ///
+    /// # Errors
+    /// When the peer had acknowledged this entry to the same leader. Then it has lost its log, and with it acknowledged
+    /// writes.
+    pub fn record_missing(&self, term: u64, index: u64) -> Result<(), Status> {
+        let (known_term, known) = *self.matched.lock();
+        if known_term != term || index > known {
+            return Ok(());
+        }
+        if !self.loss_logged.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                peer = self.name(),
+                acknowledged = state_index(known),
+                missing = state_index(index),
+                "a member has lost its log: remove it from the cluster, rename its directory and add it as a new one"
+            );
+        }
+        Err(Status::data_loss(format!("member {:x} has lost entry {}", self.id, state_index(index))))
+    }
+
+    /// The peer's id in hexadecimal, as in metrics and logs.
+    pub fn name(&self) -> String {
+        format!("{:x}", self.id)
+    }
+
+    /// Adds the headers to a message.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        *request.metadata_mut() = self.headers.clone();
+        request
+    }
+}
