@@ -23,6 +23,7 @@ mod parts;
 mod peer_view;
 mod ports;
 mod publish;
+mod removal;
 mod replacement;
 mod root_user;
 mod signals;
@@ -141,7 +142,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
 enum End {
     /// The process received this signal.
     Signal(i32),
-    /// The member was removed from the cluster.
+    /// The member was removed from the cluster, or a peer says so.
     Removed,
     /// The member starts again, to continue the cluster alone.
     Survives,
@@ -210,7 +211,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     tasks.start_checks(&config, &dir);
 
     let (http, promotion, fence) = (peers.http.clone(), tasks.promotion(), node.raft().fence());
-    let mut member = ending::Running { node: node.clone(), dir, peers, tasks };
+    let mut member = ending::Running { node: node.clone(), dir, peers, tasks, dialer: dialer.clone() };
     let mut ended = pin!(ending::without_signal(cluster.clone(), &dialer, survival));
     // Until its repair, a stuck member would never apply its own entry. Its client port gives the reason for the refusals.
     let is_stuck = fence.is_stuck();

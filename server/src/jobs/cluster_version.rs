@@ -8,10 +8,13 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use bytes::Bytes;
 use futures::future::join_all;
+use prost::Message;
 use proto::command::ClusterVersion;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
+use proto::peer::Method;
 use serde::Deserialize;
 use state::Reader;
 use tokio::sync::watch;
@@ -107,7 +110,17 @@ fn is_settled(node: &Node) -> bool {
 async fn versions(node: &Node, dialer: &Dialer) -> Vec<Option<Version>> {
     let others: Vec<pb::Member> =
         node.reader().members().into_iter().filter(|member| member.id != node.member_id()).collect();
-    join_all(others.iter().map(|member| fetch_version(member, dialer))).await
+    let version = async |member| match fetch_version(member, dialer).await {
+        None => call_for_version(node, member.id).await,
+        version => version,
+    };
+    join_all(others.iter().map(version)).await
+}
+
+/// Asks over the connections of consensus. They also reach a member that this one cannot connect to.
+async fn call_for_version(node: &Node, member: u64) -> Option<Version> {
+    let status = node.raft().call(member, Method::Status, Bytes::new()).await.ok()?;
+    Version::parse(&pb::StatusResponse::decode(status).ok()?.version)
 }
 
 /// Proposes a new cluster version, if the other members' versions require a change.

@@ -4,12 +4,15 @@
 //! leader does not know the keep-alives that its successor has answered. Each
 //! revocation names the grant that it ends: a client may have granted the same
 //! id again, in an entry that this member has not applied yet.
+//!
+//! Nobody can renew a lease without a quorum. So each change of the leadership ends the current round, and the
+//! deadlines start again, even if the same member leads in the same term afterwards.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use mutants::Mutant;
+use mutants::{Mutant, Rule};
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb as pb;
 use state::Refusal;
@@ -31,54 +34,63 @@ const REVOKES_IN_FLIGHT: usize = 128;
 /// Leases in one checkpoint command.
 const CHECKPOINTS_PER_COMMAND: usize = 1_000;
 
-/// No leader has this term.
-const NO_TERM: u64 = 0;
-
 /// Starts the deadlines when this member becomes leader, and revokes expired leases while it leads.
 pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
-    let mut status = node.raft().status_watch();
-    // The only member of a cluster may lead already.
-    status.mark_changed();
-    let mut ticks = ticks::every(ROUND);
-    // The term shows whether this member was replaced and elected again between two rounds.
-    let mut leads_since = None;
+    let mut changes = node.raft().status_watch();
+    let mut led_in = None;
     loop {
+        let status = *changes.borrow_and_update();
+        let leads = status.leader == node.member_id();
+        if !leads && led_in.is_some() && mutants::on(Mutant::EndAfterLead) {
+            std::process::exit(1);
+        }
+        let keeps_deadlines = mutants::breaks(Rule::RecountLeases) && led_in == Some(status.term)
+            || mutants::on(Mutant::OldLeaderRevokes) && !leads;
+        if !keeps_deadlines {
+            // This also wakes the waiting keep-alives, so that they look for the leader again.
+            node.lessor().demote();
+        }
+        let working = async {
+            if leads && !keeps_deadlines {
+                start_deadlines(&node, status.term).await;
+            }
+            expire(&node, status.term).await;
+        };
         tokio::select! {
-            _ = ticks.tick(), if leads_since.is_some() || mutants::on(Mutant::OldLeaderRevokes) => {}
-            changed = status.changed() => if changed.is_err() { return },
+            biased;
             () = stopped(&mut stop) => return,
+            changed = changes.changed() => if changed.is_err() { return },
+            () = working, if leads || mutants::on(Mutant::OldLeaderRevokes) => {}
         }
-        let now = *status.borrow_and_update();
-        let leads = (now.leader == node.member_id()).then_some(now.term);
-        if leads != leads_since {
-            match leads {
-                // Deadlines start only after all committed entries are applied. After a restart, the log may contain
-                // checkpoints that are not applied yet.
-                Some(_) if node.linearizable_view().await.is_ok() => {
-                    node.lessor().promote(now.term, node.settings().timeouts.election);
-                }
-                // This member may no longer be the leader. `demote` wakes the waiting keep-alives, so that they check
-                // the leader again. The next round repeats this.
-                Some(_) => {
-                    node.lessor().demote();
-                    leads_since = Some(NO_TERM);
-                    continue;
-                }
-                None if mutants::on(Mutant::OldLeaderRevokes) => {}
-                None if mutants::on(Mutant::EndAfterLead) => std::process::exit(1),
-                None => node.lessor().demote(),
-            }
-            leads_since = leads;
-        }
+        led_in = leads.then_some(status.term).or(led_in);
+    }
+}
+
+/// Deadlines start only after all committed entries are applied. After a restart, the log may contain checkpoints that are
+/// not applied yet.
+async fn start_deadlines(node: &Node, term: u64) {
+    while node.linearizable_view().await.is_err() {
+        node.lessor().demote();
+        tokio::time::sleep(ROUND).await;
+    }
+    node.lessor().promote(term, node.settings().timeouts.election);
+}
+
+/// Runs one round after the other, as the leader of this term. Never returns.
+async fn expire(node: &Node, term: u64) {
+    let mut ticks = ticks::every(ROUND);
+    loop {
+        ticks.tick().await;
         // A fenced leader may have wrong leases. It hands over soon.
-        if leads.is_some() && !node.status().is_fenced || mutants::on(Mutant::OldLeaderRevokes) {
-            // The next round starts at once if all revocations succeeded. Failed ones wait.
-            if revoke_expired(&node, now.term).await >= REVOKES_PER_ROUND {
-                ticks.reset_immediately();
-            }
-            if node.settings().lease_checkpoint {
-                checkpoint(&node, now.term).await;
-            }
+        if node.status().is_fenced {
+            continue;
+        }
+        // The next round starts at once if all revocations succeeded. Failed ones wait.
+        if revoke_expired(node, term).await >= REVOKES_PER_ROUND {
+            ticks.reset_immediately();
+        }
+        if node.settings().lease_checkpoint {
+            checkpoint(node, term).await;
         }
     }
 }

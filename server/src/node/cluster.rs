@@ -13,7 +13,9 @@
 
 pub mod downgrade;
 pub(super) mod older_members;
+pub(super) mod removal;
 pub(super) mod retirement;
+mod turn;
 
 use std::time::{Duration, Instant};
 
@@ -29,6 +31,7 @@ use crate::node::peers::calls::at_leader;
 use crate::node::{Failure, Node, Reconfiguration};
 use crate::observe::metrics::METRICS;
 use crate::raft::{Change, Contact, Feature};
+use turn::Turn;
 
 /// How long a member must have answered to count as healthy, as in etcd. No answer must arrive within this time.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -120,17 +123,6 @@ async fn decide<A: Message + Default, F: Future<Output = Result<A, Failure>>>(
     here().await
 }
 
-/// Commits a change without etcd's checks.
-///
-/// # Errors
-/// When consensus refuses it, or does not answer.
-pub async fn commit(node: &Node, change: Change) -> Result<(), Failure> {
-    match node.raft().supports(Feature::ChangesAtLeader) {
-        true => Ok(node.raft().change(change).await?),
-        false => node.submit_converted_change(change).await,
-    }
-}
-
 /// The members, read when this member has applied the change. If that takes too long, the leader's list.
 async fn members_now(node: &Node, named: Vec<pb::Member>) -> Vec<pb::Member> {
     // The list is then this member's own. A new voter counts at once, so a read may lack its quorum.
@@ -151,19 +143,19 @@ pub(super) async fn add_here(
     request: &pb::MemberAddRequest,
     method: Method,
 ) -> Result<pb::MemberAddResponse, Failure> {
-    let _one_at_a_time = node.shared.changing.lock().await;
-    let members = node.reader().members();
+    let turn = Turn::take(node).await?;
+    let members = &turn.members;
     let (settings, strict) = (node.settings(), method != Method::MemberAddUnchecked);
-    if strict && let Err(why) = ClusterView::of(node, &members).may_add(request.is_learner) {
+    if strict && let Err(why) = ClusterView::of(node, members).may_add(request.is_learner) {
         warn!("requested-member-add" = ?request.peer_ur_ls, error = %why, "rejecting member add request");
         return Err(why.into());
     }
-    if taken(&members, 0, &request.peer_ur_ls) {
-        return Err(Reconfiguration::UrlsExist.into());
+    if taken(members, 0, &request.peer_ur_ls) {
+        return Err(turn.refusal(Reconfiguration::UrlsExist).await);
     }
     let learners = members.iter().filter(|member| member.is_learner).count();
     if request.is_learner && learners >= settings.learners_max && method != Method::MemberJoin {
-        return Err(Reconfiguration::TooManyLearners.into());
+        return Err(turn.refusal(Reconfiguration::TooManyLearners).await);
     }
     let second = unix_time().as_secs();
     // A member with the same URLs may have been added and removed in this second.
@@ -183,7 +175,7 @@ pub(super) async fn add_here(
         peer_urls: request.peer_ur_ls.clone(),
         learner: request.is_learner,
     });
-    commit(node, change).await?;
+    turn.commit(change).await?;
     info!("added-peer-id" = hex(id), "added-peer-peer-urls" = ?member.peer_ur_ls, "added-peer-is-learner" = member.is_learner, "added member");
     Ok(pb::MemberAddResponse { header: None, member: Some(member), members: node.reader().members() })
 }
@@ -193,16 +185,24 @@ pub(super) async fn remove_here(
     request: &pb::MemberRemoveRequest,
     strict: bool,
 ) -> Result<pb::MemberRemoveResponse, Failure> {
-    let _one_at_a_time = node.shared.changing.lock().await;
-    let members = node.reader().members();
+    remove_in_turn(node, Turn::take(node).await?, request, strict).await
+}
+
+async fn remove_in_turn(
+    node: &Node,
+    turn: Turn<'_>,
+    request: &pb::MemberRemoveRequest,
+    strict: bool,
+) -> Result<pb::MemberRemoveResponse, Failure> {
+    let members = turn.members.clone();
     if strict && let Err(why) = ClusterView::of(node, &members).may_remove(request.id) {
         warn!("requested-member-remove-id" = hex(request.id), error = %why, "rejecting member remove request");
         return Err(why.into());
     }
     if !members.iter().any(|member| member.id == request.id) {
-        return Err(Reconfiguration::NotFound.into());
+        return Err(turn.refusal(Reconfiguration::NotFound).await);
     }
-    commit(node, Change::Remove(request.id)).await?;
+    turn.commit(Change::Remove(request.id)).await?;
     info!("removed-remote-peer-id" = hex(request.id), "removed member");
     let members = members.into_iter().filter(|member| member.id != request.id).collect();
     Ok(pb::MemberRemoveResponse { header: None, members })
@@ -212,16 +212,15 @@ pub(super) async fn update_here(
     node: &Node,
     request: &pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Failure> {
-    let _one_at_a_time = node.shared.changing.lock().await;
-    let members = node.reader().members();
-    if !members.iter().any(|member| member.id == request.id) {
-        return Err(Reconfiguration::NotFound.into());
+    let turn = Turn::take(node).await?;
+    if !turn.members.iter().any(|member| member.id == request.id) {
+        return Err(turn.refusal(Reconfiguration::NotFound).await);
     }
-    if taken(&members, request.id, &request.peer_ur_ls) {
-        return Err(Reconfiguration::UrlsExist.into());
+    if taken(&turn.members, request.id, &request.peer_ur_ls) {
+        return Err(turn.refusal(Reconfiguration::UrlsExist).await);
     }
     let change = Change::Update { id: request.id, peer_urls: request.peer_ur_ls.clone() };
-    commit(node, change).await?;
+    turn.commit(change).await?;
     info!("updated-remote-peer-id" = hex(request.id), "updated-remote-peer-urls" = ?request.peer_ur_ls, "updated member");
     Ok(pb::MemberUpdateResponse { header: None, members: node.reader().members() })
 }
@@ -230,7 +229,6 @@ pub(super) async fn promote_here(
     node: &Node,
     request: &pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, Failure> {
-    let _one_at_a_time = node.shared.changing.lock().await;
     match promoted(node, request.id).await {
         Ok(()) => METRICS.server.learner_promote_successes.inc(),
         Err(failure) => {
@@ -256,14 +254,13 @@ async fn promoted(node: &Node, id: u64) -> Result<(), Failure> {
     }
     // A follower may have applied the addition of the learner first.
     node.applied_all().await?;
-    let members = node.reader().members();
-    let view = ClusterView::of(node, &members);
+    let turn = Turn::take(node).await?;
+    let view = ClusterView::of(node, &turn.members);
     if let Err(why) = view.may_promote(id, node.status().committed, node.settings().strict_reconfig) {
         warn!("requested-member-promote-id" = hex(id), error = %why, "rejecting member promote request");
-        return Err(why.into());
+        return Err(turn.refusal(why).await);
     }
-    commit(node, Change::Promote(id)).await?;
-    Ok(())
+    turn.commit(Change::Promote(id)).await
 }
 
 fn quorum(voters: usize) -> usize {

@@ -191,7 +191,7 @@ async fn ask(member: &Member, offer: u64, dialer: &Dialer) -> anyhow::Result<Opt
 }
 
 /// Asks the member at these URLs. Returns true if it answers that it has no data.
-async fn is_empty(urls: &[String], dialer: &Dialer) -> bool {
+pub(super) async fn is_empty(urls: &[String], dialer: &Dialer) -> bool {
     let answers = urls.iter().map(|url| timeout(dialer.request_time(), dialer.get(url, EMPTY)));
     join_all(answers).await.iter().any(|answer| matches!(answer, Ok(Ok(got)) if got.status().is_success()))
 }

@@ -1,18 +1,13 @@
 //! Stops a member in order, after a signal, after its removal from the cluster, or to start again as the survivor.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use datadir::{DataDir, IF_REMOVED};
-use futures::FutureExt;
+use datadir::DataDir;
 use tracing::{info, warn};
 
-use super::{End, GRACE, PeerPort, PeerView, Survival, Tasks, survivor, systemd};
-use crate::base::ticks;
+use super::{End, GRACE, PeerPort, PeerView, Survival, Tasks, removal, survivor, systemd};
 use crate::net::dial::Dialer;
 use crate::node::Node;
-
-/// How often, at most, a member checks its state for its own removal.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The parts of a running member that stop in order.
 pub(super) struct Running {
@@ -20,6 +15,7 @@ pub(super) struct Running {
     pub(super) dir: DataDir,
     pub(super) peers: PeerPort,
     pub(super) tasks: Tasks,
+    pub(super) dialer: Dialer,
 }
 
 impl Running {
@@ -31,22 +27,26 @@ impl Running {
             systemd::notify("STOPPING=1");
         }
         match end {
-            End::Survives => {}
+            End::Survives => self.tasks.stop().await?,
             End::Signal(signal) => {
                 info!(signal, "received signal; shutting down");
                 self.tasks.finish_archive().await;
                 self.node.raft().begin_stop();
                 hand_over(&self.node).await;
+                self.tasks.stop().await?;
             }
             End::Removed => {
                 warn!(error = "the member has been permanently removed from the cluster", "server error");
-                warn!("this member does not start again on its data directory: {IF_REMOVED}");
-                self.dir.mark_removed()?;
-                // The member can still apply the last entries, and answer the requests that wait for them.
-                tokio::time::sleep(self.node.settings().timeouts.election.min(GRACE)).await;
+                let stopping = async {
+                    // The member can still apply the last entries, and answer the requests that wait for them.
+                    tokio::time::sleep(self.node.settings().timeouts.election.min(GRACE)).await;
+                    self.tasks.stop().await
+                };
+                let (settled, stopped) =
+                    tokio::join!(removal::settle(&self.node, &self.dir, &self.dialer), stopping);
+                settled.and(stopped)?;
             }
         }
-        self.tasks.stop().await?;
         self.node.hub().end();
         self.node.raft().clone().shutdown().await;
         self.peers.close().await;
@@ -86,23 +86,7 @@ async fn hand_over(node: &Node) {
 pub(super) async fn without_signal(cluster: PeerView, dialer: &Dialer, survival: Option<Survival>) -> End {
     let needed = survivor::until_needed(&cluster, dialer, survival.unwrap_or(Survival::Done));
     tokio::select! {
-        () = removed(&cluster.node) => End::Removed,
+        () = removal::until_reported(&cluster.node) => End::Removed,
         () = needed, if survival.is_some() => End::Survives,
-    }
-}
-
-/// Returns once this member was removed from the cluster. Its own state says so, or a peer does: the log entry of the
-/// removal may never reach this member.
-async fn removed(node: &Node) {
-    let (mut reported, mut ticks) = (node.raft().refused(), ticks::every(POLL_INTERVAL));
-    loop {
-        let applied = node.status().applied;
-        if node.reader().removed(node.member_id()) {
-            return;
-        }
-        tokio::select! {
-            _ = ticks.tick().then(|_| node.raft().wait_applied(applied + 1)) => {}
-            removed = reported.wait_for(|removed| *removed) => if removed.is_ok() { return },
-        }
     }
 }

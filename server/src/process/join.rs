@@ -22,7 +22,7 @@ use crate::raft::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 /// The member that joins.
 pub(super) struct Joiner {
     pub urls: Vec<String>,
-    /// False: it gets its vote when it has caught up.
+    /// False: it joins as a voter.
     pub is_learner: bool,
     /// True if its directory has the files of a removed member.
     pub was_removed: bool,
@@ -78,7 +78,7 @@ pub(super) async fn join(
     let is_configured = |member| configured().any(|url| has_url(member, url.as_str()));
     let mut learners = others.iter().filter(|member| member.is_learner).peekable();
     let has_only_replicas = learners.peek().is_some() && !learners.any(is_configured);
-    // A voter that has not caught up does not count for the quorum.
+    // A new voter raises the quorum only when it has caught up.
     let method = if is_learner { Method::MemberAdd } else { Method::MemberAddUnchecked };
     let mut added = leader.call(method, request.clone()).await;
     if added.is_err() && is_learner && has_only_replicas {

@@ -14,6 +14,7 @@ use raftlog::Log;
 use recovery::history;
 use tonic::Status;
 
+use crate::base::error::Unavailable;
 use crate::base::threads;
 use crate::raft::replication::heartbeats::Heartbeats;
 use crate::raft::replication::network::{Network, Parts};
@@ -116,21 +117,22 @@ impl Consensus {
         Ok(())
     }
 
-    /// Samples of the entries up to a committed one.
-    pub async fn history(&self, committed: u64) -> History {
+    /// Samples of the entries up to this index.
+    pub async fn history(&self, last: u64) -> History {
         let log = self.log.clone();
-        threads::blocking(move || history::of(log.state(), &reader(&log), committed))
-            .await
-            .unwrap_or_default()
+        threads::blocking(move || history::of(log.state(), &reader(&log), last)).await.unwrap_or_default()
     }
 
     /// Checks that another member's committed entries are those of this one, which must have caught up with it.
     pub async fn check_history(&self, theirs: History) -> Result<(), Status> {
-        let (log, committed) = (self.log.clone(), self.status.status().committed);
+        let committed = self.status.status().committed;
         let beyond = theirs.samples.iter().map(|sample| sample.index).find(|index| *index > committed);
-        let other =
-            threads::blocking(move || history::contradiction(&theirs, log.state(), &reader(&log))).await;
-        match other.map_err(|error| Status::internal(error.to_string()))?.or(beyond) {
+        match self
+            .contradiction(theirs)
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?
+            .or(beyond)
+        {
             Some(index) if !mutants::breaks(mutants::Rule::SameHistory) => {
                 Err(Status::failed_precondition(format!(
                     "it has another history, without this member's entry {index}: the others have probably started on empty disks"
@@ -138,6 +140,13 @@ impl Consensus {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The index of the first sample that this member's log contradicts.
+    pub async fn contradiction(&self, theirs: History) -> Result<Option<u64>, Unavailable> {
+        let log = self.log.clone();
+        let found = threads::blocking(move || history::contradiction(&theirs, log.state(), &reader(&log)));
+        found.await.map_err(|_| Unavailable::Stopped)
     }
 
     /// Moves on to a later term, as a follower.

@@ -1,6 +1,7 @@
 //! The handle to a member's consensus. Only this module knows both protocols.
 
 mod debug;
+mod history;
 mod peers;
 mod repair;
 mod start;
@@ -22,15 +23,15 @@ use crate::base::threads;
 use crate::raft::consensus::Consensus;
 use crate::raft::etcd::{self, Etcd};
 use crate::raft::grpc::service::Service;
-use crate::raft::requests::membership;
+use crate::raft::requests::membership::Turn as MembershipTurn;
 use crate::raft::status::divergence::{self, Divergence};
 use crate::raft::status::fence::Fence;
 use crate::raft::status::{self, Status};
 use crate::raft::storage::codec;
 use crate::raft::transport::Feature;
 use crate::raft::types::timeouts::Timeouts;
-use crate::raft::types::{Change, state_index};
 
+pub use history::LogSummary;
 pub use peers::Contact;
 
 /// A handle to this member's consensus. Clones share it.
@@ -136,7 +137,7 @@ impl Raft {
         (status.log_writes.longest_since(since), status.applies.longest_since(since))
     }
 
-    /// Whether this member has a vote. A new voter gets its vote when it has caught up.
+    /// Whether this member has a vote. A new voter may have to catch up first.
     pub fn has_vote(&self) -> bool {
         self.voters().contains(&self.status().member_id)
     }
@@ -210,13 +211,18 @@ impl Raft {
         self.consensus().status.set_archived(index);
     }
 
-    /// Changes the membership. Returns when the change is committed and applied on this member. Only the leader can do
-    /// this.
+    /// Waits for the right to change the membership. The state then has all earlier changes. The caller limits the time.
     ///
     /// # Errors
-    /// When this member does not lead or the change was not committed.
-    pub async fn change(&self, change: Change) -> Result<(), Unavailable> {
-        membership::change(self.consensus(), change).await
+    /// When this member does not lead.
+    pub async fn membership_turn(&self) -> Result<MembershipTurn<'_>, Unavailable> {
+        MembershipTurn::take(self.consensus()).await
+    }
+
+    /// Changes the membership without any check.
+    #[cfg(test)]
+    pub async fn change(&self, change: crate::raft::Change) -> Result<(), Unavailable> {
+        self.membership_turn().await?.commit(change).await
     }
 
     /// Hands leadership over to another voter. Returns when that member answers as the leader.
@@ -248,21 +254,6 @@ impl Raft {
     /// This member's repairs.
     pub fn repairs(&self) -> Option<&datadir::Repairs> {
         self.consensus().config.repairs.as_ref()
-    }
-
-    /// The last entry that the log knows as committed.
-    pub fn last_committed(&self) -> state::LogId {
-        let (log, id) = (&self.consensus().log, |id: raftlog::LogId| (id.term, state_index(id.index)));
-        let (term, index) = log.committed().max(log.state().purged).map(id).unwrap_or_default();
-        state::LogId { term, index }
-    }
-
-    /// Checks that another member's committed entries are those of this one, which must have all committed entries.
-    ///
-    /// # Errors
-    /// When they are not.
-    pub async fn check_history(&self, theirs: proto::peer::History) -> Result<(), tonic::Status> {
-        self.consensus().check_history(theirs).await
     }
 
     /// Tells the other members that this one stops, so that they do not hand over to it.

@@ -23,8 +23,8 @@ pub(crate) const NOBODY: u64 = 0;
 /// A change of the membership. The caller checks whether it is allowed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a member. A new voter gets its vote once it has caught up. Until then it does not count for the quorum, so
-    /// the cluster keeps working even if the new member never starts.
+    /// Adds a member. If a new voter would raise the quorum, it gets its vote once it has caught up. So the cluster
+    /// keeps working even if the new member never starts.
     Add(state::Node),
     /// Removes a member for good.
     Remove(u64),
@@ -138,7 +138,7 @@ pub(crate) struct Candidate {
 pub(crate) struct OpenraftNode {
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// True: the member gets no vote until a client promotes it. False: it gets a vote as soon as it has caught up.
+    /// True: the member gets no vote until a client promotes it. False: it votes, or waits for its vote.
     pub learner: bool,
 }
 

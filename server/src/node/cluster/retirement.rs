@@ -6,7 +6,8 @@ use proto::peer::RetireRequest;
 use tonic::Status;
 use tracing::warn;
 
-use super::{quorum, remove_here};
+use super::turn::Turn;
+use super::{quorum, remove_in_turn};
 use crate::node::Node;
 use crate::raft::Feature;
 
@@ -18,8 +19,16 @@ pub(in crate::node) async fn retire_here(node: &Node, request: RetireRequest) ->
     }
     node.linearizable_view().await?;
     raft.check_history(request.history.unwrap_or_default()).await?;
+    let turn = Turn::take(node).await?;
     if node.reader().removed(id) {
-        return Ok(());
+        // A damaged log cannot show that it had no writes after a forced entry.
+        return match node.reader().removal(id) {
+            Some(removal) if !removal.may_be_forced => Ok(()),
+            _ => Err(Status::failed_precondition(
+                "the others may have removed it by --force-new-cluster, and lack its last writes; if they have all data, \
+                 rename its directory",
+            )),
+        };
     }
     let (voters, contacts) = (raft.voters(), raft.contacts());
     let answers = |id| contacts.iter().any(|contact| contact.id == id && contact.active_since.is_some());
@@ -35,7 +44,7 @@ pub(in crate::node) async fn retire_here(node: &Node, request: RetireRequest) ->
             "only {sound} of {all} voters answer without a fence"
         )));
     }
-    remove_here(node, &MemberRemoveRequest { id }, false).await?;
+    remove_in_turn(node, turn, &MemberRemoveRequest { id }, false).await?;
     warn!("removed-member-id" = hex(id), "removed a member with a damaged log: it joins with a new id");
     Ok(())
 }

@@ -39,7 +39,8 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
     if compares && node.raft().is_fenced(node.member_id()) {
         return Err(Failure::from(state::Refusal::Corrupt).into());
     }
-    let for_every_member = compares || matches!(method, Method::Status | Method::Health | Method::Seal);
+    let for_every_member =
+        compares || matches!(method, Method::Status | Method::Health | Method::Seal | Method::Removal);
     // Such a leader may have wrong leases. The caller asks its successor.
     let is_wrong = || node.raft().fence().finding().is_some_and(|finding| finding.cause > Cause::Damage);
     if !for_every_member && (!node.is_leader() || is_wrong()) {
@@ -73,6 +74,7 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
             Method::FinishAdoption => encoded(&adoption::finish_here(node, decoded(body)?).await?),
             Method::Seal => adoption::seal(node, decoded(body)?).await.map(|()| Bytes::new())?,
             Method::Digest => encoded(&comparison::digest(node, decoded(body)?).await?),
+            Method::Removal => encoded(&cluster::removal::describe(node, decoded(body)?).await?),
             Method::Unknown | Method::MemberRetire => return Err(Invalid::NotImplemented("this call").into()),
         })
     };

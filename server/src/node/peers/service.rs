@@ -207,8 +207,11 @@ impl Peer for PeerService {
 
     async fn call(&self, request: Request<pb::CallRequest>) -> Answer<pb::CallResponse> {
         // Members also make these calls while their Raft speaks etcd's protocol.
-        self.check(request.metadata())?;
+        let from = self.check_receiver(request.metadata())?;
         let request = request.into_inner();
+        if request.method() != pb::Method::Removal {
+            self.refuse_removed(from)?;
+        }
         let answer = match calls::answer(&self.node, request.method(), request.body).await {
             Ok(body) => pb::CallResponse { body, ..Default::default() },
             Err(status) => pb::CallResponse {

@@ -1,149 +1,195 @@
-//! Changes the membership.
+//! Changes the membership, on the leader.
 //!
-//! A new member first follows the log without a vote. It gets its vote once it
-//! has caught up. So the quorum never depends on a member that has not started
-//! yet. Clients see it as a voter from the first moment, as in etcd.
+//! A change takes a [`Turn`]. The turn begins when this member has applied all earlier changes, also those of an earlier leader
+//! or of a client that has given up. So the caller checks its change against the members that the change will meet.
+//!
+//! Clients see a new voter as one from the first moment, as in etcd. Its vote may come later ([`votes`]).
 //!
 //! openraft changes several voters in two steps (joint consensus), and older
 //! releases do so for one voter too. If the leader was lost between the steps,
-//! the next leader first takes the second one.
+//! the next turn first takes the second one.
+
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mutants::Rule;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Precondition, ServerState};
+use openraft::{ChangeMembers, Precondition};
+use tokio::sync::MutexGuard;
 use tokio::time::{sleep, timeout};
 
 use crate::base::error::Unavailable;
-use crate::raft::consensus::{Consensus, Openraft, has_caught_up};
-use crate::raft::types::{Change, OpenraftLogId, OpenraftNode, Term, TypeConfig, state_index};
+use crate::raft::consensus::{Consensus, has_caught_up};
+use crate::raft::types::{Change, OpenraftNode, StoredMembership, Term, TypeConfig, state_index};
+use votes::{Readiness, Votes};
 
-type Changes = ChangeMembers<u64, OpenraftNode>;
+type Edit = ChangeMembers<u64, OpenraftNode>;
 
-/// On the leader: returns when a change is committed, and applied on this member.
-pub(crate) async fn change(consensus: &Consensus, change: Change) -> Result<(), Unavailable> {
-    match change {
-        Change::Add(node) => {
-            apply(consensus, ChangeMembers::AddNodes(BTreeMap::from([(node.id, node.into())]))).await
-        }
-        Change::Remove(id) => {
-            keep_a_voter(consensus, id).await?;
-            let (ids, is_voter) =
-                (BTreeSet::from([id]), consensus.core().voter_ids().any(|voter| voter == id));
-            apply(
-                consensus,
-                if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) },
+/// The leader's right to make the next change of the membership.
+pub struct Turn<'a> {
+    consensus: &'a Consensus,
+    /// The leader's term, and the last membership of its log. Each edit fails unless both are still these.
+    term: u64,
+    members: Arc<StoredMembership>,
+    _others_wait: MutexGuard<'a, ()>,
+}
+
+impl<'a> Turn<'a> {
+    /// Waits until the state has the last membership of the log. The caller limits the time.
+    pub(crate) async fn take(consensus: &'a Consensus) -> Result<Self, Unavailable> {
+        let lock = consensus.status.membership_turn.lock().await;
+        // On openraft's task, because the published membership may be out of date.
+        let core = consensus.core();
+        let state = core.with_raft_state(|state| {
+            (
+                state.server_state,
+                state.vote_ref().leader_id.term,
+                Arc::clone(state.membership_state.effective()),
             )
-            .await
-        }
-        Change::Update { id, peer_urls } => set_node(consensus, id, |node| node.peer_urls = peer_urls).await,
-        Change::Promote(id) => {
-            set_node(consensus, id, |node| node.learner = false).await?;
-            apply(consensus, ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
-        }
-    }
-}
-
-/// Before the only voter is removed, waits until a new member has got its vote.
-async fn keep_a_voter(consensus: &Consensus, removed: u64) -> Result<(), Unavailable> {
-    let timeouts = consensus.peers.timeouts();
-    let waiting = async {
-        while consensus.core().voter_ids().eq([removed]) {
-            sleep(timeouts.linger()).await;
-        }
-    };
-    timeout(timeouts.request(), waiting).await.map_err(|_| Unavailable::TimedOut)
-}
-
-async fn set_node(
-    consensus: &Consensus,
-    id: u64,
-    set: impl FnOnce(&mut OpenraftNode),
-) -> Result<(), Unavailable> {
-    let members = Arc::clone(&consensus.core().metrics().borrow_watched().membership_config);
-    let Some(mut node) = members.membership().get_node(&id).cloned() else { return Ok(()) };
-    set(&mut node);
-    apply(consensus, ChangeMembers::SetNodes(BTreeMap::from([(id, node)]))).await
-}
-
-async fn apply(consensus: &Consensus, changes: Changes) -> Result<(), Unavailable> {
-    consensus.status.wait_applied(commit(consensus, changes).await?).await
-}
-
-/// Commits a change, after the changes under way. Returns the index of its last entry.
-async fn commit(consensus: &Consensus, changes: Changes) -> Result<u64, Unavailable> {
-    let (Consensus { status, peers, .. }, core) = (consensus, &consensus.core());
-    let _turn = status.membership_turn.lock().await;
-    loop {
-        let current = CurrentMembership::read(core);
-        // A removed leader continues for a moment, to inform the others.
-        if !current.votes {
+        });
+        let (role, term, members) = state.await.map_err(|_| Unavailable::Stopped)?;
+        let mut turn = Self { consensus, term, members, _others_wait: lock };
+        if !role.is_leader() || !turn.votes().voting.contains(&consensus.config.member_id) {
+            // A removed leader continues for a moment, to inform the others.
             return Err(Unavailable::NoLeader);
         }
-        let step = if current.is_joint { complete_change() } else { changes.clone() };
-        match core.change_membership_if(step, false, current.unchanged()).await {
-            Ok(_) if current.is_joint => {}
-            Ok(written) => return Ok(state_index(written.log_id.index)),
-            Err(RaftError::Fatal(_)) => return Err(Unavailable::Stopped),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                return Err(Unavailable::NoLeader);
-            }
-            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
-                return Err(Unavailable::LeaderChanged);
-            }
-            Err(RaftError::APIError(error @ ClientWriteError::ChangeMembershipError(_))) => {
-                if !is_early(&error) {
-                    tracing::warn!(%error, "a change of the membership is refused");
-                    return Err(Unavailable::TimedOut);
-                }
-                sleep(peers.timeouts().linger()).await;
-            }
-            // The membership has changed since it was read.
-            Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {
-                sleep(peers.timeouts().linger()).await;
-            }
+        if is_joint(&turn.members) {
+            turn.edit(ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
+            tracing::info!("completed the last leader's change of the membership");
         }
-    }
-}
-
-/// The membership before a change.
-struct CurrentMembership {
-    log_id: Option<OpenraftLogId>,
-    /// True: only the first step of a change of voters was taken.
-    is_joint: bool,
-    /// Whether this member leads, and has a vote.
-    votes: bool,
-    term: u64,
-}
-
-impl CurrentMembership {
-    fn read(core: &Openraft) -> CurrentMembership {
-        let metrics = core.metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = &metrics.membership_config;
-        CurrentMembership {
-            log_id: *membership.log_id(),
-            is_joint: membership.get_joint_config().len() > 1,
-            votes: metrics.state == ServerState::Leader
-                && membership.voter_ids().any(|voter| voter == metrics.id),
-            term: metrics.current_term,
+        if !mutants::breaks(Rule::CheckPendingChanges) {
+            consensus
+                .status
+                .wait_applied(turn.members.log_id().map_or(0, |at| state_index(at.index)))
+                .await?;
         }
+        Ok(turn)
     }
 
-    /// The conditions that the membership and the term are still these.
-    fn unchanged(&self) -> [Precondition<TypeConfig>; 2] {
-        [
-            Precondition::LastMembershipLogId { last_membership_log_id: self.log_id },
+    /// Returns when the change is committed, and applied on this member.
+    ///
+    /// # Errors
+    /// [`Unavailable::NoLeader`] if no log has the change. After another error, it may still be committed.
+    pub async fn commit(mut self, change: Change) -> Result<(), Unavailable> {
+        match change {
+            Change::Add(node) => self.add(node).await?,
+            Change::Remove(id) => self.remove(id).await?,
+            Change::Update { id, peer_urls } => {
+                self.edit(self.set_node(id, |node| node.peer_urls = peer_urls)).await?
+            }
+            Change::Promote(id) => {
+                self.give_due_votes(1).await?;
+                let listed = self.set_node(id, |node| node.learner = false);
+                self.edit(ChangeMembers::Batch(vec![
+                    listed,
+                    ChangeMembers::AddVoterIds(BTreeSet::from([id])),
+                ]))
+                .await?;
+            }
+        }
+        // The change holds in any case. The next leader gives the remaining votes.
+        if let Err(error) = self.give_due_votes(0).await {
+            tracing::debug!(%error, "no votes given");
+        }
+        Ok(())
+    }
+
+    async fn add(&mut self, node: state::Node) -> Result<(), Unavailable> {
+        self.give_due_votes(usize::from(!node.learner)).await?;
+        let votes_at_once = !node.learner && self.votes().has_free_vote();
+        let nodes = BTreeMap::from([(node.id, node.into())]);
+        self.edit(if votes_at_once {
+            ChangeMembers::AddVoters(nodes)
+        } else {
+            ChangeMembers::AddNodes(nodes)
+        })
+        .await
+    }
+
+    async fn remove(&mut self, id: u64) -> Result<(), Unavailable> {
+        let limit = self.consensus.config.timeouts.request();
+        timeout(limit, self.until_another_votes(id)).await.unwrap_or(Err(Unavailable::TimedOut))?;
+        let mut votes = self.votes();
+        if !votes.voting.remove(&id) {
+            return self.edit(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await;
+        }
+        let heir = votes.first_waiting(readiness(self.consensus)).filter(|_| votes.has_free_vote());
+        let Some(heir) = heir else {
+            return self.edit(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await;
+        };
+        // In a joint change, the vote passes on without a moment in which the list promises more than the voters hold.
+        votes.voting.insert(heir);
+        let passed = self.edit(ChangeMembers::ReplaceAllVoters(votes.voting)).await;
+        // The first of the two steps may be committed.
+        passed
+            .map_err(|error| if error == Unavailable::NoLeader { Unavailable::LeaderChanged } else { error })
+    }
+
+    /// Before the only voter is removed, a new member must catch up.
+    async fn until_another_votes(&mut self, removed: u64) -> Result<(), Unavailable> {
+        while self.votes().voting.iter().eq([&removed]) {
+            sleep(self.consensus.config.timeouts.linger()).await;
+            self.give_due_votes(0).await?;
+        }
+        Ok(())
+    }
+
+    /// `coming`: the number of voters that the next edit adds to the list.
+    async fn give_due_votes(&mut self, coming: usize) -> Result<(), Unavailable> {
+        while let Some(id) = self.votes().next(coming, readiness(self.consensus)) {
+            self.edit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
+            tracing::info!(member = format!("{id:x}"), "a new member votes from now on");
+        }
+        Ok(())
+    }
+
+    fn votes(&self) -> Votes {
+        Votes::of(self.members.membership())
+    }
+
+    fn set_node(&self, id: u64, set: impl FnOnce(&mut OpenraftNode)) -> Edit {
+        let mut node = self.members.membership().get_node(&id).cloned();
+        node.as_mut().map(set);
+        ChangeMembers::SetNodes(node.into_iter().map(|node| (id, node)).collect())
+    }
+
+    /// Commits an edit, and waits until this member has applied it.
+    async fn edit(&mut self, edit: Edit) -> Result<(), Unavailable> {
+        let unchanged = [
+            Precondition::LastMembershipLogId { last_membership_log_id: *self.members.log_id() },
             Precondition::CommittedLeaderId { committed_leader_id: Term::new(self.term) },
-        ]
+        ];
+        let written = loop {
+            match self.consensus.core().change_membership_if(edit.clone(), false, unchanged.clone()).await {
+                Ok(written) => break written,
+                Err(RaftError::APIError(error)) if is_early(&error) => {
+                    sleep(self.consensus.config.timeouts.linger()).await
+                }
+                Err(RaftError::APIError(error)) => return Err(unavailable(&error)),
+                Err(RaftError::Fatal(_)) => return Err(Unavailable::Stopped),
+            }
+        };
+        let members = written.membership.expect("openraft returns the membership of a change");
+        self.members = Arc::new(StoredMembership::new(Some(written.log_id), members));
+        self.consensus.status.wait_applied(state_index(written.log_id.index)).await
     }
 }
 
-/// Takes the second step of a change: the voters of the first step become the only ones.
-fn complete_change() -> Changes {
-    ChangeMembers::AddVoterIds(BTreeSet::new())
+fn unavailable(error: &ClientWriteError<TypeConfig>) -> Unavailable {
+    match error {
+        // Nothing was appended, so the caller may check its change again.
+        ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_) => {
+            Unavailable::NoLeader
+        }
+        ClientWriteError::LogEntryDiscarded(_) => Unavailable::LeaderChanged,
+        ClientWriteError::ChangeMembershipError(_) => {
+            tracing::warn!(%error, "a change of the membership is refused");
+            Unavailable::TimedOut
+        }
+    }
 }
 
 /// Whether the change only waits for an earlier one, or for the first commit of the term.
@@ -152,31 +198,31 @@ pub(crate) fn is_early(error: &ClientWriteError<TypeConfig>) -> bool {
     matches!(error, ClientWriteError::ChangeMembershipError(InProgress(_) | UncommittedLeaderLog(_)))
 }
 
-/// On the leader: completes the change of an earlier leader, or gives votes to new members that have caught up. Does
-/// nothing while another change is under way.
-pub(crate) async fn give_votes(consensus: Arc<Consensus>) {
-    let (core, status) = (consensus.core(), &consensus.status);
-    let Ok(_turn) = status.membership_turn.try_lock() else { return };
-    let current = CurrentMembership::read(&core);
-    let voters = if current.is_joint { BTreeSet::new() } else { pending_voters(&core) };
-    if !current.votes || (voters.is_empty() && !current.is_joint) {
-        return;
-    }
-    let ids: Vec<String> = voters.iter().map(|id| format!("{id:x}")).collect();
-    let changes = ChangeMembers::AddVoterIds(voters);
-    match core.change_membership_if(changes, false, current.unchanged()).await {
-        Ok(_) if current.is_joint => tracing::info!("completed the last leader's change of the membership"),
-        Ok(_) => tracing::info!(members = ids.join(","), "members have caught up and vote from now on"),
-        Err(error) => tracing::debug!(%error, "no votes given"),
+/// True: only the first step of a change of voters was taken.
+fn is_joint(members: &StoredMembership) -> bool {
+    members.get_joint_config().len() > 1
+}
+
+fn readiness(consensus: &Consensus) -> impl Fn(u64) -> Readiness {
+    move |id| {
+        let answers = || consensus.peers.link(id).is_ok_and(|link| link.probed.lock().active_since.is_some());
+        match () {
+            () if id == consensus.config.member_id => Readiness::CaughtUp,
+            () if !answers() => Readiness::Silent,
+            () if has_caught_up(&consensus.core().metrics().borrow_watched(), id) => Readiness::CaughtUp,
+            () => Readiness::Answers,
+        }
     }
 }
 
-/// On the leader: the new members that have caught up and are still without their vote.
-fn pending_voters(core: &Openraft) -> BTreeSet<u64> {
-    let metrics = core.metrics();
-    let metrics = metrics.borrow_watched();
-    let membership = metrics.membership_config.membership();
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let waiting = membership.nodes().filter(|(id, node)| !node.learner && !voters.contains(id));
-    waiting.map(|(id, _)| *id).filter(|id| has_caught_up(&metrics, *id)).collect()
+/// On the leader: completes the change of an earlier leader, and gives the votes that are due.
+pub(crate) async fn give_votes(consensus: Arc<Consensus>) {
+    let members = Arc::clone(&consensus.core().metrics().borrow_watched().membership_config);
+    if !is_joint(&members) && Votes::of(members.membership()).next(0, readiness(&consensus)).is_none() {
+        return;
+    }
+    let given = async { Turn::take(&consensus).await?.give_due_votes(0).await };
+    if let Err(error) = given.await {
+        tracing::debug!(%error, "no votes given");
+    }
 }

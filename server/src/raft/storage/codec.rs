@@ -79,8 +79,7 @@ pub(crate) fn state_entry(entry: OpenraftEntry) -> state::Entry {
     state::Entry { log_id, body }
 }
 
-/// The members of a membership, as clients see them. A new voter counts as a voter, even before it has caught up and
-/// gets its vote.
+/// The members of a membership, as clients see them. A new voter counts as a voter, even while it waits for its vote.
 pub(crate) fn nodes(membership: &Membership) -> Vec<state::Node> {
     let nodes = membership.nodes().map(|(id, node)| state::Node {
         id: *id,

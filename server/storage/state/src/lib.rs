@@ -66,6 +66,7 @@ pub use install::Later;
 pub use key_range::KeyRange;
 pub use lease::{Lease, LeaseChange};
 pub use log_version::LOG_VERSION;
+pub use members::Removal;
 pub use moment::Moment;
 pub use mvcc::{Query, Rows, View};
 pub use options::{NoObserver, Observer, Options};

@@ -10,7 +10,7 @@
 //! The storage version is the version of etcd that can read a snapshot of this state. It follows the cluster version.
 //! Before the members agree on a cluster version, it is unset; after a restore, it is the snapshot's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -48,11 +48,32 @@ pub(crate) struct Table {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cluster {
     pub(crate) members: BTreeMap<u64, pb::Member>,
-    pub(crate) removed: BTreeSet<u64>,
+    /// `None`: an entry of etcd has removed the member, or a release that recorded only the id.
+    pub(crate) removed: BTreeMap<u64, Option<Removal>>,
     pub(crate) version: Option<String>,
     pub(crate) storage_version: Option<String>,
     /// Stays here after it was cancelled, as in etcd. `None`: no downgrade was ever requested.
     pub(crate) downgrade: Option<pb::DowngradeInfo>,
+}
+
+/// The entry that has removed a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Removal {
+    /// Its position in the log.
+    pub entry: LogId,
+    /// True if it has left one member. The entry of `--force-new-cluster` looks like that, and no quorum has agreed to it.
+    pub may_be_forced: bool,
+}
+
+impl Removal {
+    fn encode(self) -> Vec<u8> {
+        encode_at(self.entry, &[u8::from(self.may_be_forced)])
+    }
+
+    fn decode(row: Bytes) -> Option<Self> {
+        let (entry, rest) = decode_at(row).ok()?;
+        Some(Self { entry, may_be_forced: rest != [0][..] })
+    }
 }
 
 pub(crate) type Published = Arc<ArcSwap<Cluster>>;
@@ -77,10 +98,13 @@ impl Table {
     /// Sets the members of the cluster.
     pub(crate) fn set(&mut self, batch: &mut Batch, log_id: LogId, opaque: Bytes, nodes: Vec<Node>) {
         if let [sole] = &nodes[..]
-            && self.cluster.removed.remove(&sole.id)
+            && self.cluster.removed.remove(&sole.id).is_some()
         {
             batch.delete(Column::Meta, &row_key(REMOVED, sole.id));
         }
+        // etcd's entries have no opaque form. Its --force-new-cluster writes ordinary removals.
+        let removal =
+            (!opaque.is_empty()).then_some(Removal { entry: log_id, may_be_forced: nodes.len() == 1 });
         let mut before = std::mem::take(&mut self.cluster.members);
         for node in nodes {
             let known = before.remove(&node.id);
@@ -97,10 +121,10 @@ impl Table {
         }
         for id in before.into_keys() {
             batch.delete(Column::Meta, &row_key(MEMBER, id));
-            batch.put(Column::Meta, &row_key(REMOVED, id), &[]);
-            self.cluster.removed.insert(id);
+            batch.put(Column::Meta, &row_key(REMOVED, id), &removal.map(Removal::encode).unwrap_or_default());
+            self.cluster.removed.insert(id, removal);
         }
-        batch.put(Column::Meta, MEMBERSHIP, &encode_membership(log_id, &opaque));
+        batch.put(Column::Meta, MEMBERSHIP, &encode_at(log_id, &opaque));
         self.membership = Some((log_id, opaque));
         self.publish();
     }
@@ -171,14 +195,14 @@ impl Cluster {
 
 /// Reads the last membership entry from a database.
 pub(crate) fn membership(storage: &Storage) -> Result<Option<(LogId, Bytes)>, Fault> {
-    storage.get(Column::Meta, MEMBERSHIP)?.map(decode_membership).transpose()
+    storage.get(Column::Meta, MEMBERSHIP)?.map(decode_at).transpose()
 }
 
-fn removed(from: &impl Read) -> Result<BTreeSet<u64>, Fault> {
+fn removed(from: &impl Read) -> Result<BTreeMap<u64, Option<Removal>>, Fault> {
     let rows = from.scan(Column::Meta, REMOVED, Some(REMOVED_END)).map(|row| {
-        let (key, _) = row?;
+        let (key, value) = row?;
         let id = key[REMOVED.len()..].try_into().map_err(|e| corrupt("removed member", e))?;
-        Ok(u64::from_be_bytes(id))
+        Ok((u64::from_be_bytes(id), Removal::decode(value)))
     });
     rows.collect()
 }
@@ -196,11 +220,12 @@ fn row_key(prefix: &[u8], id: u64) -> Vec<u8> {
     [prefix, &id.to_be_bytes()].concat()
 }
 
-fn encode_membership(log_id: LogId, opaque: &[u8]) -> Vec<u8> {
-    [&log_id.term.to_be_bytes()[..], &log_id.index.to_be_bytes(), opaque].concat()
+/// A row that begins with the position of an entry.
+fn encode_at(log_id: LogId, rest: &[u8]) -> Vec<u8> {
+    [&log_id.term.to_be_bytes()[..], &log_id.index.to_be_bytes(), rest].concat()
 }
 
-fn decode_membership(row: Bytes) -> Result<(LogId, Bytes), Fault> {
+fn decode_at(row: Bytes) -> Result<(LogId, Bytes), Fault> {
     let number = |at: usize| {
         let bytes = row.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
         bytes.map(u64::from_be_bytes).ok_or_else(|| corrupt("membership", "too short"))
@@ -266,7 +291,7 @@ mod tests {
         let mut set = |ids: &[u64]| {
             index += 1;
             let nodes = ids.iter().map(|id| node(*id)).collect();
-            let body = EntryBody::Membership { opaque: Bytes::new(), nodes };
+            let body = EntryBody::Membership { opaque: "voters".into(), nodes };
             state.apply(vec![Entry { log_id: LogId { term: 1, index }, body }]).expect("apply");
             let members: Vec<_> = reader.members().iter().map(|member| member.id).collect();
             assert_eq!(members, ids);
@@ -281,6 +306,8 @@ mod tests {
         drop((state, reader));
         let (_state, reader) = State::open(options).expect("open");
         assert_eq!([1, 2, 3].map(|id| reader.removed(id)), [false, true, true]);
+        let forced = |index| Some(Removal { entry: LogId { term: 1, index }, may_be_forced: true });
+        assert_eq!([1, 2, 3].map(|id| reader.removal(id)), [None, forced(5), forced(4)]);
     }
 
     /// The storage version differs after a tool changed it, and is missing if an older release wrote the state.

@@ -142,7 +142,12 @@ impl Reader {
 
     /// Whether the member with this id was removed from the cluster. Such an id is never used again.
     pub fn removed(&self, id: u64) -> bool {
-        self.source.load().cluster.load().removed.contains(&id)
+        self.source.load().cluster.load().removed.contains_key(&id)
+    }
+
+    /// The entry that has removed a member. `None`: it was not removed, or the entry is not recorded.
+    pub fn removal(&self, id: u64) -> Option<crate::Removal> {
+        *self.source.load().cluster.load().removed.get(&id)?
     }
 
     /// The cluster version. `None` until the members have agreed on one.

@@ -31,7 +31,7 @@ pub(crate) fn after(entry: &EtcdEntry, cluster: &Cluster) -> Result<Option<Vec<N
         (Action::Update, Some(known)) if has_free_urls => Node { peer_urls, ..known },
         (Action::Update, _) => return Ok(None),
         (_, Some(known)) if promotes && known.learner => Node { learner: false, ..known },
-        (_, None) if !promotes && has_free_urls && has_room && !cluster.removed.contains(&id) => {
+        (_, None) if !promotes && has_free_urls && has_room && !cluster.removed.contains_key(&id) => {
             Node { id, name, peer_urls, learner }
         }
         _ => return Ok(None),

@@ -61,7 +61,7 @@ impl<'a> Image<'a> {
     pub fn roster(&self) -> Roster {
         let Cluster { members, removed, version, .. } = &self.cluster;
         let (members, removed_ids) =
-            (members.values().map(to_etcd_member).collect(), removed.iter().copied().collect());
+            (members.values().map(to_etcd_member).collect(), removed.keys().copied().collect());
         Roster { members, removed_ids, version: version.clone() }
     }
 
@@ -113,7 +113,7 @@ impl<'a> Image<'a> {
                 }
             }
             Bucket::MembersRemoved => {
-                for (id, ()) in sorted_by_id_text(self.cluster.removed.iter().map(|id| (id, ()))) {
+                for (id, ()) in sorted_by_id_text(self.cluster.removed.keys().map(|id| (id, ()))) {
                     emit(id.as_bytes(), MEMBER_REMOVED.as_bytes())?;
                 }
             }

@@ -1,0 +1,21 @@
+//! Tells a removed member which entry has removed it. `process/removal.rs` decides what follows from that.
+
+use proto::peer as pb;
+
+use crate::node::{Failure, Node, Reconfiguration};
+
+/// Compares the member's history with this one's, and names the entry.
+pub(in crate::node) async fn describe(
+    node: &Node,
+    request: pb::RemovalRequest,
+) -> Result<pb::RemovalResponse, Failure> {
+    if !node.reader().removed(request.member_id) {
+        return Err(Reconfiguration::NotFound.into());
+    }
+    let removal = node.reader().removal(request.member_id);
+    Ok(pb::RemovalResponse {
+        entry: removal.map(|removal| pb::LogId { term: removal.entry.term, index: removal.entry.index }),
+        may_be_forced: removal.is_none_or(|removal| removal.may_be_forced),
+        contradiction: node.raft().contradiction(request.history.unwrap_or_default()).await?,
+    })
+}

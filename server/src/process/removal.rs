@@ -1,0 +1,118 @@
+//! Finds out whether this member was removed from its cluster (`docs/internals/decisions/0032-evidence-of-a-removal.md`).
+//!
+//! One refusal of a peer stops the member, as in etcd, and a restart undoes that. The mark in its directory is for good, and
+//! `--auto-membership` then sets the data aside. So the mark needs [`evidence`].
+
+mod evidence;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use datadir::ids::hex;
+use datadir::{DataDir, IF_REMOVED};
+use diagnosis::GUIDES;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use mutants::Rule;
+use prost::Message;
+use proto::peer::{Method, RemovalRequest, RemovalResponse};
+use state::{LogId, Removal};
+use tokio::time::timeout;
+use tracing::{error, warn};
+
+use super::auto_membership::is_empty;
+use crate::base::ticks;
+use crate::net::dial::Dialer;
+use crate::net::dial::connection_errors::OTHER_MEMBER;
+use crate::node::Node;
+use crate::raft::is_refusal_of_removed;
+use evidence::{Answer, Verdict};
+
+/// How often, at most, a member checks its state for its own removal.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns once this member's state says that it was removed, or a peer does: the entry may never reach this member.
+pub(super) async fn until_reported(node: &Node) {
+    let (mut refused, mut ticks) = (node.raft().refused(), ticks::every(POLL_INTERVAL));
+    loop {
+        let applied = node.status().applied;
+        if has_applied(node) {
+            return;
+        }
+        tokio::select! {
+            _ = ticks.tick().then(|_| node.raft().wait_applied(applied + 1)) => {}
+            refused = refused.wait_for(|refused| *refused) => if refused.is_ok() { return },
+        }
+    }
+}
+
+/// Marks the directory if there is evidence of the removal, and logs the next step in any case.
+///
+/// # Errors
+/// If the disk fails.
+pub(super) async fn settle(node: &Node, dir: &DataDir, dialer: &Dialer) -> anyhow::Result<()> {
+    let verdict = if has_applied(node) { Verdict::Proven } else { ask_peers(node, dialer).await };
+    let guide = format!("{GUIDES}/server/docs/emergencies.md#a-member-stops-as-removed");
+    match verdict {
+        _ if verdict == Verdict::Proven || has_applied(node) || mutants::breaks(Rule::OwnEvidence) => {
+            warn!("this member does not start again on its data directory: {IF_REMOVED}");
+            return dir.mark_removed();
+        }
+        Verdict::HasOtherEntries(peer) => error!(
+            remote_peer_id = hex(peer),
+            "a peer has removed this member, but lacks its last writes: that peer has probably started with \
+             --force-new-cluster, or on an empty disk. This member keeps its data; decide which data counts, see {guide}"
+        ),
+        Verdict::Proven | Verdict::Unproven => warn!(
+            "a peer calls this member removed, but does not prove it: this member keeps its data, and can start again; see {guide}"
+        ),
+    }
+    Ok(())
+}
+
+fn has_applied(node: &Node) -> bool {
+    node.reader().removed(node.member_id())
+}
+
+/// Asks all other members at once, until the answers prove the removal.
+async fn ask_peers(node: &Node, dialer: &Dialer) -> Verdict {
+    let own = node.raft().log_summary().await;
+    let request = RemovalRequest { member_id: node.member_id(), history: Some(own.history.clone()) };
+    // Before its first entry, a member has only the peers from its first start.
+    let peers = node.raft().contacts().into_iter().map(|contact| contact.id);
+    let asked = peers.map(async |peer| {
+        // One call on an open connection, and one request on a new one.
+        let answer = timeout(2 * dialer.request_time(), ask(node, peer, &request, dialer)).await;
+        (peer, answer.unwrap_or(Answer::Other))
+    });
+    let mut asked: FuturesUnordered<_> = asked.collect();
+    let mut answers = BTreeMap::new();
+    while evidence::judge(&own, &answers) != Verdict::Proven
+        && let Some((peer, answer)) = asked.next().await
+    {
+        answers.insert(peer, answer);
+    }
+    evidence::judge(&own, &answers)
+}
+
+async fn ask(node: &Node, peer: u64, request: &RemovalRequest, dialer: &Dialer) -> Answer {
+    let status = match node.raft().call(peer, Method::Removal, request.encode_to_vec().into()).await {
+        Ok(response) => return RemovalResponse::decode(response).map_or(Answer::Other, named),
+        Err(status) => status,
+    };
+    let members = node.raft().nodes();
+    // While DNS has old addresses, another of the old members may answer at this URL.
+    let other_id =
+        status.message().strip_prefix(OTHER_MEMBER).and_then(|id| u64::from_str_radix(id.trim(), 16).ok());
+    let has_new_id = other_id.is_some_and(|id| members.iter().all(|member| member.id != id));
+    let urls = members.into_iter().find(|member| member.id == peer).map(|member| member.peer_urls);
+    let is_gone = is_refusal_of_removed(&status, node.member_id())
+        || has_new_id
+        || is_empty(&urls.unwrap_or_default(), dialer).await;
+    if is_gone { Answer::Gone } else { Answer::Other }
+}
+
+fn named(RemovalResponse { entry, may_be_forced, contradiction }: RemovalResponse) -> Answer {
+    let Some(entry) = entry.map(|id| LogId { term: id.term, index: id.index }) else { return Answer::Gone };
+    Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction }
+}

@@ -1,0 +1,74 @@
+//! This member's log, for comparisons with the logs of other members.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use openraft::async_runtime::WatchReceiver;
+use proto::peer::History;
+use state::LogId;
+
+use super::Raft;
+use crate::base::error::Unavailable;
+use crate::raft::types::{state_index, state_log_id};
+
+/// This member's log at one moment.
+#[derive(Debug, Clone, Default)]
+pub struct LogSummary {
+    /// The last entry that it knows as committed.
+    pub committed: LogId,
+    /// Its last entry.
+    pub last: LogId,
+    /// Its last membership, if that lacks this member.
+    pub removal: Option<LogId>,
+    /// The voters of its last membership. During a change there are two sets.
+    pub voters: Vec<BTreeSet<u64>>,
+    /// Samples of its entries, with the two above.
+    pub history: History,
+}
+
+impl Raft {
+    /// The last entry that the log knows as committed.
+    pub fn last_committed(&self) -> LogId {
+        let log = &self.consensus().log;
+        log.committed().max(log.state().purged).map(of_log).unwrap_or_default()
+    }
+
+    /// Describes the log.
+    pub async fn log_summary(&self) -> LogSummary {
+        let consensus = self.consensus();
+        let committed = self.last_committed();
+        let last = consensus.log.state().last.map(of_log).unwrap_or_default().max(committed);
+        let members = Arc::clone(&consensus.core().metrics().borrow_watched().membership_config);
+        let is_listed = members.membership().get_node(&consensus.config.member_id).is_some();
+        let mut history = consensus.history(committed.index).await;
+        let whole = consensus.history(last.index).await;
+        history.samples.extend(whole.samples.into_iter().filter(|sample| sample.index > committed.index));
+        LogSummary {
+            committed,
+            last,
+            removal: members.log_id().as_ref().map(state_log_id).filter(|_| !is_listed),
+            voters: members.get_joint_config().clone(),
+            history,
+        }
+    }
+
+    /// Checks that another member's committed entries are those of this one, which must have all committed entries.
+    ///
+    /// # Errors
+    /// When they are not.
+    pub async fn check_history(&self, theirs: History) -> Result<(), tonic::Status> {
+        self.consensus().check_history(theirs).await
+    }
+
+    /// The index of the first of another member's samples that this member's log contradicts.
+    ///
+    /// # Errors
+    /// When the member stops.
+    pub async fn contradiction(&self, theirs: History) -> Result<Option<u64>, Unavailable> {
+        self.consensus().contradiction(theirs).await
+    }
+}
+
+fn of_log(id: raftlog::LogId) -> LogId {
+    LogId { term: id.term, index: state_index(id.index) }
+}
