@@ -3,6 +3,7 @@
 mod auto_membership;
 mod basics;
 pub mod catch_up;
+mod changes;
 mod data_check;
 mod dialling;
 mod disaster;
@@ -13,23 +14,27 @@ mod failover;
 mod founding;
 mod group_commit;
 mod leadership;
+mod leases;
+mod links;
 mod load;
 mod membership;
 mod metrics;
 mod partition;
 mod peers;
 mod preference;
+mod removal;
 mod replicas;
 mod rolling;
 mod slow_links;
+mod votes;
 mod watcher;
 
 use std::future::Future;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 use proto::etcdserverpb::MoveLeaderRequest;
-use tests::{Cluster, Shape, eventually};
+use tests::{Cluster, Program, Shape, eventually};
 use tonic::{Code, Request, Status};
 
 use crate::program;
@@ -40,6 +45,12 @@ const REQUEST_MAX: Duration = Duration::from_secs(6);
 /// The options for a cluster of the server under test.
 fn shape(members: usize) -> Shape {
     Shape::new(program(), members)
+}
+
+/// The server of the last release.
+pub fn released() -> Result<Program> {
+    let path = std::env::var_os("RELEASED_ETCD_BIN").context("RELEASED_ETCD_BIN is not set")?;
+    Ok(Program::at(path.into(), true))
 }
 
 /// A request that fails if the member has no leader, as with `clientv3.WithRequireLeader`.

@@ -1,6 +1,6 @@
 //! Damaged files cost no write, and stop only their own member (`server/docs/internals/decisions/0030-damaged-files.md`).
 
-mod harm;
+pub mod harm;
 mod lone;
 mod members;
 mod repairs;

@@ -36,6 +36,7 @@ mod lock;
 mod log_phrases;
 mod log_reader;
 mod long_answer;
+mod mutant;
 mod packaging;
 mod profiles;
 mod proxy;

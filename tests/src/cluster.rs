@@ -34,6 +34,8 @@ pub struct Shape {
     pub members: usize,
     /// Additional flags of every member.
     pub args: Vec<String>,
+    /// Environment variables of every member.
+    pub env: Vec<(String, String)>,
     /// Whether members and clients use mutual TLS.
     pub tls: bool,
     /// Whether a [`Network`], which injects faults, connects the members.
@@ -62,6 +64,7 @@ impl Shape {
             program,
             members,
             args: Vec::new(),
+            env: Vec::new(),
             tls: false,
             network: false,
             heartbeat_ms: 50,
@@ -69,6 +72,11 @@ impl Shape {
             waits: true,
             environments: None,
         }
+    }
+
+    /// Like [`Shape::new`], with the program and the variables of these options.
+    pub fn like(options: Options, members: usize) -> Shape {
+        Shape { env: options.env, ..Shape::new(options.program, members) }
     }
 
     /// Adds a flag for every member.
@@ -255,6 +263,7 @@ impl Cluster {
             format!("--election-timeout={}", self.shape.election_ms),
         ];
         options.args.extend(self.shape.args.iter().cloned());
+        options.env.clone_from(&self.shape.env);
         if let Some(authority) = &self.authority {
             let certificate = authority.issue(&format!("m{at}"))?;
             options.tls = Some(certificate.clone());

@@ -14,15 +14,15 @@
 mod dialler;
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicI32;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use self::dialler::Dialler;
@@ -43,6 +43,20 @@ pub struct LinkFaults {
 enum Block {
     Refused,
     Stalled,
+    /// Open connections stay.
+    NewRefused,
+    /// The proxy answers each request with this HTTP status.
+    Answered(u16),
+}
+
+/// An open connection.
+#[derive(Debug)]
+struct Open {
+    /// The member that has opened it, and the other one.
+    way: (usize, usize),
+    /// The bytes that the first one has sent.
+    sent: AtomicUsize,
+    broken: Notify,
 }
 
 type Ways = HashMap<(usize, usize), LinkFaults>;
@@ -54,6 +68,7 @@ pub struct Network {
     /// The first member of each pair cannot connect to the second.
     blocked: watch::Sender<HashMap<(usize, usize), Block>>,
     processes: Arc<Mutex<Vec<Arc<AtomicI32>>>>,
+    open: Arc<Mutex<Vec<Weak<Open>>>>,
 }
 
 impl Network {
@@ -62,6 +77,7 @@ impl Network {
             ways: watch::Sender::new(Ways::new()),
             blocked: watch::Sender::default(),
             processes: Arc::default(),
+            open: Arc::default(),
         }
     }
 
@@ -92,6 +108,33 @@ impl Network {
     /// Like [`Network::refuse`], but the connections stay open and carry nothing. The healing closes them.
     pub fn stall(&self, from: usize, to: usize) {
         self.blocked.send_modify(|blocked| blocked.extend([((from, to), Block::Stalled)]));
+    }
+
+    /// Like [`Network::refuse`], but the open connections go on working, as after a new rule of a firewall.
+    pub fn refuse_new(&self, from: usize, to: usize) {
+        self.blocked.send_modify(|blocked| blocked.extend([((from, to), Block::NewRefused)]));
+    }
+
+    /// Like [`Network::refuse`], but a server without TLS answers each new call with this HTTP status.
+    pub fn answer(&self, from: usize, to: usize, status: u16) {
+        self.blocked.send_modify(|blocked| blocked.extend([((from, to), Block::Answered(status))]));
+    }
+
+    /// Closes one of the connections that `from` has opened to `to`: the one on which `from` has sent the most.
+    pub fn break_busiest(&self, from: usize, to: usize) -> Result<()> {
+        let busiest = self.opened(from, to).into_iter().max_by_key(|open| open.sent.load(Ordering::Relaxed));
+        busiest.context("no connection is open")?.broken.notify_one();
+        Ok(())
+    }
+
+    /// The number of connections that `from` has open to `to`.
+    pub fn open_connections(&self, from: usize, to: usize) -> usize {
+        self.opened(from, to).len()
+    }
+
+    fn opened(&self, from: usize, to: usize) -> Vec<Arc<Open>> {
+        let all = self.open.lock().expect("the lock is not poisoned");
+        all.iter().filter_map(Weak::upgrade).filter(|open| open.way == (from, to)).collect()
     }
 
     /// Cuts both directions between these members and all others.
@@ -140,19 +183,43 @@ impl Network {
                     Ok(Dialler::Other) => to,
                     Ok(Dialler::Gone) | Err(_) => return,
                 };
-                let (mut blocked, way) = (network.blocked.subscribe(), (from, to));
-                let mut connection = std::pin::pin!(network.clone().connect(inbound, from, to, peer_port));
-                tokio::select! {
-                    biased;
-                    _ = async { blocked.wait_for(|blocked| blocked.contains_key(&way)).await.is_ok() } => {}
-                    () = &mut connection => return,
-                }
-                blocked.wait_for(|blocked| blocked.get(&way) != Some(&Block::Stalled)).await.ok();
+                network.serve_one(inbound, (from, to), peer_port).await;
             });
         }
     }
 
-    async fn connect(self, inbound: TcpStream, from: usize, to: usize, peer_port: u16) {
+    async fn serve_one(self, inbound: TcpStream, way: (usize, usize), peer_port: u16) {
+        let mut blocked = self.blocked.subscribe();
+        let block = blocked.borrow().get(&way).copied();
+        match block {
+            Some(Block::NewRefused) => return,
+            Some(Block::Answered(status)) => {
+                tokio::select! {
+                    _ = answer_all(inbound, status) => return,
+                    _ = blocked.wait_for(|blocked| blocked.get(&way) != block.as_ref()) => return,
+                }
+            }
+            _ => {}
+        }
+        let open = Arc::new(Open { way, sent: AtomicUsize::new(0), broken: Notify::new() });
+        {
+            let mut all = self.open.lock().expect("the lock is not poisoned");
+            all.retain(|other| other.strong_count() > 0);
+            all.push(Arc::downgrade(&open));
+        }
+        let ends_it = |block: Option<&Block>| block.is_some_and(|block| *block != Block::NewRefused);
+        let mut connection = std::pin::pin!(self.connect(inbound, &open, peer_port));
+        tokio::select! {
+            biased;
+            _ = async { blocked.wait_for(|blocked| ends_it(blocked.get(&way))).await.is_ok() } => {}
+            () = open.broken.notified() => return,
+            () = &mut connection => return,
+        }
+        blocked.wait_for(|blocked| blocked.get(&way) != Some(&Block::Stalled)).await.ok();
+    }
+
+    async fn connect(&self, inbound: TcpStream, connection: &Open, peer_port: u16) {
+        let (from, to) = connection.way;
         let mut ways = self.ways.subscribe();
         let open = |ways: &Ways| !way(ways, from, to).cut && !way(ways, to, from).cut;
         if ways.wait_for(open).await.is_err() {
@@ -163,14 +230,25 @@ impl Network {
         inbound.set_nodelay(true).ok();
         outbound.set_nodelay(true).ok();
         let ((in_read, in_write), (out_read, out_write)) = (inbound.into_split(), outbound.into_split());
-        let forth = forward(in_read, out_write, self.ways.subscribe(), (from, to));
-        let back = forward(out_read, in_write, self.ways.subscribe(), (to, from));
+        let forth = forward(in_read, out_write, self.ways.subscribe(), (from, to), &connection.sent);
+        let received = AtomicUsize::new(0);
+        let back = forward(out_read, in_write, self.ways.subscribe(), (to, from), &received);
         // The connection ends when either end has closed it.
         tokio::select! {
             () = forth => {}
             () = back => {}
         }
     }
+}
+
+/// Answers each HTTP/2 request with this status.
+async fn answer_all(connection: TcpStream, status: u16) -> Result<()> {
+    let mut server = h2::server::handshake(connection).await?;
+    while let Some(request) = server.accept().await {
+        let (_request, mut respond) = request?;
+        respond.send_response(http::Response::builder().status(status).body(())?, true).ok();
+    }
+    Ok(())
 }
 
 fn way(ways: &Ways, from: usize, to: usize) -> LinkFaults {
@@ -183,6 +261,7 @@ async fn forward(
     mut write: OwnedWriteHalf,
     mut ways: watch::Receiver<Ways>,
     (from, to): (usize, usize),
+    count: &AtomicUsize,
 ) {
     // The bytes in transit. When this queue is full, the sender waits.
     let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(64);
@@ -190,6 +269,7 @@ async fn forward(
     let reader = async move {
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(length @ 1..) = read.read(&mut buffer).await {
+            count.fetch_add(length, Ordering::Relaxed);
             let LinkFaults { delay, byte_time, .. } = way(&settings.borrow(), from, to);
             if !byte_time.is_zero() {
                 tokio::time::sleep(byte_time * length as u32).await;

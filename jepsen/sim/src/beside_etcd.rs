@@ -11,7 +11,7 @@ use server::base::simulation::LateCopies;
 use server::raft::Timeouts;
 use state::{EntryBody, etcd_log};
 
-use crate::net::Id;
+use crate::members::{List, Listed};
 use crate::time::Nanos;
 
 /// The release and the settings of the etcd that has founded the cluster.
@@ -42,13 +42,16 @@ pub fn unwrapped(body: &EntryBody) -> EntryBody {
 }
 
 /// Applies etcd's change of the members, and returns false if it must be refused. `None`: this is another entry.
-pub fn change_members(body: &EntryBody, members: &mut Vec<Id>) -> Option<bool> {
+pub fn change_members(body: &EntryBody, members: &mut List) -> Option<bool> {
     let entry = of_etcd(body).filter(|entry| entry.kind == EntryKind::MemberChange as i32)?;
     let change = MemberChange::decode(entry.data).ok()?;
-    let (adds, was_member) = (change.action() == Action::Add, members.contains(&change.member_id));
-    members.retain(|id| *id != change.member_id);
-    members.extend(adds.then_some(change.member_id));
-    Some(adds != was_member)
+    if change.action() != Action::Add {
+        return Some(members.remove(&change.member_id).is_some());
+    }
+    let url = serde_json::from_slice::<datadir::Member>(&change.context).ok()?.peer_urls.concat();
+    let is_new = members.iter().all(|(id, member)| *id != change.member_id && member.url != url);
+    members.extend(is_new.then_some((change.member_id, Listed { url, is_learner: false })));
+    Some(is_new)
 }
 
 /// Returns true for an entry in etcd's form that this member has not proposed.

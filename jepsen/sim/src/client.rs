@@ -6,6 +6,7 @@
 //! content of every read. Together this shows that the cluster is linearizable.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -22,10 +23,10 @@ use rand::{Rng, RngExt};
 use server::base::error::Unavailable;
 use server::node::mixed::adoption;
 use server::node::peers::calls;
-use server::node::{Applied, Encoded, Failure, Node, cluster};
-use server::raft::Change;
+use server::node::{Applied, Encoded, Failure, Node};
 use state::{KeyRange, Query, Response, mvcc::View};
 
+use crate::members::{self, Change};
 use crate::mutant::Mutant;
 use crate::net::Id;
 use crate::oracle::Oracle;
@@ -53,8 +54,8 @@ pub enum Ask {
     TimeToLive(i64),
     /// The leader of this term shall hand over to another member.
     Transfer { term: u64, to: Id },
-    /// A change of the membership.
-    Change(Change),
+    /// A change of the membership, and the time after which its client gives up.
+    Change(Change, Option<Duration>),
     /// The last step of a move from etcd.
     FinishAdoption,
 }
@@ -67,7 +68,7 @@ impl Ask {
             Self::Read => Some(Call::Read),
             Self::KeepAlive(_) => Some(Call::KeepAlive),
             Self::TimeToLive(_) => Some(Call::TimeToLive),
-            Self::ReadSerializable | Self::Transfer { .. } | Self::Change(_) | Self::FinishAdoption => None,
+            Self::ReadSerializable | Self::Transfer { .. } | Self::Change(..) | Self::FinishAdoption => None,
         }
     }
 }
@@ -89,6 +90,8 @@ pub enum Answer {
     NotExecuted,
     /// The request may have been executed.
     Unknown,
+    /// The client has given up early.
+    Abandoned,
 }
 
 impl Answer {
@@ -250,7 +253,7 @@ pub async fn ask(node: Node, asked: Asked, answers: Answers, mutant: Option<Muta
             done(calls::lease_time_to_live(&node, &pb::LeaseTimeToLiveRequest { id: *id, keys: false }).await)
         }
         Ask::Transfer { to, .. } => done(node.raft().transfer_leader(*to).await),
-        Ask::Change(change) => done(cluster::commit(&node, change.clone()).await),
+        Ask::Change(change, patience) => members::ask(&node, change.clone(), *patience).await,
         Ask::FinishAdoption => done(adoption::finish(node, Default::default()).await),
     };
     answers.lock().push((asked, answer));
@@ -338,6 +341,6 @@ pub fn check(oracle: &mut Oracle, asked: &Asked, answer: &Answer) {
                     .violated(format!("m{host} reports that it has handed over to m{to}, which has not led"));
             }
         }
-        Answer::Refused | Answer::NotExecuted | Answer::Unknown => {}
+        Answer::Refused | Answer::NotExecuted | Answer::Unknown | Answer::Abandoned => {}
     }
 }

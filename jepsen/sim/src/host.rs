@@ -99,6 +99,8 @@ pub enum Death {
 pub struct Host {
     /// Its number, which is also the member ID.
     pub id: Id,
+    /// Its first peer URL.
+    pub url: String,
     /// The speed of its clock; 1 is correct.
     pub rate: f64,
     /// The delays of its work.
@@ -144,6 +146,7 @@ impl Host {
         fs::write(dir.join("0/quorate-format"), "")?;
         Ok(Self {
             id,
+            url: url(id),
             rate: 1.0,
             slowness: Slowness::default(),
             disk_busy_until: 0,
@@ -196,7 +199,12 @@ impl Host {
     }
 
     /// Starts the process. It either founds a cluster with the members `founders`, or joins the cluster of `others`.
-    pub fn boot(&mut self, common: &Common, founders: &[Id], others: &[Id]) -> anyhow::Result<()> {
+    pub fn boot(
+        &mut self,
+        common: &Common,
+        founders: &[Id],
+        others: &[(Id, Vec<String>)],
+    ) -> anyhow::Result<()> {
         self.boots_at = None;
         self.armed = false;
         common.net.power(self.id);
@@ -238,7 +246,7 @@ impl Host {
         Ok(())
     }
 
-    fn parts(&self, common: &Common, founders: &[Id], others: &[Id]) -> Parts<OracleWitness> {
+    fn parts(&self, common: &Common, founders: &[Id], others: &[(Id, Vec<String>)]) -> Parts<OracleWitness> {
         let node = |id: &Id| state::Node {
             id: *id,
             name: format!("m{id}"),
@@ -259,13 +267,13 @@ impl Host {
         let raft = RaftConfig {
             member_id: self.id,
             name: format!("m{}", self.id),
-            peer_urls: vec![url(self.id)],
+            peer_urls: vec![self.url.clone()],
             cluster_id: CLUSTER,
             initial_members: founders.iter().map(node).collect(),
             force_new_cluster: false,
             pre_vote: common.plan.pre_vote,
             dialer: Dialer::over(common.net.of(self.id)),
-            known_peers: others.iter().map(|id| (*id, vec![url(*id)])).collect(),
+            known_peers: others.to_vec(),
             receive_dir: dir.join("receive"),
             timeouts,
             wal_dir: dir.join("wal"),

@@ -16,6 +16,7 @@ mod damage;
 mod disk;
 mod host;
 mod interpose;
+mod members;
 mod model;
 mod mutant;
 mod net;

@@ -5,7 +5,7 @@
 //! process ends, its connections are closed. If a machine loses power, its
 //! peers are not informed; when it is back, it resets old connections.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ const WINDOW: usize = 1 << 20;
 /// The delay of a lost packet until it is sent again.
 const RESEND: Nanos = 200 * MS;
 
-/// A member gives a silent connection up after 5 s, and a new one after 5 more. Then it needs a probe and a tunnel.
-const HANG_NOTICED: Nanos = 12_000 * MS;
+/// A member gives a silent connection up after 5 s. Then it needs a tunnel.
+const HANG_NOTICED: Nanos = 6_000 * MS;
 
-/// A member's number, starting at 1.
+/// A member's id. Those of the founders start at 1.
 pub type Id = u64;
 
 /// The behaviour of all links.
@@ -83,6 +83,10 @@ struct Inner {
     connections: BTreeMap<u64, Connection>,
     connecting: Vec<Attempt>,
     ports: BTreeMap<Id, Port>,
+    /// The member behind each URL. An old URL goes on working.
+    urls: BTreeMap<String, Id>,
+    /// URLs that refuse connections until the network heals.
+    closed_urls: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -159,6 +163,8 @@ impl Net {
             connections: BTreeMap::new(),
             connecting: Vec::new(),
             ports: BTreeMap::new(),
+            urls: BTreeMap::new(),
+            closed_urls: BTreeSet::new(),
         })))
     }
 
@@ -195,7 +201,19 @@ impl Net {
 
     /// Ends the faults of all single links.
     pub fn heal(&self) {
-        self.0.lock().routes.clear();
+        let mut inner = self.0.lock();
+        inner.routes.clear();
+        inner.closed_urls.clear();
+    }
+
+    /// Lets a URL lead to a member.
+    pub fn set_url(&self, url: &str, id: Id) {
+        self.0.lock().urls.insert(url.to_owned(), id);
+    }
+
+    /// Refuses new connections to a URL until the network heals.
+    pub fn close_url(&self, url: &str) {
+        self.0.lock().closed_urls.insert(url.to_owned());
     }
 
     /// Lets all data under way arrive now. Data that was sent over a narrow link otherwise keeps its late time.
@@ -218,12 +236,13 @@ impl Net {
     /// Only our own protocol `notices_hangs`. In etcd's, nothing answers a stream, so its writer goes on, as etcd itself does.
     pub fn round_trip_max(&self, a: Id, b: Id, notices_hangs: bool) -> Option<Nanos> {
         let inner = self.0.lock();
+        let has_closed_url = |id| inner.closed_urls.iter().any(|url| inner.urls.get(url) == Some(&id));
+        let can_dial = |from, to| inner.route(from, to).dial == Dial::Works && !has_closed_url(to);
         let one_way = |from, to| {
             let Route { cut, delay, dial, .. } = inner.route(from, to);
             let has_way = match dial {
-                Dial::Works => true,
                 Dial::Hangs(since) if !notices_hangs || inner.now < since + HANG_NOTICED => false,
-                Dial::Refused | Dial::Hangs(_) => inner.route(to, from).dial == Dial::Works,
+                _ => can_dial(from, to) || can_dial(to, from),
             };
             let Link { latency, jitter, loss } = inner.link;
             (has_way && !cut && !inner.is_narrow((from, to)) && loss == 0.0)
@@ -459,8 +478,9 @@ struct Interface {
 
 impl Network for Interface {
     fn connect(&self, address: String) -> Connecting {
-        let to = address.trim_start_matches('m').split(':').next().and_then(|id| id.parse().ok());
+        let url = format!("http://{address}");
         let mut inner = self.net.0.lock();
+        let to = inner.urls.get(&url).copied().filter(|_| !inner.closed_urls.contains(&url));
         let at = inner.now + inner.delay();
         let (done, answer) = oneshot::channel();
         if let Some(to) = to {

@@ -13,6 +13,7 @@ use proto::etcdserverpb::{self as pb, request_op::Request};
 use state::{Entry, EntryBody, Fingerprint, KeyRange, LogId, Reply, Response};
 
 use crate::beside_etcd;
+use crate::members::{self, List};
 use crate::model::{Model, Outcome};
 use crate::net::Id;
 use crate::time::{Nanos, SECOND, seconds};
@@ -57,7 +58,7 @@ pub struct Oracle {
     /// The highest revision that any client has seen.
     highest_seen: i64,
     /// The current members, by the last committed membership.
-    pub membership: Vec<Id>,
+    pub membership: List,
     /// True once a membership in Quorate's own form is applied.
     pub is_native: bool,
     /// The simulated time.
@@ -78,6 +79,11 @@ impl Oracle {
     /// Reports a violation. Only the first one is kept.
     pub fn violated(&mut self, what: impl Into<String>) {
         self.violation.get_or_insert_with(|| what.into());
+    }
+
+    /// The listed voters.
+    pub fn voters(&self) -> Vec<Id> {
+        self.membership.iter().filter(|(_, member)| !member.is_learner).map(|(id, _)| *id).collect()
     }
 
     /// The first violation.
@@ -171,8 +177,11 @@ impl Oracle {
             self.note_values(&entry.body);
             self.note_revoke(&entry.body);
             if let EntryBody::Membership { nodes, .. } = &entry.body {
-                self.membership = nodes.iter().map(|node| node.id).collect();
+                self.membership = members::list(nodes);
                 self.is_native = true;
+                if let Some(url) = members::shared_url(&self.membership) {
+                    self.violated(format!("entry {index} gives two members the URL {url}"));
+                }
             }
             let mut expected = self.model.apply(index, &entry.body);
             expected.refused |= beside_etcd::change_members(&entry.body, &mut self.membership) == Some(false);

@@ -98,7 +98,7 @@ pub enum Fault {
     Reset,
     /// The leader is asked to transfer leadership.
     Transfer,
-    /// A member is added, or removed.
+    /// A member is added, removed or promoted, or gets another URL. The request may be abandoned and repeated.
     Membership,
     /// A member flushes its state to disk.
     Flush,
@@ -211,6 +211,9 @@ impl Plan {
         }
         if wanted.seed % 7 == 2 {
             faults.push((Fault::DamagedState, 1 + faults.iter().map(|(_, weight)| weight).sum::<u32>()));
+        }
+        if wanted.seed.is_multiple_of(3) {
+            faults.push((Fault::Membership, 1 + faults.iter().map(|(_, weight)| weight).sum::<u32>() / 2));
         }
         if wanted.seed % 5 == 1 {
             faults.push((Fault::Dial, 1 + faults.iter().map(|(_, weight)| weight).sum::<u32>() / 3));

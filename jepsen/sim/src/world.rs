@@ -3,6 +3,7 @@
 mod clients;
 mod faults;
 mod machines;
+mod operator;
 mod probes;
 mod recovery;
 mod safety;
@@ -90,9 +91,9 @@ pub struct World<'a> {
     progress: Progress,
     /// The last leader that the check of progress has seen, with its term.
     last_leader: Option<(u64, Id)>,
-    /// Added members that have got a machine, and the highest number of a member so far.
+    /// Added members that have got a machine.
     known: BTreeSet<Id>,
-    newest: Id,
+    operator: operator::Operator,
     /// Removed members, and when their removal was noticed.
     leaving: BTreeMap<Id, Nanos>,
     report: Report,
@@ -116,6 +117,7 @@ impl<'a> World<'a> {
             let mut host = Host::new(*id, dir, seed ^ (id << 32), 0)?;
             host.slowness = plan.slowness;
             host.beside_etcd = plan.wanted.beside_etcd;
+            common.net.set_url(&host.url, *id);
             host.boots_at = Some(random.random_range(0..500) * MS);
             hosts.insert(*id, host);
         }
@@ -150,7 +152,7 @@ impl<'a> World<'a> {
             progress: Progress::new(&plan),
             last_leader: None,
             known: BTreeSet::new(),
-            newest: plan.wanted.members,
+            operator: operator::Operator::default(),
             leaving: BTreeMap::new(),
             report: Report::default(),
             plan,
@@ -221,6 +223,7 @@ impl<'a> World<'a> {
         }
         self.follow_membership()?;
         self.continue_faults()?;
+        self.repeat_changes();
         Ok(())
     }
 

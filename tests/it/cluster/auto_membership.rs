@@ -16,7 +16,7 @@ fn shape(members: usize) -> Shape {
 }
 
 /// A cluster with the key `key`.
-async fn used(shape: Shape) -> Result<Cluster> {
+pub(super) async fn used(shape: Shape) -> Result<Cluster> {
     let cluster = Cluster::start(shape).await?;
     put_eventually(&cluster, 0, "key", "value").await?;
     for client in cluster.clients() {
@@ -26,7 +26,7 @@ async fn used(shape: Shape) -> Result<Cluster> {
 }
 
 /// Waits until the first `voters` members vote, and have the key.
-async fn has(cluster: &Cluster, voters: usize) -> Result<()> {
+pub(super) async fn has(cluster: &Cluster, voters: usize) -> Result<()> {
     for at in 0..voters {
         let client = cluster.client(at);
         eventually("all voters", || async {
@@ -39,13 +39,13 @@ async fn has(cluster: &Cluster, voters: usize) -> Result<()> {
     Ok(())
 }
 
-async fn lose_disk(member: &mut Member) -> Result<()> {
+pub(super) async fn lose_disk(member: &mut Member) -> Result<()> {
     member.kill().await?;
     member.wipe()
 }
 
 /// Starts all members, with this flag in place of an earlier one. Does not wait for them.
-async fn restart_all(cluster: &mut Cluster, flag: &str) -> Result<()> {
+pub(super) async fn restart_all(cluster: &mut Cluster, flag: &str) -> Result<()> {
     for at in 0..cluster.len() {
         if cluster[at].runs() {
             cluster[at].kill().await?;

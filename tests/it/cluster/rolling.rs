@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::{Cluster, Program, Shape, eventually};
+use tests::{Cluster, Shape, eventually};
 
 use super::catch_up::ENTRIES;
 use super::load::Load;
@@ -22,8 +22,7 @@ const FILLERS: usize = 100;
 #[ignore = "needs the server of the last release, named by RELEASED_ETCD_BIN"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_release_is_upgraded_under_load() -> Result<()> {
-    let released = std::env::var_os("RELEASED_ETCD_BIN").context("RELEASED_ETCD_BIN is not set")?;
-    let released = Program::at(released.into(), true);
+    let released = super::released()?;
     let shape = Shape { program: released.clone(), ..three_members() }.with_tls();
     let shape = shape.arg("--bcrypt-cost=4").arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10");
     let mut cluster = Cluster::start(shape).await?;
@@ -61,7 +60,7 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     load.wait_for_writes(50).await?;
     upgrade(&mut cluster, 2).await?;
     serves_under(&mut cluster, 2, &load).await?;
-    // A member goes back. The old build does not update the record of the log's end, which must then prove no loss.
+    // A member goes back.
     cluster[2].terminate().await?;
     cluster[2].options_mut().program = released;
     cluster[2].start_again().await?;

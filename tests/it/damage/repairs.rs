@@ -8,12 +8,13 @@ use anyhow::{Context, Result, ensure};
 use tests::{Cluster, LinkFaults, Member, Options, Program, Shape, eventually, files};
 
 use super::harm::flip_largest;
-use super::rules::{ours, rules, three_with};
+use super::rules::{ours, three_with};
 use super::writes::{PREFIX, Writes};
 use super::{
     REPAIRED, are_equal, content, ends_with, is_unchanged, kill_at_rest, request_repair, salvage, starts,
 };
 use crate::cluster::divergence::{await_fence, change_value, set_check_interval};
+use crate::mutant::rules;
 
 const NOT_REPAIRED: &str = "this member has not repaired itself";
 const DEFAULTS: &str = "--max-repairs-per-day=3";

@@ -13,6 +13,7 @@ use super::writes::{PREFIX, Writes};
 use super::{FINDING, ends_with, kill_at_rest, starts};
 use crate::cluster::divergence::{alarms, await_fence, change_value, set_check_interval};
 use crate::cluster::move_leader;
+use crate::mutant::rules;
 
 pub(super) fn ours() -> Options {
     Options::new(Program::ours())
@@ -25,13 +26,10 @@ async fn three(options: Options) -> Result<Cluster> {
 
 /// Three members with short logs, of which member 0 leads. They run no background check.
 pub(super) async fn three_with(options: Options, flag: &str) -> Result<Cluster> {
-    let shape = Shape::new(options.program, 3)
-        .arg("--snapshot-count=100")
-        .arg("--snapshot-catchup-entries=10")
-        .arg(flag);
+    let shape =
+        Shape::like(options, 3).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10").arg(flag);
     let mut cluster = Cluster::prepare(shape).await?;
     for at in 0..3 {
-        cluster[at].options_mut().env.extend(options.env.clone());
         set_check_interval(&mut cluster[at], "0");
     }
     cluster.start_all().await?;
@@ -141,32 +139,6 @@ async fn damage_that_costs_nothing_blocks_nothing(options: Options) -> Result<()
     }
     Ok(())
 }
-
-/// Defines a test for a scenario, and one that runs it with the mutant of its rule.
-macro_rules! rules {
-    ($($rule:ident: $scenario:ident,)*) => {$(
-        mod $scenario {
-            use super::*;
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn holds() -> Result<()> {
-                $scenario(ours()).await
-            }
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            #[ignore = "needs a server with the feature `mutants`, named by MUTANT_ETCD_BIN"]
-            async fn catches_its_mutant() -> Result<()> {
-                let program = std::env::var_os("MUTANT_ETCD_BIN").context("MUTANT_ETCD_BIN is not set")?;
-                let mut options = Options::new(Program::at(program.into(), true));
-                $scenario(options.clone()).await.context("without the mutant")?;
-                options.env.push(("QUORATE_MUTANT".into(), stringify!($rule).into()));
-                println!("{:#}", $scenario(options).await.err().context("the mutant passes")?);
-                Ok(())
-            }
-        }
-    )*};
-}
-pub(super) use rules;
 
 rules! {
     JudgeFirst: a_refused_start_changes_nothing,

@@ -11,8 +11,9 @@
 //!
 //! From format 2 on, the cluster also has a quota and users, so its log has version 3. In `log-5` it also has a limit
 //! for a prefix, and its log and its archive have a write that this limit refused. In `format-4`, `m0` had
-//! `--compress-state`. In `log-8` it also had `--compress-writes`. `format-3` has only `m0`, a killed lone member with
-//! etcd's protocol, and `data.txt`.
+//! `--compress-state`. From `log-8` on it also had `--compress-writes`. `format-3` has only `m0`, a killed lone member with
+//! etcd's protocol, and `data.txt`. `format-5` has `data.txt` and three killed members whose logs have the last step of a move
+//! from etcd. Its `m2` is fenced, because its state is damaged.
 
 use std::fmt::Write;
 use std::fs;
@@ -23,22 +24,24 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use proto::etcdserverpb as pb;
-use proto::insight::SetQuotaRequest;
+use proto::insight::adoption_client::AdoptionClient;
 use proto::insight::quota_client::QuotaClient;
+use proto::insight::{FinishAdoptionRequest, SetQuotaRequest};
 use tests::{Caller, Client, Cluster, Member, Options, Program, Shape, eventually};
 use tokio::time::timeout;
 
 use super::{NO_USER, add_root, disable, enable_authentication};
 use crate::archive::archived;
 use crate::cluster::catch_up::{ENTRIES, fill};
-use crate::cluster::move_leader;
+use crate::cluster::{move_leader, released};
+use crate::damage::harm::flip_largest;
 use crate::program;
 use crate::script::{grant, three_members};
 use crate::snapshot::{stream, watched};
 
 /// The names of the files, and the formats of their data directories. A file's number is its place here, from 1.
-const FILES: [(&str, u32); 5] =
-    [("format-1", 1), ("format-2", 2), ("log-5", 2), ("format-4", 4), ("log-8", 4)];
+const FILES: [(&str, u32); 6] =
+    [("format-1", 1), ("format-2", 2), ("log-5", 2), ("format-4", 4), ("log-8", 4), ("rc-1", 4)];
 /// The first file with users, a quota of the cluster and the archive.
 const WITH_ARCHIVE: usize = 2;
 /// The first file with a limit for a prefix.
@@ -47,6 +50,8 @@ const WITH_LIMIT: usize = 3;
 const WITH_ZSTD: usize = 4;
 /// The first file with `--compress-writes`.
 const WITH_COMPRESSION: usize = 5;
+/// The number in the addresses of `format-5`.
+const MOVED: usize = 100;
 const QUOTA: i64 = 3 << 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,6 +77,29 @@ async fn data_of_format_4_opens_whole() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_log_version_8_opens_whole() -> Result<()> {
     opens_whole(5).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_release_candidate_1_opens_whole() -> Result<()> {
+    opens_whole(6).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_format_5_and_log_version_9_opens_whole() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (expected, revision) = unpack("format-5", dir.path(), 3)?;
+    ensure!(fs::read_to_string(dir.path().join("m2/member/quorate-format"))?.starts_with("format 5\n"));
+    let mut cluster = on_directories(Shape::new(Program::ours(), 3), MOVED, dir.path()).await?;
+    for _ in 0..2 {
+        start_all(&mut cluster).await?;
+        for client in cluster.clients() {
+            same(&eventually("the data", || describe(&client, revision)).await?, &expected)?;
+            eventually("a write", || async { Ok(client.put("new", "").await?) }).await?;
+        }
+        kill_all(&mut cluster).await?;
+    }
+    cluster.hide_logs();
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,14 +183,13 @@ async fn restores(source: &Path, flags: &[&str], expected: &str, revision: i64) 
 #[ignore = "writes a file in testdata with the server in RELEASED_ETCD_BIN, whose number is in STORED_FILE"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_stored_data() -> Result<()> {
-    let released = std::env::var_os("RELEASED_ETCD_BIN").context("RELEASED_ETCD_BIN is not set")?;
     let number: usize = std::env::var("STORED_FILE").context("STORED_FILE")?.parse()?;
     let dir = tempfile::tempdir()?;
     let (dir, archive) = (dir.path(), dir.path().join("archive"));
     if number >= WITH_ARCHIVE {
         fs::create_dir(&archive)?;
     }
-    let mut cluster = prepare(Program::at(released.into(), true), number, dir).await?;
+    let mut cluster = prepare(released()?, number, dir).await?;
     if number >= WITH_ZSTD {
         cluster[0].options_mut().args.push("--compress-state".to_owned());
     }
@@ -231,18 +258,58 @@ async fn write_stored_data() -> Result<()> {
 #[ignore = "writes a file in testdata with the servers in REAL_ETCD_BIN and RELEASED_ETCD_BIN"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_format_3() -> Result<()> {
-    let released = std::env::var_os("RELEASED_ETCD_BIN").context("RELEASED_ETCD_BIN is not set")?;
     let dir = tempfile::tempdir()?;
     let mut member = Member::start_with(lone(Program::etcd().context("REAL_ETCD_BIN")?, dir.path())).await?;
     let revision = change_keys(&member.connect().await?, 1).await?;
     member.connect().await?.kv.compact(pb::CompactionRequest { revision, physical: true }).await?;
     member.terminate().await?;
-    let options = lone(Program::at(released.into(), true), dir.path()).arg("--adopt-reversibly");
+    let options = lone(released()?, dir.path()).arg("--adopt-reversibly");
     let mut member = Member::start_with(options).await?;
     let client = member.connect().await?;
     fs::write(dir.path().join("data.txt"), describe(&client, change_keys(&client, 2).await?).await?)?;
     member.kill().await?;
     pack(dir.path(), &fixture("format-3"))
+}
+
+/// Writes `format-5`, from a cluster of etcd.
+#[ignore = "writes a file in testdata with the servers in REAL_ETCD_BIN and RELEASED_ETCD_BIN"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_format_5() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let etcd = Program::etcd().context("REAL_ETCD_BIN")?;
+    let mut cluster = on_directories(Shape::new(etcd, 3), MOVED, dir.path()).await?;
+    start_all(&mut cluster).await?;
+    let client = cluster.client(0);
+    fill(std::slice::from_ref(&client), 0, 300, 100).await?;
+    let revision = change_keys(&client, 1).await?;
+    client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await?;
+    for at in 0..3 {
+        cluster[at].terminate().await?;
+        let options = cluster[at].options_mut();
+        options.program = released()?;
+        options.args.extend(["--adopt-reversibly", "--max-repairs-per-day=0"].map(str::to_owned));
+        cluster[at].start_again().await?;
+    }
+    let finish = async || {
+        let request = FinishAdoptionRequest { dry_run: false };
+        Ok(AdoptionClient::new(client.channel.clone()).finish_adoption(request).await?)
+    };
+    eventually("the last step", finish).await?;
+    move_leader(&mut cluster, 0).await?;
+    let revision = change_keys(&client, 2).await?;
+    fs::write(dir.path().join("data.txt"), describe(&cluster.client(2), revision).await?)?;
+    cluster[2].terminate().await?;
+    flip_largest(&cluster[2].data_dir(), "sst")?;
+    cluster[2].spawn()?;
+    eventually("the fence", || async {
+        cluster.client(2).list("fill/").await.ok();
+        ensure!(fs::read_to_string(dir.path().join("m2/member/quorate-format"))?.starts_with("format 5"));
+        Ok(())
+    })
+    .await?;
+    kill_all(&mut cluster).await?;
+    cluster.hide_logs();
+    pack(dir.path(), &fixture("format-5"))
 }
 
 fn lone(program: Program, dir: &Path) -> Options {
@@ -329,8 +396,7 @@ fn same(found: &str, expected: &str) -> Result<()> {
     Ok(())
 }
 
-/// Three members on the directories in `dir`. Their peer URLs are part of the stored data, so they are fixed: each file
-/// has its own loopback addresses.
+/// The cluster of one of the [`FILES`].
 async fn prepare(program: Program, number: usize, dir: &Path) -> Result<Cluster> {
     let mut shape =
         Shape { program, ..three_members() }.arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10");
@@ -338,10 +404,17 @@ async fn prepare(program: Program, number: usize, dir: &Path) -> Result<Cluster>
         shape = shape.arg(format!("--archive=file://{}", dir.join("archive").display()));
         shape = shape.arg("--archive-interval=200ms").arg("--bcrypt-cost=4");
     }
-    let mut cluster = Cluster::prepare(shape).await?;
+    let mut cluster = on_directories(shape, number, dir).await?;
     if number >= WITH_LIMIT {
         cluster[0].options_mut().args.push("--prefix-quotas=limited/=1000".to_owned());
     }
+    Ok(cluster)
+}
+
+/// Three members on the directories in `dir`. Their peer URLs are part of the stored data, so they are fixed: each file
+/// has its own loopback addresses.
+async fn on_directories(shape: Shape, number: usize, dir: &Path) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(shape).await?;
     let url = |at: usize| format!("http://127.77.{number}.{}:11380", at + 1);
     for at in 0..3 {
         let options = cluster[at].options_mut();

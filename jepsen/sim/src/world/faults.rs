@@ -7,13 +7,13 @@ use datadir::Cause;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use server::base::simulation;
-use server::raft::{Change, Feature};
+use server::raft::Feature;
 
 use super::World;
 use crate::beside_etcd;
 use crate::client::Ask;
 use crate::damage;
-use crate::host::{self, Death, Host};
+use crate::host::{Death, Host};
 use crate::net::{Dial, Id};
 use crate::oracle::FASTEST;
 use crate::plan::Fault;
@@ -219,7 +219,7 @@ impl World<'_> {
                 let votes = member.node.raft().voters().contains(&id);
                 return Ok(votes && self.send_own(leader, Ask::Transfer { term, to: id }));
             }
-            Fault::Membership => return Ok(self.change_membership(id)),
+            Fault::Membership => return Ok(self.change_membership(id, until)),
             Fault::Flush => {
                 let Some(member) = self.hosts[&id].member(self.now) else { return Ok(false) };
                 member.node.reader().flush()?;
@@ -341,7 +341,7 @@ impl World<'_> {
     fn damage_state(&mut self, id: Id) -> anyhow::Result<bool> {
         let has_others = {
             let oracle = self.common.oracle.lock();
-            oracle.is_native && oracle.membership.len() >= 3 && oracle.membership.contains(&id)
+            oracle.is_native && oracle.membership.len() >= 3 && oracle.membership.contains_key(&id)
         };
         let member =
             self.hosts[&id].member(self.now).filter(|member| member.node.raft().supports(Feature::Repairs));
@@ -427,18 +427,9 @@ impl World<'_> {
         self.hosts.values().filter(leads).map(|host| host.id)
     }
 
-    /// Adds a member if the cluster has its original size; removes one if it is larger.
-    fn change_membership(&mut self, id: Id) -> bool {
-        let Some(leader) = self.leaders().next() else { return false };
-        let members = self.common.oracle.lock().membership.clone();
-        let change = if members.len() <= self.founders.len() {
-            self.newest += 1;
-            let (id, name) = (self.newest, format!("m{}", self.newest));
-            Change::Add(state::Node { id, name, peer_urls: vec![host::url(id)], learner: false })
-        } else {
-            Change::Remove(id)
-        };
-        self.send_own(leader, Ask::Change(change))
+    /// Lets the faults of the network end at this time, unless they last longer already.
+    pub(super) fn heal_network_at(&mut self, until: Nanos) {
+        self.schedule.heal_at = self.schedule.heal_at.max(until);
     }
 
     fn heal_network(&mut self) {
@@ -495,6 +486,7 @@ impl World<'_> {
     /// Ends all faults.
     pub(super) fn heal(&mut self) {
         tracing::info!("the faults are over");
+        self.operator = Default::default();
         self.heal_network();
         self.common.net.hurry();
         self.schedule.events.retain_mut(|(at, _, event)| {

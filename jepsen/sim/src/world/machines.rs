@@ -23,7 +23,10 @@ impl World<'_> {
             tracing::info!("m{id} boots");
             let (founders, others) = match self.founders.contains(&id) {
                 true => (self.founders.clone(), Vec::new()),
-                false => (Vec::new(), self.hosts.keys().copied().filter(|other| *other != id).collect()),
+                false => {
+                    let members = self.common.oracle.lock().membership.clone();
+                    (Vec::new(), members.into_iter().map(|(id, member)| (id, vec![member.url])).collect())
+                }
             };
             let host = self.hosts.get_mut(&id).expect("it is there");
             host.boot(&self.common, &founders, &others)?;
@@ -50,16 +53,19 @@ impl World<'_> {
     /// Creates machines for new members, and removes those of removed members after a while.
     pub(super) fn follow_membership(&mut self) -> anyhow::Result<()> {
         let members = self.common.oracle.lock().membership.clone();
-        for id in members.iter().filter(|id| !self.founders.contains(id)) {
+        for (id, member) in members.iter().filter(|(id, _)| !self.founders.contains(id)) {
             if self.known.insert(*id) {
                 let mut host = Host::new(*id, self.dir, self.plan.wanted.seed ^ (id << 32), self.now)?;
+                host.url.clone_from(&member.url);
+                self.common.net.set_url(&host.url, *id);
+                host.boots_at = Some(self.operator.starts_at.max(self.now));
                 host.slowness = self.plan.slowness;
                 host.beside_etcd = !self.common.oracle.lock().is_native;
                 self.hosts.insert(*id, host);
             }
         }
         let now = self.now;
-        let leaving = self.hosts.keys().filter(|id| !members.is_empty() && !members.contains(id));
+        let leaving = self.hosts.keys().filter(|id| !members.is_empty() && !members.contains_key(id));
         for id in leaving.copied().collect::<Vec<_>>() {
             let since = *self.leaving.entry(id).or_insert(now);
             if now - since > LEAVE_AFTER {

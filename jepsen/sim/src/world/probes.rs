@@ -41,7 +41,7 @@ impl World<'_> {
             if let Some(call) = asked.ask.call() {
                 self.progress.served(asked.host, call, self.now);
             }
-        } else if matches!(asked.ask, Ask::Transfer { .. } | Ask::Change(_) | Ask::FinishAdoption)
+        } else if matches!(asked.ask, Ask::Transfer { .. } | Ask::Change(..) | Ask::FinishAdoption)
             && !members.iter().any(|member| self.plan.defers(*member, members))
             && self.schedule.must_succeed == Some(asked.at)
             && self.progress.healthy_since(members).is_some_and(|since| since <= asked.at)
@@ -71,7 +71,7 @@ impl World<'_> {
         }
         let (mut members, leader) = {
             let oracle = self.common.oracle.lock();
-            (oracle.membership.clone(), oracle.last_leader())
+            (oracle.voters(), oracle.last_leader())
         };
         if members.is_empty() {
             members.clone_from(&self.founders);

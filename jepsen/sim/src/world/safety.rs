@@ -44,7 +44,7 @@ impl World<'_> {
                 client::check_leader(&mut oracle, &asked, &answer, member.node.raft().role());
             }
             self.note(&asked, &answer);
-            if let Err(violation) = self.check_served(&asked, &answer, &oracle.membership) {
+            if let Err(violation) = self.check_served(&asked, &answer, &oracle.voters()) {
                 oracle.violated(violation);
             }
             if let Some(client) = self.clients.get_mut(asked.client)

@@ -1,5 +1,7 @@
 //! Mutants that break one rule about damaged files, members or links. The tests in `tests/it` must notice them.
 
+use crate::{Simulated, simulated};
+
 /// A rule of the decisions 0007 and 0030 to 0033 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
@@ -34,6 +36,13 @@ pub enum Rule {
 /// Returns true if this process runs the mutant for this rule.
 #[must_use]
 pub fn breaks(rule: Rule) -> bool {
-    cfg!(feature = "armed") && std::env::var(crate::VARIABLE).is_ok_and(|name| name == format!("{rule:?}"))
-        || rule == Rule::NoticeLoss && crate::simulated(crate::Simulated::LossUnnoticed)
+    let in_simulation = match rule {
+        Rule::NoticeLoss => simulated(Simulated::LossUnnoticed),
+        Rule::CheckPendingChanges => simulated(Simulated::PendingChangeIgnored),
+        Rule::VoteAtOnce => simulated(Simulated::VoteDelayed),
+        _ => false,
+    };
+    in_simulation
+        || cfg!(feature = "armed")
+            && std::env::var(crate::VARIABLE).is_ok_and(|name| name == format!("{rule:?}"))
 }

@@ -151,7 +151,7 @@ async fn grpc_and_http_share_the_port_and_refuse_calls_during_the_start() {
     let dialer = Dialer::default();
     let early = probe(&dialer, &port.url).await;
     assert_eq!((early.code(), early.message()), (Code::Unavailable, "the member is starting"));
-    assert_eq!(dialer.get(&port.url, "/members").await.unwrap().status, 503);
+    assert_eq!(dialer.get(&port.url, "/members").await.unwrap().status(), 503);
 
     start(&port.grpc);
     port.http.set(NoMembers);
@@ -159,7 +159,7 @@ async fn grpc_and_http_share_the_port_and_refuse_calls_during_the_start() {
     assert_eq!((late.code(), late.message()), (Code::Unimplemented, "/peer.Peer/Probe"));
     let members = dialer.get(&port.url, "/members").await.unwrap();
     assert_eq!((members.status().as_u16(), members.body().as_ref()), (200, b"[]\n".as_ref()));
-    assert_eq!(members.headers["x-etcd-cluster-id"], "1f");
+    assert_eq!(members.headers()["x-etcd-cluster-id"], "1f");
 
     port.stop.send_replace(true);
     tokio::task::spawn_blocking(|| port.thread.join()).await.unwrap().unwrap();
@@ -209,7 +209,7 @@ async fn members_verify_each_others_certificates() {
     port.http.set(NoMembers);
     let good = dialer(&trusting(&pki, "a", &pki));
     assert_eq!(probe(&good, &port.url).await.code(), Code::Unimplemented);
-    assert_eq!(good.get(&port.url, "/version").await.unwrap().status, 200);
+    assert_eq!(good.get(&port.url, "/version").await.unwrap().status(), 200);
 
     let refused = [
         // its certificate is from another CA
@@ -273,7 +273,7 @@ async fn new_connections_use_a_replaced_certificate() {
     let dialer = dialer(&flags("client"));
     assert!(dialer.get(&port.url, "/version").await.is_err());
     pki.issue("client", &["127.0.0.1"]);
-    assert_eq!(dialer.get(&port.url, "/version").await.unwrap().status, 200);
+    assert_eq!(dialer.get(&port.url, "/version").await.unwrap().status(), 200);
 }
 
 #[tokio::test]
