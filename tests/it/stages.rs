@@ -72,9 +72,8 @@ fn a_stage_runs_each_ignored_test() {
     let ignored = lines_of(r"git grep -h -A2 '^#\[ignore' -- '*.rs' | grep -oP 'fn \K\w+'");
     let chosen = lines_of(r"grep -h -e --ignored tests/stages/*.sh | grep -oP -e '--only \K\w+'");
     // These write test data.
-    for name in
-        ignored.iter().filter(|name| !["write_stored_data", "write_format_3"].contains(&name.as_str()))
-    {
+    let writers = ["write_stored_data", "write_format_3", "write_format_5"];
+    for name in ignored.iter().filter(|name| !writers.contains(&name.as_str())) {
         assert!(chosen.iter().any(|part| name.contains(part)), "no stage runs {name}");
     }
 }
