@@ -230,6 +230,7 @@ impl Host {
                 Ok(member) => member,
                 Err(error) => return *fault.lock() = Some(format!("{error:#}")),
             };
+            tokio::spawn(simulated::catch_up(member.node.clone()));
             let (stop, stopping) = tokio::sync::watch::channel(false);
             server::process::tasks::start_essential(&member.node, &stopping);
             *slot.lock() = Some(member.clone());

@@ -128,15 +128,15 @@ pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Memb
     let (raft, log) = started;
     let node = Node::new(raft, reader, hub, lessor, auth, parts.settings);
     node.raft().offer_tunnels(PeerService::new(node.clone()));
-    // A real member publishes its name instead.
-    let reading = node.clone();
-    tokio::spawn(async move {
-        while reading.linearizable_view().await.is_err() {
-            tokio::time::sleep(reading.raft().timeouts().election).await;
-        }
-        reading.raft().forget_first_peers();
-    });
     Ok(Member { node, log })
+}
+
+/// Forgets the peers of the first start once the member has caught up. A real member does so when it has published its name.
+pub async fn catch_up(node: Node) {
+    while node.linearizable_view().await.is_err() {
+        tokio::time::sleep(node.raft().timeouts().election).await;
+    }
+    node.raft().forget_first_peers();
 }
 
 /// Answers the calls of a peer on one connection.

@@ -8,6 +8,7 @@
 //! [`crate::raft::status::forwarded`] describes. Proposals that have not left the queue are proposed again.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -114,14 +115,30 @@ impl ToLeader {
         let queue = Arc::new(Mutex::new(requests));
         let sending = Arc::clone(&queue);
         let requests = stream::poll_fn(move |context| sending.lock().poll_recv(context));
-        let ended = self.handle_responses(&stream, &link, client, requests).await;
-        // This fails its requests for a read index. The callers repeat them.
-        self.stream.lock().take_if(|current| Arc::as_ptr(current) == stream.as_ptr());
+        let ended = tokio::select! {
+            ended = self.handle_responses(&stream, &link, client, requests) => ended,
+            never = self.forget_when_replaced(&stream, &link) => match never {},
+        };
+        self.forget(&stream);
         self.refuse_unsent(&mut queue.lock());
         if let Err(status) = ended {
             tracing::debug!(peer = link.name(), %status, "the stream to the leader has ended");
             self.peers.failed(&link, self.kind, &status);
         }
+    }
+
+    /// An idle stream would keep a former connection open.
+    async fn forget_when_replaced(&self, stream: &Weak<LeaderStream>, link: &Link) -> Infallible {
+        if let Some(connection) = stream.upgrade().map(|stream| Arc::clone(&stream.connection)) {
+            link.connections.replaced(self.kind, &connection).await;
+            self.forget(stream);
+        }
+        std::future::pending().await
+    }
+
+    /// The stream sends its queue, and ends. Its requests for a read index fail, and the callers repeat them.
+    fn forget(&self, stream: &Weak<LeaderStream>) {
+        self.stream.lock().take_if(|current| Arc::as_ptr(current) == stream.as_ptr());
     }
 
     fn refuse_unsent(&self, queue: &mut mpsc::Receiver<QueuedMessage>) {

@@ -159,7 +159,7 @@ mod tests {
         let raft = member.node.raft().consensus();
         // This leader takes the connection, and never answers. After a refused connection, no log could have the proposal.
         let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let leader = MEMBER + 1;
+        let leader = MEMBER + 3;
         raft.peers.add(leader, &format!("http://{}", port.local_addr().expect("an address")));
         let put = Encoded::new(Op::Put(PutRequest { key: "k".into(), ..Default::default() }));
         let mut proposal = Box::pin(member.node.propose(put));
