@@ -10,6 +10,7 @@ func TestChart(t *testing.T) {
 	startKubernetes(t)
 	for name, test := range map[string]func(*testing.T){
 		"guide": guide, "tls": turnOnTLS, "reinstall": reinstallOnALostVolume, "from etcd": fromEtcd,
+		"rescue of five": rescueFive,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -53,6 +54,25 @@ func guide(t *testing.T) {
 		t.Error("the members run on", nodes)
 	}
 	r.run(upgrade + "--set restore.url=; helm rollback shop 1; kubectl delete pods " + members)
+	r.check()
+}
+
+// rescueFive loses three of five volumes. So one pod beside the survivor still has its data.
+func rescueFive(t *testing.T) {
+	r := newRelease(t, "rescue", 4)
+	r.run(r.block("kubectl create secret", " --wait", " --wait --set replicas=5"))
+	r.check()
+	r.run("kubectl scale statefulset shop-etcd --replicas=0; kubectl delete pvc data-shop-etcd-{0,1,2}; kubectl scale statefulset shop-etcd --replicas=5")
+	for pod := range 3 {
+		r.waits(pod, "this member has no data, and waits")
+	}
+	// The survivor is the pod with the highest term and entry.
+	pods := strings.Fields(r.await(`for pod in shop-etcd-{3,4}; do
+			end=$(kubectl logs $pod | grep -oP 'its log ends in term \K\d+ at entry \d+' | tail -n 1)
+			echo $end $pod
+		done | sort -V | awk 'NF == 5 { print $5; found++ } END { exit found != 2 }'`))
+	survivor := pods[1]
+	r.run(r.block("survivor=shop-etcd-2", "shop-etcd-2", survivor))
 	r.check()
 }
 
