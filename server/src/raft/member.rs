@@ -29,7 +29,6 @@ use crate::raft::status::fence::Fence;
 use crate::raft::status::{self, Status};
 use crate::raft::storage::codec;
 use crate::raft::transport::Feature;
-use crate::raft::types::Change;
 use crate::raft::types::timeouts::Timeouts;
 
 pub use history::LogSummary;
@@ -222,7 +221,7 @@ impl Raft {
 
     /// Changes the membership without any check.
     #[cfg(test)]
-    pub async fn change(&self, change: Change) -> Result<(), Unavailable> {
+    pub async fn change(&self, change: crate::raft::types::Change) -> Result<(), Unavailable> {
         self.membership_turn().await?.commit(change).await
     }
 
