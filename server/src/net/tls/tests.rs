@@ -199,8 +199,9 @@ async fn allowed_hostnames() {
         ))
         .unwrap();
     pki.connect(&acceptor, Some("client")).await.unwrap();
-    let refused = pki.connect(&acceptor, Some("other")).await.unwrap_err().to_string();
-    assert!(refused.contains("client certificate authentication failed"), "{refused}");
+    let refused = pki.connect(&acceptor, Some("other")).await.unwrap_err();
+    let refused = refused.downcast::<std::io::Error>().unwrap().downcast::<rustls::Error>().unwrap();
+    assert_eq!(trust::describe(&refused), "client certificate authentication failed");
 }
 
 #[tokio::test]

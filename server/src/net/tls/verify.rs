@@ -46,7 +46,7 @@ impl Restriction for AllowedNames {
         if (self.common.is_empty() && self.hosts.is_empty()) || common() || host() {
             return Ok(());
         }
-        Err(Error::General("client certificate authentication failed".to_owned()))
+        Err(trust::NOT_ALLOWED)
     }
 }
 

@@ -36,7 +36,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 pub use certificate::Certificate;
 pub use chain::Roots;
 pub use ecdsa::provider;
-pub use refusal::{describe, describe_certificate, first_names};
+pub use refusal::{NOT_ALLOWED, describe, describe_certificate, first_names};
 pub use suites::cipher_suites;
 pub use verifier::{Restriction, RootSource, Verifier};
 

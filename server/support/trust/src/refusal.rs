@@ -12,6 +12,10 @@ const NAME_CHARS_MAX: usize = 64;
 /// The greatest number of names that an error lists.
 const NAMES_MAX: usize = 10;
 
+/// The error for a valid certificate whose names are not among the allowed ones. As in Go, the other end gets the alert
+/// "bad certificate".
+pub const NOT_ALLOWED: Error = Error::InvalidCertificate(CertificateError::NotValidForName);
+
 /// The beginning of a name, for an error.
 pub(crate) fn cut(name: &str) -> String {
     name.chars().take(NAME_CHARS_MAX).collect()
@@ -44,6 +48,7 @@ pub(crate) fn other(text: String) -> CertificateError {
 /// Describes why a TLS connection failed, with the texts of Go's `crypto/tls`.
 pub fn describe(error: &Error) -> String {
     match error {
+        error if *error == NOT_ALLOWED => "client certificate authentication failed".to_owned(),
         Error::InvalidCertificate(why) => {
             format!("tls: failed to verify certificate: x509: {}", describe_certificate(why))
         }
