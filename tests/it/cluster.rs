@@ -1,6 +1,6 @@
 //! Tests of clusters, with and without failures.
 
-mod auto_membership;
+pub mod auto_membership;
 mod basics;
 pub mod catch_up;
 mod changes;

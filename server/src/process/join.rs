@@ -102,7 +102,7 @@ pub(super) struct Leader<'a> {
 }
 
 impl Leader<'_> {
-    /// Calls one member after the other, until one leads.
+    /// Calls one member after the other, until one leads or passes the call on.
     pub async fn call<A: Message + Default>(
         &self,
         method: Method,
@@ -123,6 +123,6 @@ impl Leader<'_> {
                 answer => bail!("{}", answer.message),
             }
         }
-        bail!("the cluster has no leader")
+        bail!("the cluster has no leader, or this member cannot connect to its members")
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn used(shape: Shape) -> Result<Cluster> {
 }
 
 /// Waits until the first `voters` members vote, and have the key.
-pub(super) async fn has(cluster: &Cluster, voters: usize) -> Result<()> {
+pub async fn has(cluster: &Cluster, voters: usize) -> Result<()> {
     for at in 0..voters {
         let client = cluster.client(at);
         eventually("all voters", || async {

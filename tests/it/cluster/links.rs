@@ -6,6 +6,7 @@ use proto::etcdserverpb::MemberUpdateRequest;
 use tests::{Cluster, Options, Program, Shape, eventually};
 use tokio::net::TcpListener;
 
+use super::auto_membership::{lose_disk, used};
 use super::catch_up::{ENTRIES, await_purge, fill, snapshots_sent, with_short_logs};
 use super::{move_leader, put_eventually, released, shape};
 use crate::mutant::rules;
@@ -147,4 +148,38 @@ async fn beside_the_last_release_one_direction_is_enough() -> Result<()> {
         cluster.finish().await?;
     }
     Ok(())
+}
+
+/// Regression: the connection for proposals never counted as failed, so it got no tunnel. With an address in place of the
+/// name, the first proposal waited for its timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_url_of_the_leader_leads_to_another_cluster() -> Result<()> {
+    let other = Cluster::start(shape(1).without_turn()).await?;
+    let mut cluster = Cluster::start(Shape { election_ms: 3_000, ..shape(3) }.without_turn()).await?;
+    move_leader(&mut cluster, 0).await?;
+    let id = cluster.id(0).await?;
+    for host in ["localhost", "127.0.0.1"] {
+        let peer_ur_ls = vec![other[0].peer_listen_url().replace("127.0.0.1", host)];
+        cluster.client(0).cluster.member_update(MemberUpdateRequest { id, peer_ur_ls }).await?;
+        for _ in 0..3 {
+            put_eventually(&cluster, 1, "k", "v").await?;
+            cluster[1].kill().await?;
+            cluster[1].start_again().await?;
+        }
+    }
+    ensure!(!cluster[1].log().contains("request timed out"), "{}", cluster[1].log_tail());
+    other.finish().await?;
+    cluster.finish().await
+}
+
+/// Regression: the member called the leader itself, and said that the cluster had none.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_data_joins_through_a_follower() -> Result<()> {
+    let mut cluster = used(patient(shape(3).arg("--auto-membership"))).await?;
+    move_leader(&mut cluster, 0).await?;
+    lose_disk(&mut cluster[2]).await?;
+    cluster.network().refuse_new(2, 0);
+    cluster[2].spawn()?;
+    put_eventually(&cluster, 2, "k", "v").await?;
+    cluster.finish().await
 }

@@ -84,6 +84,20 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
     })
 }
 
+/// Answers a member that has no id yet. It has no link either, so a follower asks the leader for it.
+///
+/// # Errors
+/// As [`answer`].
+pub async fn answer_newcomer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
+    let own = answer(node, method, body.clone()).await;
+    let leader = node.status().leader;
+    let needs_leader = own.as_ref().is_err_and(|status| status.message() == NOT_LEADER);
+    if !needs_leader || leader == 0 || leader == node.member_id() {
+        return own;
+    }
+    node.raft().call(leader, method, body).await
+}
+
 /// Answers a request of the data check. A verdict counts even if this member takes no part in the check.
 async fn data_check(node: &Node, request: data_check::Request) -> Result<data_check::Piece, Failure> {
     let Some(Task::Verdict(verdict)) = request.task else {

@@ -212,7 +212,12 @@ impl Peer for PeerService {
         if request.method() != pb::Method::Removal {
             self.refuse_removed(from)?;
         }
-        let answer = match calls::answer(&self.node, request.method(), request.body).await {
+        let (method, body) = (request.method(), request.body);
+        let answer = match from {
+            0 => calls::answer_newcomer(&self.node, method, body).await,
+            _ => calls::answer(&self.node, method, body).await,
+        };
+        let answer = match answer {
             Ok(body) => pb::CallResponse { body, ..Default::default() },
             Err(status) => pb::CallResponse {
                 code: status.code().into(),

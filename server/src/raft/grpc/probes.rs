@@ -12,7 +12,7 @@ use tonic::Status;
 use super::detour;
 use crate::raft::transport::connections::ConnectionKind;
 use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
+use crate::raft::transport::peers::{Peers, is_of_other_member};
 use crate::raft::transport::probes::Answer;
 use crate::raft::types::preference::Preference;
 
@@ -35,7 +35,13 @@ async fn probe_repeatedly(peers: &Peers, link: &Arc<Link>) {
             .connection(link, ConnectionKind::Control)
             .ok()
             .and_then(|_| link.connections.url_in_use(ConnectionKind::Control));
-        let answer = probe(peers, link).await;
+        let answer = tokio::select! {
+            answer = probe(peers, link) => answer,
+            () = until_other_url_answers(peers, link), if url.is_some() => {
+                connect_ahead(peers, link, ConnectionKind::Append);
+                continue;
+            }
+        };
         let pause =
             answer.as_ref().map_or(timeouts.retry_pause(), |answer| timeouts.probe_pause(answer.round_trip));
         if answer.is_ok() && link.probed.lock().active_since.is_none() {
@@ -44,6 +50,20 @@ async fn probe_repeatedly(peers: &Peers, link: &Arc<Link>) {
         peers.record_probe(link, url, answer);
         tokio::time::sleep(pause).await;
     }
+}
+
+/// Tries all URLs of a peer that has several and does not answer, because an attempt at one of them may hang.
+async fn until_other_url_answers(peers: &Peers, link: &Link) {
+    let is_needed = link.connections.urls().len() > 1 && link.probed.lock().active_since.is_none();
+    if is_needed {
+        tokio::time::sleep(peers.timeouts().heartbeat).await;
+        let (tried, limit) = (link.connections.url(), peers.timeouts().request());
+        let answered = detour::reconnect(peers, link, ConnectionKind::Control, limit).await;
+        if answered.is_ok() && link.connections.url() != tried {
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Probes a peer now.
@@ -69,10 +89,14 @@ pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> 
 }
 
 /// Opens a connection before its first use. Otherwise each new leader would first wait for its handshakes.
-pub(super) fn connect_ahead(peers: &Peers, link: &Link, kind: ConnectionKind) {
-    if let Ok(mut client) = peers.client(link, kind) {
-        let request = link.request(pb::ProbeRequest::default());
-        // After a failure, the first call connects again.
-        tokio::spawn(async move { client.probe(request).await.ok() });
-    }
+pub(super) fn connect_ahead(peers: &Peers, link: &Arc<Link>, kind: ConnectionKind) {
+    let Ok(mut client) = peers.client(link, kind) else { return };
+    let (peers, link) = (peers.clone(), Arc::clone(link));
+    tokio::spawn(async move {
+        let answer = client.probe(link.request(pb::ProbeRequest::default())).await;
+        // After any other failure, the first call connects again.
+        if let Some(refusal) = answer.err().filter(is_of_other_member) {
+            peers.failed(&link, kind, &refusal);
+        }
+    });
 }

@@ -6,6 +6,7 @@
 //! another member leads, when another connection takes the place of its own, or when it breaks. After a break, the leader's log may
 //! contain the last proposals or not. So their clients continue to wait, as
 //! [`crate::raft::status::forwarded`] describes. Proposals that have not left the queue are proposed again.
+//! So are those that have reached another member than the leader.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,7 +27,7 @@ use crate::raft::grpc::keepalive::with_pulses;
 use crate::raft::status::Shared;
 use crate::raft::transport::connections::{Connection, ConnectionKind};
 use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
+use crate::raft::transport::peers::{Peers, is_of_other_member};
 
 /// Messages that may wait for the connection. When the queue is full, further messages are refused.
 const REQUESTS_MAX: usize = 16_384;
@@ -143,12 +144,15 @@ impl ToLeader {
 
     fn refuse_unsent(&self, queue: &mut mpsc::Receiver<QueuedMessage>) {
         queue.close();
-        while let Ok((pb::LeadRequest { request: Some(Request::Propose(unsent)) }, _permits)) =
-            queue.try_recv()
-        {
-            for pb::Proposal { number, .. } in unsent.proposals {
-                self.status.forwarded.refused(pb::Refusal { number, refused: pb::Refused::NoLeader.into() });
-            }
+        while let Ok((unsent, _permits)) = queue.try_recv() {
+            self.refuse(numbers(&unsent));
+        }
+    }
+
+    /// No log contains these proposals.
+    fn refuse(&self, numbers: impl IntoIterator<Item = u64>) {
+        for number in numbers {
+            self.status.forwarded.refused(pb::Refusal { number, refused: pb::Refused::NoLeader.into() });
         }
     }
 
@@ -159,8 +163,18 @@ impl ToLeader {
         mut client: PeerClient<Channel>,
         requests: impl Stream<Item = QueuedMessage> + Send + 'static,
     ) -> Result<(), Status> {
-        let requests = requests.map(|(request, _permits)| request);
+        // The numbers of the proposals that are sent before the other end has accepted the stream.
+        let early = Arc::new(Mutex::new(Some(Vec::new())));
+        let sent = Arc::clone(&early);
+        let requests = requests.map(move |(request, _permits)| {
+            sent.lock().iter_mut().for_each(|sent| sent.extend(numbers(&request)));
+            request
+        });
         let (answers, _pulses) = with_pulses(link, client.clone(), client.lead(link.request(requests))).await;
+        let early = early.lock().take().unwrap_or_default();
+        if answers.as_ref().is_err_and(is_of_other_member) {
+            self.refuse(early);
+        }
         let mut answers = answers?.into_inner();
         while let Some(answer) = answers.message().await? {
             match answer.response {
@@ -178,6 +192,15 @@ impl ToLeader {
         }
         Ok(())
     }
+}
+
+/// The numbers of the proposals in a message.
+fn numbers(message: &pb::LeadRequest) -> impl Iterator<Item = u64> {
+    let proposals = match &message.request {
+        Some(Request::Propose(request)) => &request.proposals[..],
+        _ => &[],
+    };
+    proposals.iter().map(|proposal| proposal.number)
 }
 
 fn send(stream: &LeaderStream, request: Request, permits: Vec<OwnedSemaphorePermit>) -> Result<(), Status> {

@@ -10,6 +10,8 @@
 //! *detour*: a tunnel that the peer has opened, or a connection to a URL that the peer no longer has. A detour stays until
 //! it breaks, or until a new connection has answered (`grpc/tunnel.rs`).
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -41,17 +43,24 @@ pub(crate) struct Connection {
     /// `None`: a tunnel.
     url: Option<String>,
     progress: Arc<Progress>,
+    /// Its URL may now lead to another address.
+    is_stale: AtomicBool,
 }
 
 impl Connection {
     /// A connection of this member. `channel` reports to `progress`.
     pub fn to_url(url: String, channel: Channel, progress: Arc<Progress>) -> Arc<Self> {
-        Arc::new(Self { client: client_of(channel), url: Some(url), progress })
+        Arc::new(Self { client: client_of(channel), url: Some(url), progress, is_stale: false.into() })
     }
 
     /// A connection that the peer has opened.
     pub fn tunnel(channel: Channel) -> Arc<Self> {
-        Arc::new(Self { client: client_of(channel), url: None, progress: Arc::default() })
+        Arc::new(Self {
+            client: client_of(channel),
+            url: None,
+            progress: Arc::default(),
+            is_stale: false.into(),
+        })
     }
 
     pub fn client(&self) -> PeerClient<Channel> {
@@ -159,8 +168,10 @@ impl Connections {
         dial: impl FnOnce(String, Progress) -> Result<Arc<Connection>, Status>,
     ) -> Result<Arc<Connection>, Status> {
         let mut table = self.table.lock();
-        let stays =
-            |old: &&Arc<Connection>| old.url.as_ref().is_none_or(|url| url == table.url() || old.works());
+        let stays = |old: &&Arc<Connection>| {
+            let is_usable = |url| !old.is_stale.load(Relaxed) && (url == table.url() || old.works());
+            old.url.as_ref().is_none_or(is_usable)
+        };
         if let Some(connection) = table.of(kind).filter(stays) {
             return Ok(Arc::clone(connection));
         }
@@ -193,15 +204,10 @@ impl Connections {
         is_in_use
     }
 
-    /// Forgets all connections of this member, so that the next calls open new ones.
+    /// Lets the next calls open new connections. Until then, a connection that has failed still asks for a tunnel.
     pub fn reconnect(&self) {
-        let mut table = self.table.lock();
-        for kind in ConnectionKind::ALL {
-            if table.of(kind).is_some_and(|connection| connection.url.is_some()) {
-                table.put(kind, None);
-            }
-        }
-        self.changes.send_replace(());
+        let table = self.table.lock();
+        table.by_kind.iter().flatten().for_each(|connection| connection.is_stale.store(true, Relaxed));
     }
 
     /// Returns when another connection has taken the place of this one. A stream must then move, because the old connection

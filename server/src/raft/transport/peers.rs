@@ -220,14 +220,14 @@ impl Peers {
         if status.code() == Code::Unavailable {
             self.mark_inactive(link, status);
         }
-        let is_other = status.message() == OTHER_CLUSTER || status.message().starts_with(OTHER_MEMBER);
+        let is_other = is_of_other_member(status);
+        if is_other || may_be_of_connection(status.code()) {
+            link.connections.failed(kind);
+        }
         if is_other
             && link.hosts().filter(|host| self.shared.dialer.last_addresses().forget(host)).count() > 0
         {
             link.connections.reconnect();
-        }
-        if is_other || may_be_of_connection(status.code()) {
-            link.connections.failed(kind);
         }
     }
 
@@ -261,6 +261,11 @@ impl Peers {
             code => Err(Status::new(code, answer.message)),
         }
     }
+}
+
+/// Whether another member than the peer has refused a call, without reading it.
+pub(crate) fn is_of_other_member(status: &Status) -> bool {
+    status.message() == OTHER_CLUSTER || status.message().starts_with(OTHER_MEMBER)
 }
 
 /// Whether a broken connection, or another server than the peer, can cause an error with this code.
