@@ -7,6 +7,7 @@ pub mod cluster_version;
 pub mod compactor;
 pub mod expiry;
 pub mod flush;
+pub mod format;
 pub mod full_disk;
 pub mod host;
 pub mod integrity;

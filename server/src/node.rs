@@ -10,6 +10,7 @@
 //! member.
 
 pub mod admission;
+mod alone;
 pub mod auth;
 pub mod cluster;
 mod command;
@@ -28,6 +29,7 @@ pub(crate) mod test_member;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
@@ -148,6 +150,7 @@ struct Inner {
     defragmentation: reads::long_read::Defragmentation,
     data_check_inbox: peers::inbox::Inbox,
     comparison: mixed::comparison::Comparison,
+    is_index_checked: AtomicBool,
     /// Held while the membership is changed.
     changing: tokio::sync::Mutex<()>,
 }
@@ -172,6 +175,7 @@ impl Node {
             defragmentation: reads::long_read::Defragmentation::default(),
             data_check_inbox: peers::inbox::Inbox::default(),
             comparison: mixed::comparison::Comparison::default(),
+            is_index_checked: AtomicBool::new(true),
             changing: tokio::sync::Mutex::new(()),
         });
         Self::for_a_thread(shared)
@@ -312,6 +316,9 @@ impl Node {
         if command.size() > self.shared.settings.request_bytes_max {
             return Err(Invalid::TooLarge.into());
         }
+        if self.needs_rehearsal(&command) {
+            Box::pin(self.rehearse(&command)).await?;
+        }
         let command = command.into_bytes();
         let raft = &self.shared.raft;
         if !raft.supports(Feature::OwnEntries) {
@@ -332,6 +339,9 @@ impl Node {
     pub async fn propose_in_term(&self, term: u64, command: Encoded) -> Result<Applied, Failure> {
         if command.log_version() > 0 {
             Box::pin(self.check_log_version(command.log_version())).await?;
+        }
+        if self.needs_rehearsal(&command) {
+            Box::pin(self.rehearse(&command)).await?;
         }
         let command = if self.auth_enabled() { command.of_member() } else { command };
         if !self.raft().supports(Feature::OwnEntries) {
@@ -359,6 +369,7 @@ impl Node {
     /// # Errors
     /// When the leader cannot be asked in time.
     pub async fn linearizable_view(&self) -> Result<state::mvcc::View, Failure> {
+        self.check_not_stuck()?;
         let _part = spans::part("read_index");
         stages::enter(Stage::ReadIndex);
         let read = timeout(
@@ -492,7 +503,7 @@ impl Drop for Pending {
 pub fn read_failure(fault: Fault) -> Failure {
     match fault {
         // The state has raised the fence.
-        fault if fault.is_bad_checksum() => state::Refusal::Corrupt.into(),
+        fault if fault.is_bad_block() => state::Refusal::Corrupt.into(),
         Fault::IncompleteAnswer { detail } => {
             tracing::error!(detail, "a read could not be completed");
             Failure::IncompleteAnswer(detail)

@@ -26,6 +26,7 @@ mod publish;
 mod removal;
 mod replacement;
 mod root_user;
+mod runbooks;
 mod signals;
 #[cfg(feature = "simulation")]
 pub mod simulated;
@@ -112,6 +113,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         "starting an etcd server"
     );
     exit_on_early_signals()?;
+    datadir::make_files_private();
     let runtime = threads::runtime("main-files", threads::BLOCKING_MAX).context("main runtime")?;
     let upkeep = (!config.flags.archive.is_empty()).then(|| threads::runtime_with_thread("archive"));
     let upkeep = upkeep.transpose().context("runtime of the archive")?;
@@ -163,7 +165,9 @@ impl std::fmt::Display for End {
 async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Result<End> {
     let archive = upkeep.map(|upkeep| parts::archive_settings(&config, upkeep.clone())).transpose()?;
     let root_password = root_user::read_password(&config)?;
+    runbooks::restore_in_place(&config).await?;
     let dir = opening::open_directory(&config)?;
+    let is_first_start = dir.founding().is_none();
     shutdown::set_advice(&dir.places());
     let dialer = Dialer::new(&config).context("peer certificates")?;
     let mut sockets = Sockets::bind(&config)?;
@@ -183,6 +187,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     spans::start(&config.flags)?;
 
     let reserves = dir.reserves();
+    let has_newest_format = opening::raise_format(&dir, &founding, is_first_start);
     let node = parts::start_node(&config, &dir, stored, &founding, &dialer)?;
     if survival == Some(Survival::Due) {
         dir.set_survived(true)?;
@@ -193,6 +198,9 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     peers.answer_for(&config, &node, cluster.clone());
     bootstrap::check_name(&cluster.members(), node.member_id(), &config);
     let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
+    if !has_newest_format {
+        tasks.raise_format(&dir);
+    }
     if let Some(ui) = ui {
         ui.set(node.for_thread());
         tasks.record_events(ui);
@@ -213,13 +221,9 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     let (http, promotion, fence) = (peers.http.clone(), tasks.promotion(), node.raft().fence());
     let mut member = ending::Running { node: node.clone(), dir, peers, tasks, dialer: dialer.clone() };
     let mut ended = pin!(ending::without_signal(cluster.clone(), &dialer, survival));
-    // Until its repair, a stuck member would never apply its own entry. Its client port gives the reason for the refusals.
-    let is_stuck = fence.is_stuck();
-    fence.keep_closed(is_stuck);
+    // Without its password, a lone member that is stuck must not serve even old data.
+    let lacks_password = root_password.is_some() && !node.auth_enabled();
     let mut prepared = pin!(async {
-        if is_stuck {
-            fence.until(false).await;
-        }
         tokio::select! {
             () = publish::publish(&node, &config) => {}
             never = missing::wait(cluster, dialer.connection_errors().clone()) => match never {},
@@ -228,12 +232,16 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
         fence.keep_closed(false);
         anyhow::Ok(())
     });
-    if !is_stuck {
-        tokio::select! {
-            prepared = &mut prepared => prepared?,
-            end = signals.next() => return member.end(end).await,
-            end = &mut ended => return member.end(end).await,
-        }
+    let is_prepared = tokio::select! {
+        biased;
+        // A damaged member may never apply its own entry. Its client port gives the reason for the refusals.
+        () = until_hindered(&node) => false,
+        prepared = &mut prepared => prepared.map(|()| true)?,
+        end = signals.next() => return member.end(end).await,
+        end = &mut ended => return member.end(end).await,
+    };
+    if !is_prepared {
+        fence.keep_closed(node.reader().members().len() != 1 || lacks_password);
     }
     health.set_serving();
     let serving =
@@ -246,13 +254,22 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     let end = tokio::select! {
         end = signals.next() => end,
         end = &mut ended => end,
-        Err(error) = &mut prepared, if is_stuck => return Err(error),
+        Err(error) = &mut prepared, if !is_prepared => return Err(error),
         served = serving => {
             served.context("the listeners' task")?.context("listeners")?;
             return Err(anyhow!("the listeners ended unexpectedly"));
         }
     };
     member.end(end).await
+}
+
+/// Returns when damage may keep this member from finishing its start.
+async fn until_hindered(node: &Node) {
+    let fence = node.raft().fence();
+    fence.until(true).await;
+    if node.reader().members().len() == 1 {
+        fence.until_stuck(true).await;
+    }
 }
 
 /// Returns when the flags allow this member to serve clients. It has published its name.

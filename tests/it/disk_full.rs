@@ -70,9 +70,16 @@ fn to_format_1(member: &Path) -> Result<()> {
         std::fs::rename(entry.path(), snap.join(entry.file_name()))?;
     }
     std::fs::remove_dir(snap.join("state"))?;
+    for name in ["identity-copy", "log-end"] {
+        std::fs::remove_file(snap.join(name))?;
+    }
+    let log = member.join("wal");
+    for segment in tests::files::list(&log)?.iter().filter(|file| file.extension() == Some("seg".as_ref())) {
+        std::fs::rename(log.join(segment), log.join(segment.with_extension("log")))?;
+    }
     let text = std::fs::read_to_string(&identity)?;
-    ensure!(text.starts_with("format 2\n"), "{text}");
-    Ok(std::fs::write(identity, text.replace("format 2", "format 1"))?)
+    let rest = text.strip_prefix("format 6\nformat 2\n").with_context(|| text.clone())?;
+    Ok(std::fs::write(identity, format!("format 1\n{rest}"))?)
 }
 
 impl Drop for Disk {

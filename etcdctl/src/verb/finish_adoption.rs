@@ -42,10 +42,10 @@ impl FinishAdoption {
                 Failure::new(exit::BAD_FEATURE, "a member still runs etcd: `etcdctl doctor` names the next one to replace")
             }
             CallError::DeadlineExceeded => {
-                Failure::general("no answer in time, so the result is unknown: repeat the command with a longer --command-timeout")
+                Failure::general("no answer in time, so the result is unknown, and the way back to etcd may be closed: repeat the command with a longer --command-timeout")
             }
             CallError::Status(status) if is_connection_error(&status) => {
-                Failure::general(format!("the result is unknown, so repeat the command: {}", CallError::Status(status)))
+                Failure::general(format!("the result is unknown, and the way back to etcd may be closed, so repeat the command: {}", CallError::Status(status)))
             }
             error => Failure::general(error),
         })?;

@@ -124,13 +124,15 @@ impl Drill {
         (2..=3).for_each(|host| self.lose(host));
         self.hosts
             .run(1, "systemctl kill etcd; rm /root/restore.db /var/lib/etcd/member/snap/state/*/MANIFEST-*");
-        self.hosts.run(1, &self.guide.block("a-file-is-damaged", 1));
+        // Without the manifest, the tool cannot know that it has all table files.
+        let salvage = self.guide.block("a-file-is-damaged", 1);
+        self.hosts.run(1, &format!("{} --accept-loss", salvage.trim_end()));
         self.restore();
     }
 
     fn repair_a_lost_log(&mut self) {
         self.write("repair");
-        self.hosts.run(3, "systemctl kill etcd; truncate -s 100 /var/lib/etcd/member/wal/*.log");
+        self.hosts.run(3, "systemctl kill etcd; truncate -s 100 /var/lib/etcd/member/wal/*.seg");
         self.hosts.run(3, &self.guide.block("a-file-is-damaged", 0));
         self.hosts.run(3, "systemctl start --no-block etcd");
         self.hosts.report(1, "etcdctl doctor", |report| {

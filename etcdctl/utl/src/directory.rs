@@ -33,6 +33,7 @@ impl Directory {
     /// # Errors
     /// A sentence with the reason.
     pub fn open(dir: &Path, timeout: Option<Duration>, command: &str) -> Result<Self, String> {
+        datadir::make_files_private();
         if DataDir::awaits_start(dir) {
             return Err(format!(
                 "{} has files of an earlier release, or its first start was interrupted: start the server on it first",

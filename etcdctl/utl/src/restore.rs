@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use datadir::ids;
-use datadir::parse_initial_cluster;
 use datadir::restore::{self, Done, Phase};
+use datadir::{Places, parse_initial_cluster};
 use gocli::failure::Failure;
 use gocli::log::{Value, console};
 use gocli::progress::Progress;
@@ -16,6 +16,7 @@ use crate::console::Console;
 use crate::file;
 use crate::keys::KeyFile;
 use crate::object::{self, LocalCopy};
+use crate::salvage::{self, Saved};
 
 /// The help text.
 pub const ABOUT: &str =
@@ -23,7 +24,8 @@ pub const ABOUT: &str =
 from the same file, each with its own --name and --initial-advertise-peer-urls. Then start them with
 the same --initial-cluster.
 
-The file can also be an object, such as s3://bucket/a.db.";
+The file can also be an object, such as s3://bucket/a.db, or member/snap/db in the data directory
+of a stopped member.";
 
 /// The argument and flags of `snapshot restore`.
 #[derive(Debug, clap::Args)]
@@ -89,7 +91,11 @@ impl Restore {
             let text = "is a directory: name a snapshot file in it, or restore an archive with --to-time=now";
             return Err(Failure::general(format!("{} {text}", path.display())));
         }
-        file::refuse_marker(path)?;
+        let source_dir = salvage::directory_of_marker(path);
+        if source_dir.is_none() {
+            file::refuse_marker(path)?;
+        }
+        datadir::make_files_private();
         let given = |dir: Option<PathBuf>| dir.filter(|dir| !dir.as_os_str().is_empty());
         let default_dir = || PathBuf::from(format!("{}.etcd", self.name));
         let mut request = restore::Restore {
@@ -118,6 +124,7 @@ impl Restore {
                 request.snapshot = copy.insert(Arc::new(LocalCopy::new(&url, beside, keys)?)).path();
             }
         }
+        let _salvaged = source_dir.map(|dir| from_directory(&dir, &mut request)).transpose()?;
         let mut checking = Progress::new("checking");
         let mut restoring = Progress::new("restoring");
         let content = past.as_ref().map(|past| &*past.content as _);
@@ -139,6 +146,28 @@ impl Restore {
         log_members(&request, &done?);
         Ok(())
     }
+}
+
+/// Lets the request restore all data of a stopped member. The result holds the file with that data.
+fn from_directory(dir: &Path, request: &mut restore::Restore) -> Result<Saved, Failure> {
+    let command = Places::of(dir, &dir.join("member/wal")).salvage_command();
+    let refusal = |reason: &str| {
+        let marker = request.snapshot.display();
+        Failure::general(format!(
+            "{marker} only marks the directory of a member, {reason}; save its data with `{command}`, and restore that file"
+        ))
+    };
+    restore::check(request).map_err(Failure::general)?;
+    if parse_initial_cluster(&request.initial_cluster).is_ok_and(|members| members.len() > 1) {
+        return Err(refusal("and several members must be restored from one file"));
+    }
+    let saved = salvage::save(dir, None, existing_parent(&request.data_dir))?;
+    if let Some(loss) = saved.content.losses.first() {
+        return Err(refusal(&format!("which has lost {loss}; if it has a --wal-dir, add that flag")));
+    }
+    request.snapshot = saved.file();
+    request.skip_hash_check = true;
+    Ok(saved)
 }
 
 /// The directory in which the data directory will be, or the next one above that exists. Its disk needs enough space in

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use datadir::Places;
@@ -9,6 +10,7 @@ use gocli::failure::Failure;
 use gocli::output::{self, line};
 
 use crate::archive::commands::workspace;
+use crate::workspace::Workspace;
 
 /// The help text.
 pub const ABOUT: &str =
@@ -18,6 +20,8 @@ it writes the file only with --accept-loss.
 
 Use it for the last copy of the data. A member of a cluster that has a leader repairs itself instead.
 The folder of the new file needs free space of three times the size of the data.";
+
+const SAVED: &str = "salvaged.db";
 
 /// The flags and arguments of `snapshot salvage`.
 #[derive(Debug, clap::Args)]
@@ -44,17 +48,9 @@ impl Salvage {
         if to.exists() {
             return Err(Failure::general(format!("{} exists already", to.display())));
         }
-        // A repair or a removal sets the folder `member` aside under another name.
-        let is_set_aside =
-            !dir.join("member").exists() && !dir.ends_with("member") && dir.join("snap").is_dir();
-        let member = if is_set_aside { dir.to_owned() } else { dir.join("member") };
-        let places = Places::in_folder(member.clone(), &self.wal_dir.unwrap_or_else(|| member.join("wal")));
-        let _lock = lock(dir, &places)?;
         let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let scratch = workspace(parent)?;
-        let file = scratch.path().join("salvaged.db");
-        let recovery::Salvage { revision, keys, losses } = recovery::salvage(&places, scratch.path(), &file)
-            .map_err(|error| Failure::general(format!("cannot salvage {}: {error:#}", dir.display())))?;
+        let saved = save(dir, self.wal_dir, parent)?;
+        let (file, recovery::Salvage { revision, keys, losses }) = (saved.file(), &saved.content);
         let mut out = Vec::new();
         losses.iter().for_each(|loss| line!(out, "lost: {loss}"));
         line!(out, "left: {keys} keys at revision {revision}");
@@ -78,13 +74,48 @@ impl Salvage {
     }
 }
 
+/// A snapshot without a digest, in a temporary folder.
+pub(crate) struct Saved {
+    pub content: recovery::Salvage,
+    scratch: Workspace,
+}
+
+impl Saved {
+    pub fn file(&self) -> PathBuf {
+        self.scratch.path().join(SAVED)
+    }
+}
+
+/// Saves all that is left in a data directory, below the folder `parent`.
+pub(crate) fn save(dir: &Path, wal_dir: Option<PathBuf>, parent: &Path) -> Result<Saved, Failure> {
+    // A repair or a removal sets the folder `member` aside under another name.
+    let is_set_aside = !dir.join("member").exists() && !dir.ends_with("member") && dir.join("snap").is_dir();
+    let member = if is_set_aside { dir.to_owned() } else { dir.join("member") };
+    let places = Places::in_folder(member.clone(), &wal_dir.unwrap_or_else(|| member.join("wal")));
+    let _lock = lock(dir, &places)?;
+    let scratch = workspace(parent)?;
+    let content = recovery::salvage(&places, scratch.path(), &scratch.path().join(SAVED))
+        .map_err(|error| Failure::general(format!("cannot salvage {}: {error:#}", dir.display())))?;
+    Ok(Saved { content, scratch })
+}
+
+/// The data directory, if `path` is the marker `member/snap/db` beside a state. A copy of the marker has none.
+pub(crate) fn directory_of_marker(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let is_marker = snapshot::marker::is_marker_file(&path) || path.metadata().ok()?.file_type().is_socket();
+    let [_, snap, member, above] = path.ancestors().take(4).collect::<Vec<_>>()[..] else { return None };
+    let dir = if member.ends_with("member") { above } else { member };
+    (is_marker && path.ends_with("snap/db") && snap.join("state").is_dir()).then(|| dir.to_owned())
+}
+
 /// Keeps the member from starting, without a write to its lock file.
 fn lock(dir: &Path, places: &Places) -> Result<Option<File>, Failure> {
     let refusal = |reason: &str| Err(Failure::general(format!("{} {reason}", dir.display())));
     if !places.member.is_dir() {
         return refusal("is not a data directory: name the directory that contains the folder member");
     }
-    if snapshot::directory::is_database(&places.member.join("snap").join("db")).unwrap_or(false) {
+    let has_database = snapshot::directory::is_database(&places.snap().join("db")).unwrap_or(false);
+    if has_database && !places.has_files_of_state() {
         return refusal("has a database of etcd: restore member/snap/db with --skip-hash-check");
     }
     if datadir::DataDir::awaits_start(dir) {

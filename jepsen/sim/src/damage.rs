@@ -23,7 +23,7 @@ impl Damage {
     /// Removes a segment, cuts it, flips a bit, or zeroes a block or its end.
     pub fn inject(disk: &FakeDisk, random: &mut StdRng) -> io::Result<Self> {
         let mut segments = files(disk);
-        segments.retain(|(name, _)| name.contains(".log"));
+        segments.retain(|(name, _)| name.contains(".seg"));
         // The newest one has the most to lose.
         let chosen = if random.random_bool(0.6) { segments.last() } else { segments.choose(random) };
         let (name, sound) = chosen.ok_or(io::ErrorKind::NotFound)?.clone();

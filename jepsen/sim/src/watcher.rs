@@ -121,7 +121,7 @@ impl Watcher {
                 continue;
             }
             match item {
-                None => self.detach(),
+                None | Some(Item::Unreadable) => self.detach(),
                 Some(Item::Created { revision, .. }) if self.next == 0 => self.next = revision + 1,
                 Some(Item::Created { .. } | Item::Canceled { .. }) => {}
                 Some(Item::Refused { reason, .. }) => {

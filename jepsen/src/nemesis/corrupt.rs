@@ -79,7 +79,9 @@ impl Corrupt {
         let mut found = Vec::new();
         if self.files == Files::Log {
             walk(&member.join("wal"), &mut found)?;
-            found.retain(|path| path.extension().is_some_and(|end| end == "log" || end == "wal"));
+            found.retain(|path| {
+                path.extension().is_some_and(|end| end == "seg" || end == "log" || end == "wal")
+            });
             found.sort();
             return Ok((found, rng.random_bool(0.5)));
         }

@@ -7,6 +7,8 @@
 //! | [`corruption`] | one hash of all keys | if etcd's flags ask for it | gets the alarm CORRUPT, as in etcd |
 //! | [`etcd_check`] | that hash, with etcd's or else with the voters' | in a mixed cluster | stops, or reports it |
 //!
+//! [`file_check`] compares nothing: it reads checksums that these do not.
+//!
 //! The first two raise the alarm CORRUPT only if all voters have answered, and no majority agrees. The alarm goes through the
 //! log: from then on no member accepts writes.
 
@@ -14,6 +16,7 @@ pub mod corruption;
 pub mod data_check;
 pub mod dispute;
 pub mod etcd_check;
+pub mod file_check;
 mod majority;
 
 use datadir::ids::hex;

@@ -41,6 +41,10 @@ pub trait Health: Send + Sync + 'static {
     fn serializable_read(&self) -> Checked<'_>;
     /// Checks whether this member can do a linearizable read.
     fn linearizable_read(&self) -> Checked<'_>;
+    /// The finding, if this member's data is damaged.
+    fn damage(&self) -> Option<String> {
+        None
+    }
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
     /// The cluster version; `None` until the members have agreed on one.

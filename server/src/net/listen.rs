@@ -114,6 +114,8 @@ fn bind_unix(path: &Path) -> io::Result<Listener> {
         }
         other => other?,
     };
+    // Clients may run as other users.
+    datadir::usual_mode(0o777).map_or(Ok(()), |mode| std::fs::set_permissions(path, mode))?;
     listener.set_nonblocking(true)?;
     Ok(Listener::Unix(listener))
 }

@@ -11,6 +11,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message};
 use proto::command::{Caller, Command, Limited, PrefixLimit, command::Op};
 use state::log_version::log_version;
+use state::rehearsal;
 
 use crate::node::Invalid;
 
@@ -40,6 +41,8 @@ pub struct Encoded {
     log_version: u32,
     /// The bytes for limits of prefixes. They do not count for the size of the request.
     limits_len: usize,
+    /// See [`rehearsal::reads_values`].
+    pub(super) reads_values: bool,
     /// The client, if its rights have been checked already.
     pub(super) caller: Option<Box<Caller>>,
 }
@@ -64,7 +67,8 @@ impl Encoded {
         let command =
             Command::decode(bytes.clone()).map_err(|error| Invalid::Malformed(error.to_string()))?;
         let op = command.op.ok_or_else(|| Invalid::Malformed("empty".to_owned()))?;
-        Ok((Self { log_version: log_version(&op), bytes, limits_len: 0, caller: None }, op))
+        let reads_values = rehearsal::reads_values(&op);
+        Ok((Self { log_version: log_version(&op), bytes, limits_len: 0, reads_values, caller: None }, op))
     }
 
     /// Adds the client that sent the request. The state machine checks its rights.
@@ -121,7 +125,8 @@ impl Encoded {
 impl From<Command> for Encoded {
     fn from(command: Command) -> Self {
         let log_version = command.op.as_ref().map(log_version).unwrap_or_default();
-        Self { bytes: command.encode_to_vec().into(), log_version, limits_len: 0, caller: None }
+        let reads_values = command.op.as_ref().is_some_and(rehearsal::reads_values);
+        Self { bytes: command.encode_to_vec().into(), log_version, limits_len: 0, reads_values, caller: None }
     }
 }
 

@@ -17,6 +17,7 @@ mod split;
 mod survey;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -62,6 +63,8 @@ pub struct Insight {
     pub archive: Mutex<Option<proto::insight::Archive>>,
     /// The last comparison with etcd.
     pub following: Mutex<proto::insight::Following>,
+    /// The removed members that have reported entries which this member lacks.
+    pub removed_with_other_entries: Mutex<BTreeSet<u64>>,
     /// When a client last received a whole snapshot, in seconds since 1970; 0: never.
     snapshot_sent: AtomicU64,
 }
@@ -109,6 +112,7 @@ impl Insight {
             history: history::History::default(),
             condition: Mutex::default(),
             archive: Mutex::default(),
+            removed_with_other_entries: Mutex::default(),
             following: Mutex::default(),
             snapshot_sent: AtomicU64::new(0),
         }

@@ -6,17 +6,22 @@ pub mod adoption;
 pub mod comparison;
 mod routes;
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::Context;
 use bytes::Bytes;
+use datadir::beside::ARCHIVED;
 use prost::Message;
+use proto::command::Archived;
 use proto::command::{Caller, Command, command::Op};
 use proto::{etcdserverpb as pb, insight};
 use state::{answer, txn};
 use tokio::time::timeout;
 
 use crate::base::error::Unavailable;
+use crate::base::threads;
 use crate::config::version::Version;
 use crate::node::insight::INSIGHT;
 use crate::node::{Applied, Failure, Node, ask, read_failure};
@@ -59,6 +64,20 @@ impl Node {
     /// The directory for the progress of the archive, while the log cannot record it.
     pub fn local_progress_dir(&self) -> Option<PathBuf> {
         (!self.raft().supports(Feature::ArchiveProgress)).then(|| self.adapter().dir())
+    }
+
+    /// The progress of the archive in that directory.
+    ///
+    /// # Errors
+    /// If its file cannot be read.
+    pub async fn local_progress(&self) -> anyhow::Result<Option<Archived>> {
+        let Some(path) = self.local_progress_dir().map(|dir| dir.join(ARCHIVED)) else { return Ok(None) };
+        let damaged = format!("{} is damaged: remove it, and a new branch begins", path.display());
+        let (branch, index, complete_until) = match threads::blocking(move || std::fs::read(path)).await? {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            text => serde_json::from_slice(&text?).context(damaged)?,
+        };
+        Ok(Some(Archived { branch, index, complete_until }))
     }
 
     /// The version with which this member takes part in a decision about the cluster's version. `None`: it makes none.

@@ -74,6 +74,12 @@ impl Health for MemberHealth {
         })
     }
 
+    fn damage(&self) -> Option<String> {
+        // A fenced member fails the read, with its own text.
+        let serving = self.node.get().filter(|node| !node.status().is_fenced)?;
+        serving.raft().fence().finding().map(|finding| finding.reason)
+    }
+
     fn is_learner(&self) -> bool {
         self.node.get().is_some_and(|node| node.status().is_learner && !node.settings().serves_as_learner)
     }

@@ -7,7 +7,7 @@ use tracing::warn;
 use super::auto_membership::survivor::{self, Survival};
 use super::auto_membership::{self, Beginning, restore};
 use super::parts::{self, Stored};
-use super::{adoption, bootstrap, describe, discovery, replacement};
+use super::{adoption, bootstrap, describe, discovery, replacement, runbooks};
 use crate::config::Config;
 use crate::net::dial::Dialer;
 use crate::raft::transport::http::PeerHttp;
@@ -55,6 +55,7 @@ pub(super) async fn open_member(
 
 /// Opens and locks the data directory.
 pub(super) fn open_directory(config: &Config) -> anyhow::Result<DataDir> {
+    DataDir::make_way_for_restore(&config.data_dir, &config.wal_dir)?;
     DataDir::set_aside_if_replaced(&config.data_dir, &config.wal_dir)?;
     if config.flags.force_new_cluster {
         DataDir::forget_removal(&config.data_dir)?;
@@ -67,6 +68,15 @@ pub(super) fn open_directory(config: &Config) -> anyhow::Result<DataDir> {
         DataDir::open
     };
     open(&config.data_dir, &config.wal_dir)
+}
+
+/// Gives a new directory the newest format at once, unless its member joins others, which may be in the middle of an upgrade.
+/// Returns true if the directory has that format.
+pub(super) fn raise_format(dir: &DataDir, founding: &Founding, is_first_start: bool) -> bool {
+    let joins = !founding.peers.is_empty() && !founding.follows_etcd && founding.adopted.is_none();
+    let is_due = is_first_start && !joins || dir.format().is_newest();
+    // After a failure, a task tries again and logs the reason.
+    is_due && dir.format().raise_to_newest().is_ok()
 }
 
 /// The id of this member, and the first members of its cluster. `--initial-*` and `--discovery-*` apply only to the first
@@ -98,6 +108,7 @@ async fn founding(
         return Ok((dir, founding));
     }
     let members = discovery::members(config).await?;
+    runbooks::check_mounts_for_pods(config, &dir)?;
     let beginning = match config.flags.auto_membership {
         true => auto_membership::found_or_join(config, &members, &dir, dialer, http).await?,
         false => {
@@ -106,7 +117,10 @@ async fn founding(
         }
     };
     match beginning {
-        Beginning::Member(founding) => dir.save_founding(founding)?,
+        Beginning::Member(founding) => {
+            runbooks::until_safe_to_begin(&dir, &founding, dialer, http).await?;
+            dir.save_founding(founding)?;
+        }
         Beginning::Restore => {
             restore::run(config, dir).await?;
             dir = adoption::adopt(open_directory(config)?, config, dialer, http).await?;

@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use datadir::beside::{FINISHED, SEALED};
 use datadir::{Cause, DataDir, Founding, Repairs};
 use objects::{Keys, Store};
 use proto::command::EtcdEntry;
-use recovery::Accepts;
+use recovery::{Accepts, Covered};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
@@ -103,6 +104,9 @@ pub(super) fn start_node(
     let fence = Fence::open(dir.format(), usable.fence)?;
     observer.fence.get_or_init(|| fence.clone());
     let (state, reader) = open_state(dir, usable.state, inspected_in)?;
+    if founding.follows_etcd {
+        restore_end_of_move(dir, founding)?;
+    }
     let etcd = founding.follows_etcd.then(|| etcd::Settings {
         dir: dir.beside_etcd(),
         reader: reader.clone(),
@@ -182,6 +186,18 @@ pub(super) fn start_node(
     Ok(Node::new(raft, reader, hub, lessor, auth, settings))
 }
 
+/// The record of a covered entry exists only after the last step of a move from etcd. So it tells that the move is finished if
+/// the marks of that step were lost with the state.
+fn restore_end_of_move(dir: &DataDir, founding: &Founding) -> anyhow::Result<()> {
+    let folder = dir.beside_etcd();
+    let is_finished = || Covered::read(&dir.places().member, founding.identity.member_id).is_some();
+    if folder.join(SEALED).exists() || !is_finished() {
+        return Ok(());
+    }
+    datadir::make_dir(&folder)?;
+    [FINISHED, SEALED].into_iter().try_for_each(|mark| datadir::write(&folder, mark, ""))
+}
+
 /// The members at this one's first start, until it has caught up. Its own client URLs are later in the log.
 fn first_peers(founding: &Founding, reader: &state::Reader) -> Vec<(u64, Vec<String>)> {
     let own = reader.members().into_iter().find(|member| member.id == founding.identity.member_id);
@@ -241,7 +257,7 @@ impl state::Observer for StateObserver {
     }
 
     fn compaction_failed(&self, fault: &state::Fault) -> ! {
-        if let Some(fence) = self.fence.get().filter(|_| fault.is_bad_checksum()) {
+        if let Some(fence) = self.fence.get().filter(|_| fault.is_bad_block()) {
             fence.raise(Cause::Stuck, fault);
         }
         CompactionObserver.compaction_failed(fault)

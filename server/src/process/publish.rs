@@ -30,7 +30,11 @@ pub async fn publish(node: &Node, config: &Config) {
     let local_member_id = format!("{:x}", node.member_id());
     let attributes = Encoded::new(Op::MemberAttributes(attributes));
     let logged = Repeats::every(REPEAT);
-    while let Err(failure) = node.propose(attributes.clone()).await {
+    let propose = async || {
+        node.raft().fence().until_stuck(false).await;
+        node.propose(attributes.clone()).await
+    };
+    while let Err(failure) = propose().await {
         // A received state also ends the wait in this way.
         if failure != Unavailable::LeaderChanged.into() && logged.allow(&failure.to_string()) {
             warn!(local_member_id, %failure, "failed to publish local member to cluster through raft");

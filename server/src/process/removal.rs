@@ -8,7 +8,6 @@ mod evidence;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use datadir::ids::hex;
 use datadir::{DataDir, IF_REMOVED};
 use diagnosis::GUIDES;
 use futures::stream::FuturesUnordered;
@@ -25,7 +24,7 @@ use crate::base::ticks;
 use crate::net::dial::Dialer;
 use crate::net::dial::connection_errors::OTHER_MEMBER;
 use crate::node::Node;
-use crate::raft::is_refusal_of_removed;
+use crate::raft::{LogSummary, is_refusal_of_removed};
 use evidence::{Answer, Verdict};
 
 /// How often, at most, a member checks its state for its own removal.
@@ -51,23 +50,44 @@ pub(super) async fn until_reported(node: &Node) {
 /// # Errors
 /// If the disk fails.
 pub(super) async fn settle(node: &Node, dir: &DataDir, dialer: &Dialer) -> anyhow::Result<()> {
-    let verdict = if has_applied(node) { Verdict::Proven } else { ask_peers(node, dialer).await };
+    let own = node.raft().log_summary().await;
+    let answers = if has_applied(node) { BTreeMap::new() } else { ask_peers(node, &own, dialer).await };
+    let verdict = evidence::judge(&own, &answers);
+    if verdict == Verdict::Proven || has_applied(node) || mutants::breaks(Rule::OwnEvidence) {
+        warn!("this member does not start again on its data directory: {IF_REMOVED}");
+        return dir.mark_removed();
+    }
     let guide = format!("{GUIDES}/server/docs/emergencies.md#a-member-stops-as-removed");
-    match verdict {
-        _ if verdict == Verdict::Proven || has_applied(node) || mutants::breaks(Rule::OwnEvidence) => {
-            warn!("this member does not start again on its data directory: {IF_REMOVED}");
-            return dir.mark_removed();
-        }
-        Verdict::HasOtherEntries(peer) => error!(
-            remote_peer_id = hex(peer),
+    if let Verdict::HasOtherEntries(peer) = verdict {
+        tell_of_other_entries(node, peer, dialer).await;
+        error!(
+            peers = names(node, |id| id == peer),
             "a peer has removed this member, but lacks its last writes: that peer has probably started with \
              --force-new-cluster, or on an empty disk. This member keeps its data; decide which data counts, see {guide}"
-        ),
-        Verdict::Proven | Verdict::Unproven => warn!(
-            "a peer calls this member removed, but does not prove it: this member keeps its data, and can start again; see {guide}"
-        ),
+        );
+    } else {
+        warn!(
+            peers = names(node, |id| answers.get(&id).is_some_and(|answer| *answer != Answer::Other)),
+            "a peer calls this member removed, but does not prove it: this member keeps its data, and stops at each \
+             start while that peer runs; see {guide}"
+        );
     }
     Ok(())
+}
+
+/// The names and URLs of the chosen members.
+fn names(node: &Node, is_chosen: impl Fn(u64) -> bool) -> String {
+    let chosen = node.reader().members().into_iter().filter(|member| is_chosen(member.id));
+    let names: Vec<String> =
+        chosen.map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(","))).collect();
+    names.join(" ")
+}
+
+/// The peer goes on, so its operator may never read this member's log.
+async fn tell_of_other_entries(node: &Node, peer: u64, dialer: &Dialer) {
+    let request = RemovalRequest { member_id: node.member_id(), history: None, has_other_entries: true };
+    let told = node.raft().call(peer, Method::Removal, request.encode_to_vec().into());
+    timeout(dialer.request_time(), told).await.ok();
 }
 
 fn has_applied(node: &Node) -> bool {
@@ -75,9 +95,9 @@ fn has_applied(node: &Node) -> bool {
 }
 
 /// Asks all other members at once, until the answers prove the removal.
-async fn ask_peers(node: &Node, dialer: &Dialer) -> Verdict {
-    let own = node.raft().log_summary().await;
-    let request = RemovalRequest { member_id: node.member_id(), history: Some(own.history.clone()) };
+async fn ask_peers(node: &Node, own: &LogSummary, dialer: &Dialer) -> BTreeMap<u64, Answer> {
+    let history = Some(own.history.clone());
+    let request = RemovalRequest { member_id: node.member_id(), history, has_other_entries: false };
     // Before its first entry, a member has only the peers from its first start.
     let peers = node.raft().contacts().into_iter().map(|contact| contact.id);
     let asked = peers.map(async |peer| {
@@ -87,12 +107,12 @@ async fn ask_peers(node: &Node, dialer: &Dialer) -> Verdict {
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut answers = BTreeMap::new();
-    while evidence::judge(&own, &answers) != Verdict::Proven
+    while evidence::judge(own, &answers) != Verdict::Proven
         && let Some((peer, answer)) = asked.next().await
     {
         answers.insert(peer, answer);
     }
-    evidence::judge(&own, &answers)
+    answers
 }
 
 async fn ask(node: &Node, peer: u64, request: &RemovalRequest, dialer: &Dialer) -> Answer {
@@ -112,7 +132,7 @@ async fn ask(node: &Node, peer: u64, request: &RemovalRequest, dialer: &Dialer) 
     if is_gone { Answer::Gone } else { Answer::Other }
 }
 
-fn named(RemovalResponse { entry, may_be_forced, contradiction }: RemovalResponse) -> Answer {
+fn named(RemovalResponse { entry, may_be_forced, contradiction, purged }: RemovalResponse) -> Answer {
     let Some(entry) = entry.map(|id| LogId { term: id.term, index: id.index }) else { return Answer::Gone };
-    Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction }
+    Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction, purged }
 }

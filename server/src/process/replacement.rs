@@ -11,7 +11,7 @@
 
 use anyhow::{Context, anyhow, bail, ensure};
 use datadir::url::Url;
-use datadir::{Cause, DataDir, Founding, Identity, Rejoin, Repairs};
+use datadir::{Cause, DataDir, Founding, IF_MAJORITY_LOST, Identity, Rejoin, Repairs};
 use futures::future::join_all;
 use mutants::Rule;
 use proto::peer::{Method, RetireRequest};
@@ -46,7 +46,9 @@ pub(super) async fn retire(
     let covered = Covered::read(&places.member, member_id);
     let mut rejoin = as_stored(config, founding, covered.as_ref(), format!("{refusal:#}"));
     if let Err(obstacle) = allow(config, founding, covered.as_ref(), &rejoin, repairs) {
-        return Err(with_advice(anyhow!("{refusal:#}; it does not repair itself: {obstacle}")));
+        let others =
+            if rejoin.peer_urls.is_empty() { String::new() } else { format!("; {IF_MAJORITY_LOST}") };
+        return Err(with_advice(anyhow!("{refusal:#}; it does not repair itself: {obstacle}{others}")));
     }
     error!(reason = rejoin.reason, "this member's data is damaged: it asks the others for a new id");
     let request = RetireRequest { member_id, history: Some(history.clone()) };
@@ -58,7 +60,7 @@ pub(super) async fn retire(
         let obstacle = format!("{obstacle:#}");
         if logged.allow(&obstacle) {
             warn!(
-                "this member has not repaired itself: {obstacle}; if it has the last copy, stop it and run `{salvage}`"
+                "this member has not repaired itself: {obstacle}; {IF_MAJORITY_LOST}; if it has the last copy, stop it and run `{salvage}`"
             );
         }
         sleep(PAUSE).await;
@@ -132,7 +134,7 @@ async fn remove(
     request: &RetireRequest,
     dialer: &Dialer,
 ) -> anyhow::Result<()> {
-    dir.places().check_space_for_a_second_state()?;
+    dir.check_replaceable()?;
     let (own, others): (Vec<_>, Vec<_>) =
         find(rejoin, dialer).await?.members.into_iter().partition(|member| member.id == request.member_id);
     if let Some(own) = own.into_iter().next() {

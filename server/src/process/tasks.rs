@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`expiry`] | tries again in the next round | ends; the next leader counts the leases again |
 //! | [`space_alarm`], [`prefix_sizes`], [`compactor`], [`cluster_version`], [`promotion`] | logs it, and tries again in the next round | ends |
-//! | [`flush`] | logs it, and tries again in the next round | ends |
+//! | [`flush`], [`mod@format`], [`file_check`] | logs it, and tries again in the next round | ends |
 //! | [`dispute`], [`corruption`], [`data_check`] | logs it; only different data fences a member, or raises an alarm | ends; the data check continues after a start |
 //! | [`etcd_check`], in a mixed cluster instead of the first and the last | tries again; only different data ends the member | ends |
 //! | [`leader::end_streams`] | has none | ends all streams of clients |
@@ -33,10 +33,10 @@ use crate::client::ui::Ui;
 use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::config::value::GoDuration;
-use crate::jobs::integrity::{corruption, data_check, dispute, etcd_check};
+use crate::jobs::integrity::{corruption, data_check, dispute, etcd_check, file_check};
 use crate::jobs::{
-    archiver, cluster_version, compactor, expiry, flush, full_disk, host, leader, prefix_sizes, promotion,
-    space_alarm,
+    archiver, cluster_version, compactor, expiry, flush, format, full_disk, host, leader, prefix_sizes,
+    promotion, space_alarm,
 };
 use crate::net::dial::Dialer;
 use crate::net::tls::{CertificateFile, PeerAccess};
@@ -103,6 +103,11 @@ impl Tasks {
         tokio::spawn(ui.record_events(self.node.clone(), self.stop.subscribe()));
     }
 
+    /// Starts to wait for the moment at which the directory can get the newest format.
+    pub(super) fn raise_format(&self, dir: &DataDir) {
+        tokio::spawn(format::run(self.node.clone(), dir.format(), self.stop.subscribe()));
+    }
+
     /// Starts the regular checks of the data. They follow the check at the start.
     pub(super) fn start_checks(&self, config: &Config, dir: &DataDir) {
         let flags = &config.flags;
@@ -113,6 +118,11 @@ impl Tasks {
                 .filter(|_| config.feature(Gate::CompactHashCheck)),
         };
         let (node, stop) = (self.node.clone(), self.stop.subscribe());
+        let interval = flags.data_check_interval.0;
+        if !interval.is_zero() {
+            node.set_index_checked(false);
+            tokio::spawn(file_check::run(node.clone(), interval, stop.clone()));
+        }
         tokio::spawn(corruption::run(node.clone(), checks, stop.clone()));
         tokio::spawn(async move {
             etcd_check::run(node.clone(), settings.clone(), stop.clone()).await;

@@ -17,7 +17,7 @@ use state::Fault;
 use super::Shared;
 use super::matcher::Cursor;
 use super::store::View;
-use super::sweep::{REVISIONS_PER_STEP, Rest, Sweep};
+use super::sweep::{Gap, REVISIONS_PER_STEP, Rest, Sweep};
 use super::table::Table;
 use crate::base::shutdown::fatal;
 use crate::base::threads;
@@ -90,12 +90,12 @@ impl CatchUp {
         let sweep = &mut self.sweeps[self.turn].sweep;
         // Created after `add_waiting`, so that it shows all revisions that the watchers' clients have seen in headers.
         let view = self.shared.store.view();
-        let (found, lost) = unless_damaged(sweep.read(&*view, &self.shared.options), &*view)?;
+        let (found, damage) = unless_damaged(sweep.read(&*view, &self.shared.options), &*view)?;
         let mut events = 0;
         let mut table = self.shared.table.lock();
-        let compacted = self.shared.store.view().compacted().max(lost);
-        if compacted > sweep.position {
-            table.end_sweep(sweep, compacted);
+        let gap = damage.unwrap_or(Gap { end: self.shared.store.view().compacted(), is_damage: false });
+        if gap.end > sweep.position {
+            table.end_sweep(sweep, gap);
         } else if let Some(found) = found {
             events = table.offer_history(sweep, found, &*view)?;
         }
@@ -109,19 +109,19 @@ impl CatchUp {
         let Some(mut own) = self.shared.table.lock().take_own_sweep() else { return Ok(false) };
         let view = self.shared.store.view();
         let new = |found| Rest { found, cursor: Cursor::default(), memory: None };
-        let (rest, lost) = match own.rest.take() {
+        let (rest, damage) = match own.rest.take() {
             None => unless_damaged(
                 own.sweep.read(&*view, &self.shared.options).map(|found| found.map(new)),
                 &*view,
             )?,
-            rest => (rest, 0),
+            rest => (rest, None),
         };
         let mut events = 0;
         let mut table = self.shared.table.lock();
         // Also ends a sweep that has its changes already: their previous records may be gone.
-        let compacted = self.shared.store.view().compacted().max(lost);
-        if compacted > own.sweep.position {
-            table.end_sweep(&mut own.sweep, compacted);
+        let gap = damage.unwrap_or(Gap { end: self.shared.store.view().compacted(), is_damage: false });
+        if gap.end > own.sweep.position {
+            table.end_sweep(&mut own.sweep, gap);
         } else if let Some(rest) = rest {
             events = table.offer_until_full(&mut own, rest, &*view)?;
         }
@@ -162,12 +162,16 @@ impl CatchUp {
     }
 }
 
-/// The result of a read, and the revision before which the history counts as compacted. At a damaged block, the watchers end
-/// as after a compaction of the whole view: their clients then list the keys again.
-fn unless_damaged<T>(read: Result<Option<T>, Fault>, view: &dyn View) -> Result<(Option<T>, i64), Fault> {
+/// The result of a read. At a damaged block, all revisions of the view count as a gap.
+fn unless_damaged<T>(
+    read: Result<Option<T>, Fault>,
+    view: &dyn View,
+) -> Result<(Option<T>, Option<Gap>), Fault> {
     match read {
-        Err(fault) if fault.is_bad_checksum() => Ok((None, view.revision() + 1)),
-        read => Ok((read?, 0)),
+        Err(fault) if fault.is_bad_block() => {
+            Ok((None, Some(Gap { end: view.revision() + 1, is_damage: true })))
+        }
+        read => Ok((read?, None)),
     }
 }
 

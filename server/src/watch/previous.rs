@@ -29,7 +29,11 @@ pub(super) fn read(changes: Vec<&mut Change>, view: &dyn View, bytes_max: usize)
     let read_next = || {
         let next = unread.lock().next().filter(|_| bytes.load(Ordering::Relaxed) < bytes_max);
         let Some(change) = next else { return Ok(false) };
-        bytes.fetch_add(change.read_previous(view)?, Ordering::Relaxed);
+        match change.read_previous(view) {
+            // The change meets the block again when it is encoded, and that ends only its own watchers.
+            Err(fault) if fault.is_bad_block() => {}
+            read => drop(bytes.fetch_add(read?, Ordering::Relaxed)),
+        }
         Ok(true)
     };
     let mut began = Instant::now();

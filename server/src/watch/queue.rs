@@ -56,6 +56,8 @@ pub enum Item {
         /// The compact revision.
         compact_revision: i64,
     },
+    /// A watch needs a damaged block. The stream must end here, because that watch now lacks events.
+    Unreadable,
     /// Changes in order. A revision is never split.
     Events {
         /// The id of the watch.
@@ -324,7 +326,7 @@ impl Queue {
                     inner.items.push_back(item);
                     continue;
                 }
-                Item::Created { .. } | Item::Refused { .. } => {
+                Item::Created { .. } | Item::Refused { .. } | Item::Unreadable => {
                     inner.items.push_back(item);
                     continue;
                 }

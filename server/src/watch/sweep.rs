@@ -66,6 +66,15 @@ pub(super) struct Rest {
     pub(super) memory: Option<Reserved>,
 }
 
+/// The revisions that no sweep can read.
+#[derive(Clone, Copy)]
+pub(super) struct Gap {
+    /// The first revision after them.
+    pub(super) end: i64,
+    /// False: they are compacted.
+    pub(super) is_damage: bool,
+}
+
 impl Sweep {
     /// A sweep without watchers.
     pub(super) fn new(position: i64) -> Self {

@@ -103,6 +103,7 @@ impl Client {
         let history = store.0.lock();
         match item {
             Item::Batch { .. } => unreachable!("it was read"),
+            Item::Unreadable => unreachable!("this store has no damage"),
             Item::Created { id, revision } => {
                 let create = self.creates.pop_front().expect("the client sent a create request");
                 assert!(create.watch_id == 0 || create.watch_id == id);

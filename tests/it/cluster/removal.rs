@@ -31,7 +31,7 @@ async fn force(member: &mut Member) -> Result<()> {
 /// Waits for the end of a member that keeps its data, and logs this text.
 async fn only_stops(member: &mut Member, text: &str) -> Result<()> {
     let status = member.wait_exit(EXIT_MAX).await?;
-    for name in ["member/removed", "member.removed"] {
+    for name in ["member/snap/removed", "member.removed"] {
         ensure!(!member.data_dir().join(name).exists(), "{name} exists");
     }
     ensure!(status.success() && member.log().contains(text), "{status}: {}", member.log_tail());
@@ -41,7 +41,7 @@ async fn only_stops(member: &mut Member, text: &str) -> Result<()> {
 /// Waits for the end of a member that has evidence, and starts it again.
 async fn sets_its_data_aside(member: &mut Member) -> Result<()> {
     member.wait_exit(EXIT_MAX).await?;
-    ensure!(member.data_dir().join("member/removed").exists(), "{}", member.log_tail());
+    ensure!(member.data_dir().join("member/snap/removed").exists(), "{}", member.log_tail());
     member.spawn()?;
     member.logs("it has set its data aside").await
 }
@@ -60,6 +60,8 @@ async fn a_stale_forced_member_costs_no_write(options: Options) -> Result<()> {
     for at in [0, 1] {
         only_stops(&mut cluster[at], HAS_LATER_WRITES).await?;
     }
+    ensure!(cluster[0].log().contains("\"peers\":\"m2=http"), "{}", cluster[0].log_tail());
+    cluster[2].logs("a removed member has writes that this member lacks").await?;
     // Alone, and after the other log has grown beyond its own.
     for _ in 0..20 {
         put_eventually(&cluster, 2, "other", "").await?;
@@ -164,7 +166,7 @@ async fn five_members_are_rescued_while_a_second_one_has_its_data() -> Result<()
     // As a kubelet does. At its first stop, another member may just be starting, and prove nothing.
     for _ in 0..5 {
         cluster[1].wait_exit(EXIT_MAX).await?;
-        if cluster[1].data_dir().join("member/removed").exists() {
+        if cluster[1].data_dir().join("member/snap/removed").exists() {
             break;
         }
         cluster[1].spawn()?;

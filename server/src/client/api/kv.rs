@@ -176,6 +176,9 @@ pub async fn compact(node: Node, request: pb::CompactionRequest) -> Result<pb::C
         // Polls instead of blocking a thread: a compaction may take long, and there are only a few threads for reads.
         let mut pause = COMPACTION_POLL_MIN;
         while node.reader().compaction_finished() < request.revision {
+            if node.reader().compaction_abandoned() >= request.revision {
+                return Err(state::Refusal::Corrupt.into());
+            }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(COMPACTION_POLL_MAX);
         }

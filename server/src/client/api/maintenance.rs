@@ -41,6 +41,10 @@ pub async fn defragment(
     node: Node,
     _request: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Failure> {
+    // RocksDB merges no files of a damaged state.
+    if node.reader().is_damaged() {
+        return Err(state::Refusal::Corrupt.into());
+    }
     info!("starting defragment");
     // The task is detached on purpose: it runs on after the client has got its response.
     drop(tokio::spawn(async move {

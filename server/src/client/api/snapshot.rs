@@ -61,6 +61,8 @@ pub async fn answer(call: &Call<'_>, message: Bytes) -> Answer {
     let pb::SnapshotRequest {} = decode(message)?;
     let checked = call.check_stream()?;
     checked.node().check(call.method().needs()).await?;
+    // The snapshot would lack acknowledged writes.
+    checked.node().check_not_stuck()?;
     // Starts when the body of the response is polled first. When the body is dropped, this also ends a call that waits
     // for a thread.
     let messages = futures::stream::once(start(checked.node().clone())).try_flatten();

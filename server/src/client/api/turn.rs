@@ -234,6 +234,7 @@ pub async fn next_events(connection: &Connection, stream: &mut Stream) -> Result
                 stream.sent(&batch);
                 return Ok(events.freeze());
             }
+            Some(Item::Unreadable) => return Err(Refusal::Corrupt.into()),
             Some(Item::Compacted { .. }) => return Err(Refusal::Compacted.into()),
             Some(
                 Item::Created { .. } | Item::Refused { .. } | Item::Canceled { .. } | Item::Progress { .. },

@@ -117,6 +117,12 @@ async fn unhealthy(excluded: &[String], serializable: bool, health: &dyn Health)
             return Some(format!("ALARM {}", if known { name } else { "UNKNOWN" }));
         }
     }
+    // Liveness probes ask for a serializable read, and a restart mends no file.
+    if let Some(damage) =
+        health.damage().filter(|_| !serializable && !excluded.iter().any(|name| name == "CORRUPT"))
+    {
+        return Some(format!("DAMAGED DATA: {damage}"));
+    }
     if !serializable && health.leader() == 0 {
         return Some("RAFT NO LEADER".to_owned());
     }

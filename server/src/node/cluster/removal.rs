@@ -1,7 +1,11 @@
 //! Tells a removed member which entry has removed it. `process/removal.rs` decides what follows from that.
 
+use datadir::ids::hex;
+use diagnosis::GUIDES;
 use proto::peer as pb;
+use tracing::error;
 
+use crate::node::insight::INSIGHT;
 use crate::node::{Failure, Node, Reconfiguration};
 
 /// Compares the member's history with this one's, and names the entry.
@@ -12,10 +16,18 @@ pub(in crate::node) async fn describe(
     if !node.reader().removed(request.member_id) {
         return Err(Reconfiguration::NotFound.into());
     }
+    if request.has_other_entries && INSIGHT.removed_with_other_entries.lock().insert(request.member_id) {
+        error!(
+            removed_member_id = hex(request.member_id),
+            "a removed member has writes that this member lacks; decide which data counts, \
+             see {GUIDES}/server/docs/emergencies.md#a-member-stops-as-removed"
+        );
+    }
     let removal = node.reader().removal(request.member_id);
     Ok(pb::RemovalResponse {
         entry: removal.map(|removal| pb::LogId { term: removal.entry.term, index: removal.entry.index }),
         may_be_forced: removal.is_none_or(|removal| removal.may_be_forced),
         contradiction: node.raft().contradiction(request.history.unwrap_or_default()).await?,
+        purged: node.raft().last_purged().index,
     })
 }

@@ -5,22 +5,33 @@
 use futures::future::try_join_all;
 use prost::Message;
 use proto::etcdserverpb as pb;
-use proto::insight::{FinishAdoptionRequest, FinishAdoptionResponse};
+use proto::insight::{FinishAdoptionRequest, FinishAdoptionResponse, STILL_COMPARING};
 use proto::peer::{Method, SealRequest};
 use tokio::time::timeout;
 use tonic::{Code, Status};
+use tracing::info;
 
-use super::comparison;
+use super::comparison::{self, Compared};
 use crate::node::peers::calls::at_leader;
 use crate::node::{Failure, Node};
 
 const REFUSAL: &str = "etcdserver: cannot finish the adoption: ";
+const IS_CLOSED: &str = "the way back to etcd is closed, but the step is not finished: repeat the command";
 
 /// Ends the move, or only checks whether it can end.
 ///
 /// # Errors
 /// Names a member that is not ready, and the next step.
 pub async fn finish(node: Node, request: FinishAdoptionRequest) -> Result<FinishAdoptionResponse, Failure> {
+    let Some(etcd) = node.etcd() else { return Ok(FinishAdoptionResponse { was_finished: true }) };
+    let finished = finish_at_leader(&node, request).await;
+    finished.map_err(|failure| if etcd.is_sealed() { after_closing(failure) } else { failure })
+}
+
+async fn finish_at_leader(
+    node: &Node,
+    request: FinishAdoptionRequest,
+) -> Result<FinishAdoptionResponse, Failure> {
     let Some(etcd) = node.etcd() else { return Ok(FinishAdoptionResponse { was_finished: true }) };
     let silent = node.raft().silent_peers();
     for member in node.reader().members() {
@@ -32,7 +43,7 @@ pub async fn finish(node: Node, request: FinishAdoptionRequest) -> Result<Finish
         }
     }
     let response =
-        at_leader(&node, Method::FinishAdoption, &request, true, || finish_here(&node, request)).await?;
+        at_leader(node, Method::FinishAdoption, &request, true, || finish_here(node, request)).await?;
     if !request.dry_run {
         // The client may use a new feature next. The step is committed even if this member is late.
         timeout(node.settings().request_timeout(), etcd.finished()).await.ok();
@@ -55,12 +66,42 @@ pub(crate) async fn finish_here(
         try_join_all(members.iter().map(move |member| ask(node, member, SealRequest { index, dry_run })))
     };
     ask_all(true).await?;
-    comparison::compare(node, &members).await?;
-    if !request.dry_run {
-        ask_all(false).await?;
-        finishing.await?;
+    let Compared { corrections, archiving } = comparison::compare(node, &members).await?;
+    let heir = archiving.first().filter(|_| !node.raft().has_archive());
+    if let Some(heir) = heir {
+        check_heir(node, heir)?;
     }
+    if request.dry_run {
+        return Ok(FinishAdoptionResponse::default());
+    }
+    if let Some(heir) = heir {
+        info!(to = name(heir), "the member with --archive takes the last step, so that the archive goes on");
+        node.raft().transfer_leader(heir.id).await?;
+        return Err(refusal(STILL_COMPARING.to_owned()));
+    }
+    let archived = node.local_progress().await.map_err(|error| refusal(format!("{error:#}")))?;
+    let archived = archived.filter(|_| node.raft().has_archive());
+    ask_all(false).await.map_err(after_closing)?;
+    finishing.run(corrections, archived).await.map_err(|failure| after_closing(failure.into()))?;
     Ok(FinishAdoptionResponse::default())
+}
+
+/// After the last step, only the leader uploads. So the member that has uploaded so far must be able to lead.
+fn check_heir(node: &Node, heir: &pb::Member) -> Result<(), Failure> {
+    if heir.is_learner || node.raft().never_leads(heir.id) {
+        let reason = "it has --archive and cannot lead, but only the leader uploads after this step; let it lead, or remove that flag";
+        return Err(not_ready(heir, reason));
+    }
+    Ok(())
+}
+
+/// Adds that members have closed their way back. A client repeats the call by itself while the members compare their data.
+fn after_closing(failure: Failure) -> Failure {
+    let status = Status::from(failure);
+    let text = status.message();
+    let needs_note = !text.ends_with(STILL_COMPARING) && !text.ends_with(IS_CLOSED);
+    let text = if needs_note { format!("{text}; {IS_CLOSED}") } else { text.to_owned() };
+    Failure::Relayed { code: status.code(), text }
 }
 
 /// Closes this member's way back, or only checks whether it is ready.

@@ -10,13 +10,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::insight::STILL_COMPARING;
 use proto::peer::{DigestRequest, DigestResponse, Method};
+use proto::raftpb::Alignment;
 use state::Moment;
+use state::etcd_log::Corrections;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -32,8 +35,18 @@ const ABANDONED: Duration = Duration::from_secs(60);
 /// The content of each table.
 const TABLES: [&str; 4] = ["keys", "indexes of their keys", "leases", "users or roles"];
 
-/// The hashes of the tables, or the reason why they cannot be read. `None`: the work goes on.
-type Digest = watch::Receiver<Option<Result<Vec<u64>, String>>>;
+const EARLIER_RELEASE: &str = "runs an earlier release of Quorate; upgrade it";
+
+/// The hashes of the tables and the encoded alignment, or the reason why they cannot be read. `None`: the work goes on.
+type Digest = watch::Receiver<Option<Result<(Vec<u64>, Bytes), String>>>;
+
+/// The result of a comparison that has found the same data.
+pub(super) struct Compared {
+    /// For the values that the hashes leave out.
+    pub corrections: Corrections,
+    /// The members with `--archive`.
+    pub archiving: Vec<pb::Member>,
+}
 
 /// A member's part in the comparison.
 #[derive(Default)]
@@ -51,7 +64,7 @@ struct Open {
 }
 
 /// On the leader: checks that these members have the same data.
-pub(super) async fn compare(node: &Node, members: &[pb::Member]) -> Result<(), Failure> {
+pub(super) async fn compare(node: &Node, members: &[pb::Member]) -> Result<Compared, Failure> {
     let mut open = node.shared.comparison.open.lock().await;
     let index = match &*open {
         Some(open) if open.members == members && open.asked.elapsed() < ABANDONED => open.index,
@@ -62,7 +75,8 @@ pub(super) async fn compare(node: &Node, members: &[pb::Member]) -> Result<(), F
     };
     // The comparison stays open if the client gives up this call.
     *open = Some(Open { index, members: members.to_vec(), asked: Instant::now() });
-    let digests = try_join_all(members.iter().map(|member| ask(node, member, DigestRequest { index }))).await;
+    let request = DigestRequest { index, counts_votes: true };
+    let digests = try_join_all(members.iter().map(|member| ask(node, member, request))).await;
     if digests.as_ref().is_ok_and(|digests| digests.iter().any(|digest| digest.hashes.is_empty())) {
         return Err(refusal(STILL_COMPARING.to_owned()));
     }
@@ -83,7 +97,24 @@ pub(super) async fn compare(node: &Node, members: &[pb::Member]) -> Result<(), F
             )));
         }
     }
-    Ok(())
+    let archiving = members.iter().zip(&digests).filter(|(_, digest)| digest.archives);
+    let archiving = archiving.map(|(member, _)| member.clone()).collect();
+    Ok(Compared { corrections: corrections(node, members, &digests)?, archiving })
+}
+
+fn corrections(
+    node: &Node,
+    members: &[pb::Member],
+    digests: &[DigestResponse],
+) -> Result<Corrections, Failure> {
+    let mut all = Vec::new();
+    for (member, digest) in members.iter().zip(digests) {
+        let encoded =
+            digest.alignment.clone().ok_or_else(|| not_ready(member, &format!("it {EARLIER_RELEASE}")))?;
+        all.push(Alignment::decode(encoded).map_err(|error| not_ready(member, &error.to_string()))?);
+    }
+    let own = members.iter().position(|member| member.id == node.member_id()).ok_or_else(interrupted)?;
+    Ok(Corrections::new(&all[own], &all))
 }
 
 async fn ask(node: &Node, member: &pb::Member, request: DigestRequest) -> Result<DigestResponse, Failure> {
@@ -94,7 +125,7 @@ async fn ask(node: &Node, member: &pb::Member, request: DigestRequest) -> Result
         Ok(answer) => DigestResponse::decode(answer).map_err(|error| not_ready(member, &error.to_string())),
         // The answer to an unknown method. Such a member would stop at the alignment.
         Err(status) if status.message() == NOT_LEADER => {
-            Err(not_ready(member, "it runs an earlier release of Quorate; upgrade it"))
+            Err(not_ready(member, &format!("it {EARLIER_RELEASE}")))
         }
         Err(status) => Err(not_ready(member, status.message())),
     }
@@ -103,8 +134,11 @@ async fn ask(node: &Node, member: &pb::Member, request: DigestRequest) -> Result
 /// This member's digest at a marker, if it is ready soon.
 pub(crate) async fn digest(
     node: &Node,
-    DigestRequest { index }: DigestRequest,
+    DigestRequest { index, counts_votes }: DigestRequest,
 ) -> Result<DigestResponse, Failure> {
+    if !counts_votes {
+        return Err(refusal(format!("the leader {EARLIER_RELEASE}")));
+    }
     wait_applied(node, index).await?;
     let begun = node.shared.comparison.own.lock().clone().filter(|(at, _)| *at == index);
     let (at, mut digest) = begun.map_or_else(|| begin(node), Ok)?;
@@ -112,8 +146,9 @@ pub(crate) async fn digest(
         return Err(interrupted());
     }
     timeout(WAIT, digest.wait_for(Option::is_some)).await.ok();
-    let hashes = digest.borrow().clone().unwrap_or(Ok(Vec::new()));
-    Ok(DigestResponse { hashes: hashes.map_err(|fault| refusal(format!("{fault}; run `etcdctl doctor`")))? })
+    let read = digest.borrow().clone().unwrap_or(Ok(Default::default()));
+    let (hashes, alignment) = read.map_err(|fault| refusal(format!("{fault}; run `etcdctl doctor`")))?;
+    Ok(DigestResponse { hashes, alignment: Some(alignment), archives: node.raft().has_archive() })
 }
 
 /// True if a leader has asked for this member's digest since its start.
@@ -127,7 +162,8 @@ fn begin(node: &Node) -> Result<(u64, Digest), Failure> {
         (node.reader().take_marked().ok_or_else(interrupted)?, watch::channel(None));
     let begun = (moment.applied(), digest);
     tokio::spawn(async move {
-        done.send_replace(Some(blocking(move || moment.digest()).await.map_err(|fault| fault.to_string())));
+        let read = move || Ok((moment.digest()?, moment.alignment()?.encode_to_vec().into()));
+        done.send_replace(Some(blocking(read).await.map_err(|fault: state::Fault| fault.to_string())));
     });
     Ok(node.shared.comparison.own.lock().insert(begun).clone())
 }

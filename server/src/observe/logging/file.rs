@@ -67,7 +67,12 @@ impl LogFile {
 }
 
 fn append(path: &Path, mode: u32) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(mode & 0o777).open(path)
+    let is_new = !path.exists();
+    let file = OpenOptions::new().create(true).append(true).mode(mode & 0o777).open(path)?;
+    if let Some(usual) = datadir::usual_mode(mode & 0o777).filter(|_| is_new) {
+        file.set_permissions(usual).ok();
+    }
+    Ok(file)
 }
 
 #[cfg(test)]

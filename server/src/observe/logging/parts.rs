@@ -145,6 +145,7 @@ fn compress(plain: &Path) -> io::Result<()> {
             .truncate(true)
             .mode(metadata.mode() & 0o777)
             .open(&compressed)?;
+        to.set_permissions(metadata.permissions()).ok();
         // Only root can change the owner. For other users, the owner is already right.
         fchown(&to, Some(metadata.uid()), Some(metadata.gid())).ok();
         let mut encoder = GzEncoder::new(to, Compression::default());

@@ -2,6 +2,7 @@
 //!
 //! A quorum has agreed to an ordinary removal, so one member can report it. But that member may belong to another history:
 //! members on empty disks can found a cluster with the same ids. So its log must also have this member's committed entries.
+//! Only a checksum shows that. A peer that has purged those entries proves nothing.
 //!
 //! Nobody has agreed to the entry of `--force-new-cluster`. That entry reuses the last term, and its member may be far
 //! behind. It counts only if it comes after all entries of this member, and the old cluster cannot go on.
@@ -16,7 +17,8 @@ use crate::raft::LogSummary;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     /// It names the entry of the removal, and the first sample of this member's log that its own contradicts.
-    Removed { removal: Removal, contradiction: Option<u64> },
+    /// It has compared the samples after the index `purged`.
+    Removed { removal: Removal, contradiction: Option<u64>, purged: u64 },
     /// It will never work with this member again: it refuses it without naming an entry, has no data, or has a new id.
     Gone,
     /// It has not removed this member, or does not answer.
@@ -41,22 +43,31 @@ pub(super) fn judge(own: &LogSummary, answers: &BTreeMap<u64, Answer>) -> Verdic
     let may_go_on = !own.voters.is_empty() && own.voters.iter().all(has_majority);
     let mut verdict = Verdict::Unproven;
     for (peer, answer) in answers {
-        let Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction } = *answer else {
+        let Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction, purged } = *answer
+        else {
             continue;
         };
         let agrees_up_to = |own: LogId| contradiction.is_none_or(|index| index > own.index);
         // Terms never fall within a log. They tell even if the peer has purged the entries.
         let precedes = |own: LogId| own.index < entry.index && own.term <= entry.term && agrees_up_to(own);
-        if own.removal == Some(entry) && agrees_up_to(entry) {
+        let needed = if may_be_forced { own.last } else { own.committed };
+        let is_compared = needed.index == 0 || last_checksum(own, needed) > purged;
+        if own.removal == Some(entry) && agrees_up_to(entry) && is_compared {
             return Verdict::Proven;
         }
-        if !precedes(if may_be_forced { own.last } else { own.committed }) {
+        if !precedes(needed) && own.removal != Some(entry) || !agrees_up_to(needed) {
             verdict = Verdict::HasOtherEntries(*peer);
-        } else if !may_be_forced || !may_go_on {
+        } else if is_compared && precedes(needed) && (!may_be_forced || !may_go_on) {
             return Verdict::Proven;
         }
     }
     verdict
+}
+
+/// The index of the last sample with a checksum, up to this entry. A log without commands has only its terms.
+fn last_checksum(own: &LogSummary, until: LogId) -> u64 {
+    let checksums = own.history.samples.iter().filter(|sample| sample.crc.is_some());
+    checksums.map(|sample| sample.index).filter(|index| *index <= until.index).max().unwrap_or(until.index)
 }
 
 #[cfg(test)]
@@ -70,7 +81,7 @@ mod tests {
     }
 
     fn removed(entry: LogId, may_be_forced: bool, contradiction: Option<u64>) -> Answer {
-        Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction }
+        Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction, purged: 0 }
     }
 
     /// This member has the id 0, and has committed 8 of its 10 entries in term 2. The others have the ids from 1.
@@ -92,6 +103,15 @@ mod tests {
         ] {
             assert_eq!(verdict(&[removed(entry, false, contradiction), Other], None), expected, "{entry:?}");
         }
+    }
+
+    /// Regression: members on empty disks had a higher term, had purged their log, and removed the one with the last copy.
+    #[test]
+    fn a_peer_that_has_purged_the_entries_proves_nothing() {
+        let removal = Removal { entry: at(3, 20), may_be_forced: false };
+        let after =
+            |purged| verdict(&[Answer::Removed { removal, contradiction: None, purged }, Other], None);
+        assert_eq!([7, 8, 30].map(after), [Proven, Unproven, Unproven]);
     }
 
     #[test]

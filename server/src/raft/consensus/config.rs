@@ -50,7 +50,7 @@ pub struct RaftConfig {
     pub timeouts: Timeouts,
     /// The directory of the log.
     pub wal_dir: PathBuf,
-    /// The directory for the record of the log's end. `None`: there is no record.
+    /// The folder `member`, for the record of the log's end. `None`: there is no record.
     pub log_end_dir: Option<PathBuf>,
     /// The member's fence.
     pub fence: Fence,

@@ -13,6 +13,10 @@ use std::sync::Arc;
 use datadir::beside::SEALED;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{EntryPayload, Precondition};
+use proto::command::Archived;
+use raftlog::LogId;
+use state::etcd_log::Corrections;
+use tokio::sync::watch;
 
 use super::Etcd;
 use crate::base::error::Unavailable;
@@ -52,32 +56,9 @@ impl Etcd {
         Ok(())
     }
 
-    /// On the leader: begins the last step. Await the result once all members are sealed. It fails if the members or the
-    /// leader have changed since this call.
-    pub fn begin_finish(self: &Arc<Self>) -> impl Future<Output = Result<(), Unavailable>> + Send + use<> {
-        let (etcd, mut changes, (_, term)) = (Arc::clone(self), self.changes.watch(), self.status.leader());
-        let finishing = async move {
-            let turn = etcd.turn.write().await;
-            if etcd.changes.first().is_some()
-                || changes.has_changed().unwrap_or(true)
-                || !etcd.append_alignment(term).await
-            {
-                return Err(Unavailable::NoLeader);
-            }
-            let core = etcd.core();
-            let members = core.metrics().borrow_watched().membership_config.membership().clone();
-            let in_term = Precondition::CommittedLeaderId { committed_leader_id: Term::new(term) };
-            tokio::select! {
-                biased;
-                _appended = changes.changed() => drop(turn),
-                _refused = core.append_membership(members, EntryPayload::Blank, [in_term]) => return Err(Unavailable::NoLeader),
-            }
-            let finished = tokio::time::timeout(etcd.peers.timeouts().request(), etcd.finished());
-            finished.await.map_err(|_elapsed| Unavailable::TimedOut)
-        };
-        // A task of its own holds the turn even if the client leaves.
-        let runtime = self.peers.runtime();
-        async move { runtime.spawn(finishing).await.unwrap_or(Err(Unavailable::Stopped)) }
+    /// On the leader: begins the last step.
+    pub fn begin_finish(self: &Arc<Self>) -> Finishing {
+        Finishing { etcd: Arc::clone(self), changes: self.changes.watch(), term: self.status.leader().1 }
     }
 
     /// Another member calls in Quorate's protocol. Returns true once this one speaks it too, and false if it must not.
@@ -105,5 +86,44 @@ impl Etcd {
 
     pub(super) async fn reached(&self, stage: Stage) {
         self.stage.subscribe().wait_for(|now| *now >= stage).await.ok();
+    }
+}
+
+/// The last step, on the leader.
+pub struct Finishing {
+    etcd: Arc<Etcd>,
+    changes: watch::Receiver<Vec<LogId>>,
+    term: u64,
+}
+
+impl Finishing {
+    /// Appends the alignment with these additions, and changes the protocol. All members must be sealed.
+    ///
+    /// # Errors
+    /// If the members or the leader have changed since [`Etcd::begin_finish`].
+    pub async fn run(self, corrections: Corrections, archived: Option<Archived>) -> Result<(), Unavailable> {
+        let Self { etcd, mut changes, term } = self;
+        let runtime = etcd.peers.runtime();
+        let finishing = async move {
+            let turn = etcd.turn.write().await;
+            if etcd.changes.first().is_some()
+                || changes.has_changed().unwrap_or(true)
+                || !etcd.append_alignment(term, &corrections, archived).await
+            {
+                return Err(Unavailable::NoLeader);
+            }
+            let core = etcd.core();
+            let members = core.metrics().borrow_watched().membership_config.membership().clone();
+            let in_term = Precondition::CommittedLeaderId { committed_leader_id: Term::new(term) };
+            tokio::select! {
+                biased;
+                _appended = changes.changed() => drop(turn),
+                _refused = core.append_membership(members, EntryPayload::Blank, [in_term]) => return Err(Unavailable::NoLeader),
+            }
+            let finished = tokio::time::timeout(etcd.peers.timeouts().request(), etcd.finished());
+            finished.await.map_err(|_elapsed| Unavailable::TimedOut)
+        };
+        // A task of its own holds the turn even if the client leaves.
+        runtime.spawn(finishing).await.unwrap_or(Err(Unavailable::Stopped))
     }
 }

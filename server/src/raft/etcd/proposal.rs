@@ -144,8 +144,8 @@ impl Proposal {
     }
 
     /// The entry that gives all members this one's users, roles and times of leases.
-    pub(super) fn of_alignment(reader: &state::Reader) -> Self {
-        Self(Content::Request(Caller::default(), state::etcd_log::alignment(reader)))
+    pub(super) fn of_alignment(alignment: Body) -> Self {
+        Self(Content::Request(Caller::default(), alignment))
     }
 
     pub(super) fn entry(self, request_id: u64) -> Entry {

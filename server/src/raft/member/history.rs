@@ -33,6 +33,11 @@ impl Raft {
         log.committed().max(log.state().purged).map(of_log).unwrap_or_default()
     }
 
+    /// The last entry that the log no longer has.
+    pub fn last_purged(&self) -> LogId {
+        self.consensus().log.state().purged.map(of_log).unwrap_or_default()
+    }
+
     /// Describes the log.
     pub async fn log_summary(&self) -> LogSummary {
         let consensus = self.consensus();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use datadir::Format;
 use parking_lot::Mutex;
 use raftformat::log_options;
 use raftlog::{Inspection, Log};
@@ -65,7 +66,9 @@ impl Raft {
         sink: impl ApplySink,
     ) -> anyhow::Result<Self> {
         let status = new_status(&config);
-        let options = raftlog::Options { fsync: config.fsync, ..log_options(config.member_id) };
+        let keeps_old_names = config.log_end_dir.as_ref().is_none_or(|dir| !Format::of(dir).is_newest());
+        let options =
+            raftlog::Options { fsync: config.fsync, keeps_old_names, ..log_options(config.member_id) };
         let log = open_log::open(log, &config.wal_dir, options, &status)?;
         if config.force_new_cluster {
             let (name, peer_urls) = (config.name.clone(), config.peer_urls.clone());

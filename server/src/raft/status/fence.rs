@@ -3,7 +3,7 @@
 //! | cause | serves clients | votes and acknowledges | leads |
 //! |---|---|---|---|
 //! | a checksum of the state fails | only if no voter without a fence answers | yes | only to hand over, unless it serves |
-//! | a log entry needs the damaged block, or the state does not open | no: it applies nothing more | yes, after a restart | only to hand over |
+//! | a log entry needs the damaged block, or the state does not open | no: it applies nothing more. A lone member serves serializable reads | yes, after a restart | only to hand over |
 //! | a majority has other data | no | yes | only to hand over |
 //! | its fingerprint differs from the leader's, and no majority has decided | no | yes | only to hand over |
 //! | the log is lost | no | no: the process ends | no |
@@ -14,7 +14,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use datadir::{Cause, Format};
+use datadir::{Cause, Format, IF_MAJORITY_LOST};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -37,6 +37,8 @@ struct Shared {
     /// The reason why the member has not repaired itself.
     obstacle: Mutex<String>,
     is_alone: AtomicBool,
+    /// Whether the cause of `finding` is [`Cause::Stuck`], for the path of requests.
+    is_stuck: AtomicBool,
     /// See [`Fence::keep_closed`].
     is_kept_closed: AtomicBool,
     /// The value of `closed`, for the path of requests.
@@ -55,7 +57,9 @@ impl Fence {
             None => file.lift_fence()?,
         }
         let is_closed = finding.is_some();
-        let shared = Shared { file: Some(file), finding: watch::Sender::new(finding), ..Shared::default() };
+        let is_stuck = finding.as_ref().is_some_and(|finding| finding.cause == Cause::Stuck).into();
+        let shared =
+            Shared { file: Some(file), finding: watch::Sender::new(finding), is_stuck, ..Shared::default() };
         let fence = Self { shared: Arc::new(shared) };
         fence.set_closed(is_closed);
         Ok(fence)
@@ -91,7 +95,19 @@ impl Fence {
 
     /// True if the member applies no entries, because one needs a damaged block.
     pub fn is_stuck(&self) -> bool {
-        self.finding().is_some_and(|finding| finding.cause == Cause::Stuck)
+        self.shared.is_stuck.load(Ordering::Acquire)
+    }
+
+    /// Returns when the member is stuck, or when it is not.
+    pub async fn until_stuck(&self, is_stuck: bool) {
+        let has_cause =
+            |finding: &Option<datadir::Fence>| finding.as_ref().is_some_and(|it| it.cause == Cause::Stuck);
+        self.shared.finding.subscribe().wait_for(|finding| has_cause(finding) == is_stuck).await.ok();
+    }
+
+    /// True if the cluster has no other member.
+    pub fn is_alone(&self) -> bool {
+        self.shared.is_alone.load(Ordering::Relaxed)
     }
 
     /// True while the member refuses clients.
@@ -117,10 +133,11 @@ impl Fence {
         if !is_new {
             return;
         }
-        if cause > Cause::Damage {
+        self.shared.is_stuck.store(cause == Cause::Stuck, Ordering::Release);
+        let is_alone = self.is_alone() && cause.is_damage();
+        if cause > Cause::Damage && !is_alone {
             self.set_closed(true);
         }
-        let is_alone = self.shared.is_alone.load(Ordering::Relaxed) && cause == Cause::Damage;
         if let Some(Err(error)) = self.shared.file.as_ref().map(|file| file.set_fence(&finding, is_alone)) {
             warn!(error = format!("{error:#}"), "cannot store the fence: a restart forgets it");
         }
@@ -131,6 +148,8 @@ impl Fence {
     pub(crate) fn check(&self, is_alone: bool, is_disputed: bool, others_serve: bool) {
         self.shared.is_alone.store(is_alone, Ordering::Relaxed);
         let cause = self.finding().map(|finding| finding.cause);
+        // The node refuses the requests that a stuck member cannot serve.
+        let cause = cause.map(|cause| if is_alone && cause.is_damage() { Cause::Damage } else { cause });
         let is_closed = must_close(cause, is_disputed, others_serve)
             || self.shared.is_kept_closed.load(Ordering::Relaxed);
         match (self.set_closed(is_closed), is_closed, cause) {
@@ -151,7 +170,7 @@ impl Fence {
         self.raise(Cause::LostLog, &reason);
         fatal(&format_args!(
             "this member is fenced: {reason}; check --data-dir, and never restore a snapshot on only some members; \
-             the next start on this directory says how the member can rejoin"
+             the next start on this directory says how the member can rejoin; {IF_MAJORITY_LOST}"
         ))
     }
 
@@ -163,6 +182,7 @@ impl Fence {
         if !self.shared.finding.send_if_modified(lift) {
             return;
         }
+        self.shared.is_stuck.store(false, Ordering::Release);
         info!("the fence is lifted: this member has received the state of another one");
         if let Some(Err(error)) = self.shared.file.as_ref().map(Format::lift_fence) {
             warn!(

@@ -5,6 +5,7 @@
 //! moves, the proposers get their replies. If the disk of the state is slow,
 //! only this thread waits.
 
+mod alone;
 mod covered;
 mod replace;
 
@@ -23,7 +24,7 @@ use state::auth::TokenChange;
 use state::{Block, Fault, LeaseChange, LogId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::base::shutdown::{fatal, stop_following};
+use crate::base::shutdown::fatal;
 use crate::base::threads::{self, Running};
 use crate::observe::metrics::METRICS;
 use crate::raft::status::Shared;
@@ -124,9 +125,14 @@ impl Applier {
     ) -> anyhow::Result<(Self, Thread)> {
         let is_stuck = status.fence.is_stuck();
         if !machine.awaits_import() && !is_stuck {
-            replay(&mut machine, &mut sink, &log).inspect_err(|error| {
-                error.downcast_ref().into_iter().for_each(|fault| record_if_stuck(&machine, &status, fault));
-            })?;
+            if let Err(error) = replay(&mut machine, &mut sink, &log) {
+                let Some(fault) = error.downcast_ref() else { return Err(error) };
+                // After that, consensus gives the thread the remaining entries.
+                if !alone::goes_on(&mut machine, &mut sink, fault) {
+                    record_if_stuck(&machine, &status, fault);
+                    return Err(error);
+                }
+            }
         }
         status.set_committed(machine.applied().index);
         status.set_applied(machine.applied().index);
@@ -259,10 +265,15 @@ fn read_after(log: &Log, after: u64, last: u64) -> io::Result<Vec<state::Entry>>
 /// After an entry has failed: lets the next start go on without the state, if there are other members. This
 /// process must end, because the state in memory is half changed.
 fn record_if_stuck(machine: &impl Machine, status: &Shared, fault: &Fault) {
-    let members = machine.membership().and_then(|(_, opaque)| codec::decode_membership(&opaque).ok());
-    if fault.is_bad_checksum() && machine.is_native() && members.is_some_and(|all| all.nodes().count() > 1) {
+    if fault.is_bad_block() && count_members(machine).is_some_and(|members| members > 1) {
         status.fence.raise(Cause::Stuck, fault);
     }
+}
+
+/// `None` while the members come from etcd's entries.
+fn count_members(machine: &impl Machine) -> Option<usize> {
+    let (_, opaque) = machine.membership().filter(|_| machine.is_native())?;
+    Some(codec::decode_membership(&opaque).ok()?.nodes().count())
 }
 
 struct Worker<M, S> {
@@ -330,19 +341,23 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         }
         let (mut entries, mut waiters) = (entries.into_iter(), waiters.into_iter());
         while !entries.as_slice().is_empty() {
-            self.apply(&mut entries, &mut waiters);
+            let ids: Vec<LogId> = entries.as_slice().iter().map(|entry| entry.log_id).collect();
+            if let Err(fault) = self.apply(&ids, &mut entries, &mut waiters) {
+                self.after_fault(&fault, ids, waiters);
+                break;
+            }
         }
         drop(permit);
         other
     }
 
-    /// Applies at least one entry, and sends the replies.
+    /// Applies at least one entry, and sends the replies. `ids` are those of the entries. After a fault, no waiter is taken.
     fn apply(
         &mut self,
+        ids: &[LogId],
         entries: &mut vec::IntoIter<state::Entry>,
         waiters: &mut vec::IntoIter<Option<Waiter>>,
-    ) {
-        let ids: Vec<LogId> = entries.as_slice().iter().map(|entry| entry.log_id).collect();
+    ) -> Result<(), Fault> {
         let changes_members =
             |entry: &state::Entry| matches!(entry.body, state::EntryBody::Membership { .. });
         let membership = entries.as_slice().iter().any(changes_members);
@@ -352,14 +367,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             Some(Waiter::Local(_)) => true,
             Some(Waiter::ForMember(_)) | None => false,
         };
-        let applied = match self.machine.apply(entries, &awaited) {
-            Ok(applied) => applied,
-            Err(fault @ Fault::EtcdEntry { .. }) => stop_following(&fault),
-            Err(fault) => {
-                record_if_stuck(&self.machine, &self.status, &fault);
-                fatal(&fault)
-            }
-        };
+        let applied = self.machine.apply(entries, &awaited)?;
         let took = began.elapsed();
         self.timing.record(&applied.replies, took);
         self.status.applies.add(took);
@@ -375,7 +383,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         self.status.set_applied(last.index);
         let mut term = 0;
         // `waiters` must come last: so `zip` takes no waiter of an entry that has no reply yet.
-        for ((log_id, reply), waiter) in ids.into_iter().zip(applied.replies).zip(waiters) {
+        for ((&log_id, reply), waiter) in ids.iter().zip(applied.replies).zip(waiters) {
             if log_id.term != term {
                 term = log_id.term;
                 self.status.forwarded.term_begins(term);
@@ -386,6 +394,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                 None => {}
             }
         }
+        Ok(())
     }
 
     /// Updates the list of peers and this member's role. Call it before `set_applied`: after its read, `/readyz` must know

@@ -26,6 +26,10 @@ pub(crate) trait Machine: Send + 'static {
         entries: &mut vec::IntoIter<state::Entry>,
         awaited: Awaited<'_>,
     ) -> Result<Applied, Fault>;
+    /// After a fault of [`Machine::apply`]: goes back to the last entry that readers have seen. False: the process must end.
+    fn reload(&mut self) -> bool {
+        false
+    }
     /// The last entry applied.
     fn applied(&self) -> LogId;
     /// The last membership applied, and its log id.
@@ -93,6 +97,13 @@ impl Machine for Persistent {
         awaited: Awaited<'_>,
     ) -> Result<Applied, Fault> {
         self.state.apply_some(entries, REPLY_BYTES_MAX, awaited)
+    }
+
+    fn reload(&mut self) -> bool {
+        self.state
+            .reload()
+            .inspect_err(|fault| tracing::error!(%fault, "cannot load the state again"))
+            .is_ok()
     }
 
     fn applied(&self) -> LogId {

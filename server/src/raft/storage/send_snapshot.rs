@@ -221,7 +221,7 @@ impl SendState {
 
     fn report(&self, fault: &Fault) {
         // RocksDB can still read a table file that was deleted while it was open.
-        if fault.is_bad_checksum() || fault.is_damaged_file() && fault.to_string().contains(".sst") {
+        if fault.is_bad_block() || fault.is_damaged_file() && fault.to_string().contains(".sst") {
             self.fence.raise(Cause::Damage, fault);
         }
     }

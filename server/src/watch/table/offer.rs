@@ -168,8 +168,10 @@ impl Table {
         if !open.queue.accepts_events() {
             return Ok(false);
         }
-        let body = matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view)?;
-        Ok(body.is_some_and(|body| body.more))
+        match matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view) {
+            Err(fault) if fault.is_bad_block() => Ok(false),
+            body => Ok(body?.is_some_and(|body| body.more)),
+        }
     }
 
     /// Adds the changes for a watcher to its unfinished batch. Queues the batch when it is full. False if the watcher
@@ -241,7 +243,14 @@ impl Table {
                 let mut changes = matcher.changes(matched, watcher.form, watcher.next, offer.slice);
                 break changes.all(|(_, wanted)| wanted.is_none());
             }
-            let body = matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view)?;
+            let body = match matcher.body(matched, watcher.form, watcher.next, offer.slice, offer.view) {
+                Err(fault) if fault.is_bad_block() => {
+                    open.queue.push(Item::Unreadable);
+                    self.wake_later(stream);
+                    return Ok(true);
+                }
+                body => body?,
+            };
             let Some(Body { events, count, first, revision: last, more }) = body else { break true };
             let revision = offer.swept.filter(|swept| swept.all && !more).map_or(last, |swept| swept.head);
             let separate = watcher.separates(count);

@@ -5,7 +5,7 @@ use std::mem;
 use super::Table;
 use crate::watch::queue::Item;
 use crate::watch::slab::Key;
-use crate::watch::sweep::{OwnSweep, Sweep};
+use crate::watch::sweep::{Gap, OwnSweep, Sweep};
 use crate::watch::watcher::{State, Sweeping};
 
 /// A stream with more lagging watchers than this gets a sweep of its own. In shared sweeps, each of them may read the
@@ -127,22 +127,23 @@ impl Table {
         }
     }
 
-    /// Ends a sweep. Its watchers end if they need revisions below `compacted`, and wait for another sweep otherwise.
-    pub(in crate::watch) fn end_sweep(&mut self, sweep: &mut Sweep, compacted: i64) {
+    /// Ends a sweep. Its watchers end if they need revisions in the gap, and wait for another sweep otherwise.
+    pub(in crate::watch) fn end_sweep(&mut self, sweep: &mut Sweep, gap: Gap) {
         sweep.watchers.reset();
         while let Some(watchers) = sweep.watchers.take_some() {
             for key in watchers {
                 let Some(watcher) = self.watchers.get_mut(key) else { continue };
                 let position = self.unfinished.take(key).map_or(sweep.position, |batch| batch.first());
                 watcher.next = watcher.next.max(position);
-                if watcher.next >= compacted {
+                if watcher.next >= gap.end {
                     self.wait_for_sweep(key);
                     continue;
                 }
                 watcher.state = State::Compacted;
                 let (stream, id) = (watcher.stream, watcher.id);
                 let open = self.streams.get(stream).expect("a stream with watchers exists");
-                open.queue.push(Item::Compacted { id, compact_revision: compacted });
+                let compacted = Item::Compacted { id, compact_revision: gap.end };
+                open.queue.push(if gap.is_damage { Item::Unreadable } else { compacted });
                 self.wake_later(stream);
             }
         }

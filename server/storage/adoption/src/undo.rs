@@ -54,9 +54,7 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
     if let Ok(reason) = fs::read_to_string(dir.beside_etcd().join(GIVEN_UP)) {
         bail!("{reason}; remove the member, and add a new one");
     }
-    let has_log =
-        fs::read_dir(wal_dir)?.flatten().any(|file| file.path().extension().is_some_and(|end| end == "log"));
-    ensure!(has_log, "{} has no log: use the member's --wal-dir", wal_dir.display());
+    ensure!(dir.places().has_segments(), "{} has no log: use the member's --wal-dir", wal_dir.display());
     let options =
         state::Options { open_files_max: datadir::storage_files_max(), ..state::Options::new(dir.state()) };
     let usable = recovery::inspect(&dir.places(), identity.member_id, options, recovery::Accepts::Nothing)

@@ -15,6 +15,8 @@ pub const DATABASE: &str = "snapshot.db";
 pub const MESSAGE: &str = "snapshot.message";
 /// The last known release of etcd in this cluster.
 pub const RELEASE: &str = "release";
+/// The progress of the archive, as a JSON array of the fields of [`proto::command::Archived`].
+pub const ARCHIVED: &str = "archived";
 /// The reason why the member must not start again.
 pub const GIVEN_UP: &str = "given-up";
 /// Exists once the way back is closed.

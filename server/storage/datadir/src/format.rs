@@ -1,6 +1,7 @@
 //! The number of the directory's format, and the fence of its member. A release refuses a higher number than it knows.
 //!
 //! ```text
+//!   format 6              the log has no file `*.log`, and `snap` has all records that the data needs
 //!   format 5              only while a member of a cluster is fenced: a release without fences would let it serve and vote
 //!   format 2
 //!   cluster …
@@ -9,13 +10,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
+use tracing::{info, warn};
 
-use crate::{IDENTITY_FILE, identity_copy, write};
+use crate::{IDENTITY_FILE, LOG_END_FILE, identity_copy, steps, sync_parent, write};
 
 /// The format of a new directory. This release also reads older ones. In format 1 the state was in `snap/db`.
 pub(crate) const USUAL: u32 = 2;
@@ -24,8 +25,10 @@ pub(crate) const BESIDE_ETCD: u32 = 3;
 /// Format 2 or 3, with a state whose files may need Zstandard.
 pub(crate) const WITH_ZSTD: u32 = 4;
 /// The highest format that this release reads.
-pub(crate) const NEWEST: u32 = 5;
-/// The first line while the member is fenced. The format of its files follows.
+pub(crate) const NEWEST: u32 = 6;
+/// The first line of format 6. The text of an earlier format follows.
+const FORMAT_6: &str = "format 6\n";
+/// The first line of that text while the member is fenced. The format of its files follows.
 const FORMAT_5: &str = "format 5";
 /// The beginning of the line with the fence.
 const FENCED: &str = "fenced ";
@@ -74,7 +77,41 @@ impl Format {
         Self { member: member.to_owned() }
     }
 
-    /// Changes the format to 4, durably.
+    /// Returns true if the directory has format 6.
+    pub fn is_newest(&self) -> bool {
+        self.read().is_ok_and(|text| is_newest(&text))
+    }
+
+    /// Changes the format to 6, durably. The caller may then rename the segments of the log.
+    ///
+    /// # Errors
+    /// If the disk fails. The next call continues.
+    pub fn raise_to_newest(&self) -> anyhow::Result<()> {
+        let _changing = changing();
+        let text = self.read()?;
+        if !is_newest(&text) {
+            let snap = self.member.join("snap");
+            // An unreadable record proves nothing, and neither does an empty one.
+            write(&snap, LOG_END_FILE, fs::read(self.member.join(LOG_END_FILE)).unwrap_or_default())?;
+            self.write(&format!("{FORMAT_6}{text}"))?;
+            info!(dir = %self.member.display(), "the directory now has format {NEWEST}: earlier releases cannot open it");
+        }
+        for old in [identity_copy::FILE, LOG_END_FILE].map(|name| self.member.join(name)) {
+            if old.exists() {
+                let removed = steps::remove_file(&old).and_then(|()| sync_parent(&old));
+                removed.with_context(|| format!("remove {}", old.display()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `use_folder` with the folder of the records that belong to the data. The folder stays the same meanwhile.
+    pub fn with_records<T>(&self, use_folder: impl FnOnce(&Path) -> T) -> T {
+        let _changing = changing();
+        use_folder(&if self.is_newest() { self.member.join("snap") } else { self.member.clone() })
+    }
+
+    /// Changes the format to 4, durably. In a later format, the number of the inner text changes.
     ///
     /// # Errors
     /// If the disk fails.
@@ -125,23 +162,48 @@ impl Format {
         self.change(without_fence).map(drop)
     }
 
-    /// Returns whether the text has changed.
+    /// Changes the text after the line of format 6. Returns whether it has changed.
     fn change(&self, change: impl FnOnce(&str) -> String) -> anyhow::Result<bool> {
-        static CHANGING: Mutex<()> = Mutex::new(());
-        let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = changing();
         let before = self.read()?;
-        let after = change(&before);
+        let first = if is_newest(&before) { FORMAT_6 } else { "" };
+        let after = format!("{first}{}", change(&before[first.len()..]));
         if after != before {
-            write(&self.member, IDENTITY_FILE, &after)?;
-            identity_copy::update(&self.member);
+            self.write(&after)?;
         }
         Ok(after != before)
     }
 
+    fn write(&self, text: &str) -> anyhow::Result<()> {
+        if is_newest(text) {
+            // The copy comes first: a backup of `snap` and `wal` must not lack a fence.
+            identity_copy::store(&self.member, text)?;
+        }
+        write(&self.member, IDENTITY_FILE, text)?;
+        identity_copy::update(&self.member);
+        Ok(())
+    }
+
     fn read(&self) -> anyhow::Result<String> {
         let path = self.member.join(IDENTITY_FILE);
-        fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
+        let original = || fs::read_to_string(&path).with_context(|| format!("read {}", path.display()));
+        identity_copy::replacement(&self.member).map_or_else(original, Ok)
     }
+}
+
+fn changing() -> MutexGuard<'static, ()> {
+    static CHANGING: Mutex<()> = Mutex::new(());
+    CHANGING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns true if the text of the file `quorate-format` has format 6.
+pub(crate) fn is_newest(text: &str) -> bool {
+    text.starts_with(FORMAT_6)
+}
+
+/// The text of the file `quorate-format` in a format up to 4.
+pub(crate) fn inner(text: &str) -> String {
+    without_fence(text.strip_prefix(FORMAT_6).unwrap_or(text))
 }
 
 /// The text of the file `quorate-format` without the lines of a fence.
@@ -191,6 +253,40 @@ mod tests {
         assert!(text().starts_with("format 4\n"), "{}", text());
         assert_eq!(open().format().fence().unwrap(), None);
         assert_eq!(open().founding(), Some(&founding));
+    }
+
+    #[test]
+    fn format_6_survives_a_kill_at_any_step_and_each_later_change() {
+        for changes in 0..7 {
+            let root = tempfile::tempdir().unwrap();
+            let member = root.path().join("member");
+            let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
+            let founding = Founding::of_test(2);
+            let mut dir = open();
+            dir.save_founding(founding.clone()).and_then(|()| dir.prepare()).unwrap();
+            fs::create_dir(dir.state()).unwrap();
+            fs::write(member.join(LOG_END_FILE), "the end").unwrap();
+            drop(dir);
+            let format = Format::of(&member);
+            let was_killed = steps::killed_after(changes, || drop(format.raise_to_newest()));
+            assert!(changes < 6 || !was_killed, "there are more steps");
+            assert_eq!(open().founding(), Some(&founding));
+            assert_eq!(format.with_records(|dir| fs::read(dir.join(LOG_END_FILE)).unwrap()), b"the end");
+
+            format.raise_to_newest().unwrap();
+            let fence = Fence { cause: Cause::Outvoted, reason: "other data".to_owned() };
+            format.set_fence(&fence, false).and_then(|()| format.raise_for_zstd()).unwrap();
+            let text = || fs::read_to_string(member.join(IDENTITY_FILE)).unwrap();
+            assert!(text().starts_with("format 6\nformat 5\nformat 4\n"), "{}", text());
+            // Only `snap` and `wal` are left.
+            for file in crate::taking_over::files(&member, "").unwrap() {
+                fs::remove_file(file).unwrap();
+            }
+            assert_eq!(format.fence().unwrap(), Some(fence));
+            assert_eq!(open().founding(), Some(&founding));
+            format.lift_fence().unwrap();
+            assert!(text().starts_with("format 6\nformat 4\n"), "{}", text());
+        }
     }
 
     #[test]

@@ -147,3 +147,12 @@ fn check_advertised(name: &str, advertised: &[Url], own_urls: &[Url]) -> Result<
     }
     Ok(())
 }
+
+#[cfg(test)]
+impl Founding {
+    /// The record of a member that knows no others.
+    pub(crate) fn of_test(member_id: u64) -> Self {
+        let identity = Identity { cluster_id: 1, member_id };
+        Self { identity, founders: Vec::new(), peers: Vec::new(), adopted: None, follows_etcd: false }
+    }
+}

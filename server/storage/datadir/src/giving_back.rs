@@ -16,8 +16,8 @@ use anyhow::{Context, ensure};
 
 use super::taking_over::files;
 use super::{
-    DataDir, IDENTITY_FILE, NewDirs, STATE, forget_log_end, lock, make_dir, repairs, steps, sync_parent,
-    write,
+    DataDir, IDENTITY_FILE, NewDirs, STATE, disks, forget_log_end, lock, make_dir, repairs, runbooks, steps,
+    sync_parent, write,
 };
 
 /// The name of the record, and of the directories with the new files.
@@ -78,8 +78,11 @@ fn complete(member: &Path, wal: &Path) -> anyhow::Result<()> {
         sync_parent(&dir)?;
     }
     forget_log_end(member)?;
-    let own = ["reserve", repairs::REQUEST, repairs::LIST, IDENTITY_FILE, NAME].map(|name| member.join(name));
-    for path in [wal.join("reserve")].iter().chain(&own).filter(|path| path.exists()) {
+    let own = ["reserve", disks::FILE, repairs::REQUEST, repairs::LIST, IDENTITY_FILE, NAME]
+        .map(|name| member.join(name));
+    for path in
+        [wal.join("reserve"), snap.join(runbooks::CONVERTED)].iter().chain(&own).filter(|path| path.exists())
+    {
         steps::remove_file(path)?;
         sync_parent(path)?;
     }
@@ -89,9 +92,11 @@ fn complete(member: &Path, wal: &Path) -> anyhow::Result<()> {
 /// True if a file belongs to the log of this server.
 pub(super) fn is_of_log(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_segment =
-        name.strip_suffix(".log").is_some_and(|numbers| numbers.split('-').all(|number| number.len() == 16));
-    is_segment || name.starts_with("spare-") || name == "zeroing.tmp"
+    is_segment(path) || name.starts_with("spare-") || name == "zeroing.tmp"
+}
+
+pub(super) fn is_segment(path: &Path) -> bool {
+    raftlog::is_segment(&path.file_name().unwrap_or_default().to_string_lossy())
 }
 
 /// Moves the new files with this suffix into `dir`.

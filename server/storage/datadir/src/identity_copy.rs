@@ -1,6 +1,7 @@
 //! A copy of the file `quorate-format`, with a checksum. A start takes it if the original is damaged.
 //!
-//! Releases without the copy change only the original. So a difference alone proves no damage.
+//! Releases without the copy change only the original. So a difference alone proves no damage. In format 6 the copy lies in
+//! `snap`. So it travels with the data, and names the member to which that belongs.
 
 use std::fs;
 use std::path::Path;
@@ -8,8 +9,8 @@ use std::path::Path;
 use sha1::{Digest, Sha1};
 use tracing::warn;
 
-use crate::format::{NEWEST, WITH_ZSTD, without_fence};
-use crate::{IDENTITY_FILE, STATE, access, holds_files, lock, read_founding, write};
+use crate::format::{NEWEST, WITH_ZSTD, is_newest, without_fence};
+use crate::{IDENTITY_FILE, STATE, access, holds_files, lock, parse_founding, read_founding, write};
 
 pub(crate) const FILE: &str = "identity-copy";
 const FORMAT_LINE_BYTES: usize = "format 2".len();
@@ -17,22 +18,49 @@ const FORMAT_LINE_BYTES: usize = "format 2".len();
 /// Makes the copy equal to the original. A failure costs only the copy.
 pub(crate) fn update(member: &Path) {
     let Ok(text) = fs::read_to_string(member.join(IDENTITY_FILE)) else { return };
-    if read(member).as_ref() != Some(&text)
-        && let Err(error) = write(member, FILE, format!("{}\n{text}", checksum(&text)))
+    let folder = if is_newest(&text) { member.join("snap") } else { member.to_owned() };
+    if read(&folder).as_ref() != Some(&text)
+        && let Err(error) = store(member, &text)
     {
         warn!(error = format!("{error:#}"), "cannot copy the file {IDENTITY_FILE}");
     }
 }
 
-/// Replaces a damaged original by the copy.
-pub(crate) fn restore(member: &Path) -> anyhow::Result<()> {
+/// Writes the copy of this text.
+pub(crate) fn store(member: &Path, text: &str) -> anyhow::Result<()> {
+    let folder = if is_newest(text) { member.join("snap") } else { member.to_owned() };
+    write(&folder, FILE, format!("{}\n{text}", checksum(text)))
+}
+
+/// The text of the copy, if it must take the place of the original.
+pub(crate) fn replacement(member: &Path) -> Option<String> {
+    let snap = member.join("snap");
+    if let Some(copy) = read(&snap).filter(|copy| is_of_another_member(member, copy)) {
+        return Some(copy);
+    }
     // Without a state, the copy may be left from a member that went back to etcd.
-    let has_state = holds_files(&member.join("snap").join(STATE)).unwrap_or(false);
-    let Some(copy) = read(member).filter(|copy| has_state && is_damaged(member, copy)) else { return Ok(()) };
+    let has_state = || holds_files(&snap.join(STATE)).unwrap_or(false);
+    let old_copy = read(member).filter(|_| has_state());
+    old_copy.or_else(|| read(&snap)).filter(|copy| is_damaged(member, copy))
+}
+
+/// Replaces a damaged or foreign original by the copy.
+pub(crate) fn restore(member: &Path) -> anyhow::Result<()> {
+    let Some(copy) = replacement(member) else { return Ok(()) };
     let _lock = lock(member)?;
     let path = member.join(IDENTITY_FILE);
-    warn!(path = %path.display(), "this file is damaged or lost, and its copy replaces it: check the disk");
+    warn!(
+        path = %path.display(),
+        "this file is damaged, lost or not that of the data, and its copy replaces it: check the disk, unless you have copied snap and wal"
+    );
     write(member, IDENTITY_FILE, copy)
+}
+
+fn is_of_another_member(member: &Path, copy: &str) -> bool {
+    let (Ok(Some(original)), Ok(copy)) = (read_founding(member), parse_founding(member, copy)) else {
+        return false;
+    };
+    original.identity != copy.identity
 }
 
 fn is_damaged(member: &Path, copy: &str) -> bool {
@@ -43,19 +71,19 @@ fn is_damaged(member: &Path, copy: &str) -> bool {
         Ok(None) => true,
         Err(error) => !access::is_denied(&error) && format.is_none_or(|format| format <= NEWEST),
         Ok(Some(_)) => {
+            // A release may have raised the format.
+            let may_be_raised = format == Some(WITH_ZSTD) && !is_newest(copy);
             let (text, copy) = (without_fence(&text), without_fence(copy));
             let differences = text.bytes().zip(copy.bytes()).filter(|(one, other)| one != other).count();
-            // A release may have raised the format.
-            let is_raised =
-                format == Some(WITH_ZSTD) && text.get(FORMAT_LINE_BYTES..) == copy.get(FORMAT_LINE_BYTES..);
+            let is_raised = may_be_raised && text.get(FORMAT_LINE_BYTES..) == copy.get(FORMAT_LINE_BYTES..);
             differences == 0 && text.len() < copy.len()
                 || differences == 1 && text.len() == copy.len() && !is_raised
         }
     }
 }
 
-fn read(member: &Path) -> Option<String> {
-    let file = fs::read_to_string(member.join(FILE)).ok()?;
+fn read(folder: &Path) -> Option<String> {
+    let file = fs::read_to_string(folder.join(FILE)).ok()?;
     let (sum, text) = file.split_once('\n')?;
     (sum == checksum(text)).then(|| text.to_owned())
 }
@@ -89,8 +117,7 @@ mod tests {
         let text = fs::read(&path).unwrap();
         for at in 0..text.len() {
             let flipped = (0..8).map(|bit| [&text[..at], &[text[at] ^ 1 << bit], &text[at + 1..]].concat());
-            for damaged in flipped.chain([text[..at].to_vec()]).filter(|text| !text.starts_with(b"format 6"))
-            {
+            for damaged in flipped.chain([text[..at].to_vec()]) {
                 fs::write(&path, &damaged).unwrap();
                 assert_eq!(open().unwrap().founding(), Some(&founding(0x5678)), "{}", damaged.escape_ascii());
             }
@@ -102,7 +129,7 @@ mod tests {
         fs::remove_file(&path).unwrap();
         open().unwrap().save_founding(founding(0x9abc)).unwrap();
         assert_eq!(open().unwrap().founding(), Some(&founding(0x9abc)));
-        fs::write(&path, "format 6\n").unwrap();
+        fs::write(&path, "format 7\n").unwrap();
         assert!(open().unwrap_err().to_string().contains("newer release"));
     }
 }

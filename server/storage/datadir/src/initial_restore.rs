@@ -43,7 +43,8 @@ impl DataDir {
     ///
     /// # Errors
     /// If the member has data, or the disk fails.
-    pub fn fill_from(self, restored: &Path) -> anyhow::Result<()> {
+    pub fn fill_from(mut self, restored: &Path) -> anyhow::Result<()> {
+        self.forget_emptied()?;
         let member = &self.member;
         let has_log =
             holds_files(&member.join("wal")).with_context(|| format!("read {}", member.display()))?;

@@ -6,21 +6,24 @@
 //!       covered                 a log entry that the state has, and the members at that entry
 //!       damaged/, outvoted-*/   the files from before a repair
 //!       data-check              the progress of the background check of the data; it may be missing
-//!       identity-copy           a copy of quorate-format, with a checksum
+//!       disks                   whether snap or the log had a disk of its own
 //!       lock                    locked while the process lives
-//!       log-end                 how far the Raft log was on disk, a second ago at most
 //!       peer-addresses          the addresses from which peers with host names have called; it may be missing
 //!       quorate-format          format, ids, the members at the first start, the end of etcd's log, and a fence
-//!       removed                 exists once the member was removed from its cluster
 //!       repair, repairs         the request for a repair, and the list of the last ones
 //!       reserve                 reserved disk space; a start on a full disk frees it
 //!       survived                exists once `--survivor` has acted
 //!       wal/                    the Raft log (or --wal-dir, with a lock of its own)
+//!       snap/identity-copy      a copy of quorate-format, with a checksum           ┐ before format 6,
+//!       snap/log-end            how far the Raft log was on disk, a second ago      │ these three lie
+//!       snap/removed            exists once the member was removed from its cluster ┘ in member
+//!       snap/converted          the checksum of the restored database from which the state was made
 //!       snap/state/db/          the storage engine's files
 //!       snap/state/etcd/        only beside etcd: its database during an import, and the stage of the move
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
 //!       snap/db                 a marker at the path of etcd's database (`docs/internals/decisions/0013-place-of-the-database.md`)
 //!     initial-restore/          the directory waits for `--initial-restore`; the files of a running restore
+//!     member.old-TIME/          the files from before a restore into snap and wal, or from before both were emptied
 //!     member.removed/           the files of a removed member, after a start with `--auto-membership`
 //!     member.replaced/          the files of a member with a damaged log, until it has a new id
 //!     member.restoring/         an unfinished restore; no member starts on it
@@ -32,7 +35,9 @@
 //! for the case that the process ends between its first start and its first log entry.
 
 mod access;
+mod aside;
 pub mod beside;
+mod disks;
 mod format;
 mod founding;
 mod giving_back;
@@ -41,6 +46,7 @@ pub mod ids;
 mod initial_restore;
 mod keeping;
 mod marker;
+mod modes;
 mod open_files;
 mod places;
 mod removal;
@@ -49,6 +55,7 @@ mod replacement;
 mod reserve;
 pub mod restore;
 mod restoring;
+mod runbooks;
 mod steps;
 mod survivor;
 mod taking_over;
@@ -56,7 +63,7 @@ pub mod url;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -69,12 +76,14 @@ pub use format::{Cause, Fence, Format};
 pub use founding::{
     Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls, parse_initial_cluster,
 };
+pub use modes::{make_files_private, usual_mode};
 pub use open_files::storage_files_max;
 pub use places::Places;
 pub use repairs::{Forbidden, Repair, Repairs};
 pub use replacement::Rejoin;
 pub use reserve::Reserve;
 pub use restoring::{Restoring, is_free};
+pub use runbooks::{Emptied, SnapshotInPlace};
 #[cfg(any(test, feature = "killing"))]
 pub use steps::killed_after;
 pub use taking_over::{NewDirs, RestoredDir};
@@ -82,8 +91,11 @@ pub use taking_over::{NewDirs, RestoredDir};
 /// Advice for a member that was removed from its cluster.
 pub const IF_REMOVED: &str = "to join again, rename the data directory, add a new member with `etcdctl member add`, and start it with --initial-cluster-state=existing; if the cluster is lost and this is the last copy of its data, start once with --force-new-cluster";
 
+/// Advice for a member that has lost a part of its log.
+pub const IF_MAJORITY_LOST: &str = "a repair needs a majority without this member: if most members have such a fault, start the sound member with the longest log once with --force-new-cluster, see /usr/share/quorate/server/docs/emergencies.md#the-majority-is-lost";
+
 const IDENTITY_FILE: &str = "quorate-format";
-/// The file that records how far the Raft log is on disk, in `member`.
+/// The file that records how far the Raft log is on disk. [`Format::with_records`] has its folder.
 pub const LOG_END_FILE: &str = "log-end";
 /// The file that records a position in the Raft log with its members, in `member`.
 pub const COVERED_FILE: &str = "covered";
@@ -99,6 +111,7 @@ pub struct DataDir {
     wal_lock: Option<File>,
     founding: Option<Founding>,
     restored: Option<RestoredDir>,
+    emptied: Option<Emptied>,
     /// Closing this file unlocks the directory.
     _lock: File,
 }
@@ -130,6 +143,7 @@ impl DataDir {
         let member = data_dir.join("member");
         restoring::finish_interrupted(data_dir)?;
         Self::complete_giving_back(data_dir, wal_dir)?;
+        aside::finish_interrupted(&Places::of(data_dir, wal_dir))?;
         identity_copy::restore(&member)?;
         taking_over::cancel_unless_blocked(&member)?;
         let damaged = |error| anyhow!("{error:#}; {}", Places::of(data_dir, wal_dir).if_damaged());
@@ -145,7 +159,13 @@ impl DataDir {
         make_dir(&member)?;
         make_dir(&snap)?;
         let (_lock, founding) = (lock(&member)?, read_founding(&member)?);
-        let mut dir = DataDir { member, wal: wal_dir.to_owned(), wal_lock: None, founding, restored, _lock };
+        let wal = wal_dir.to_owned();
+        let mut dir = DataDir { member, wal, wal_lock: None, founding, restored, emptied: None, _lock };
+        dir.emptied = Emptied::find(&dir);
+        if dir.emptied.is_some() {
+            dir.founding = None;
+            return Ok(dir);
+        }
         if dir.founding.is_none()
             && holds_data(&snap, dir.restored.is_some())
                 .with_context(|| format!("read {}", snap.display()))?
@@ -170,7 +190,7 @@ impl DataDir {
         let is_empty = fs::metadata(&db).is_ok_and(|db| db.len() == 0);
         ensure!(
             dir.founding.is_none() || is_empty || !is_database(&db)?,
-            "{} is a database of etcd, but the directory belongs to this server: restore the database into an empty directory",
+            "{} is a database of etcd, but the directory belongs to this server: rename the data directory, and restore the database into a new one with `etcdutl snapshot restore`",
             db.display()
         );
         Ok(dir)
@@ -182,6 +202,8 @@ impl DataDir {
         let data_dir = self.member.parent().unwrap_or(&self.member).to_owned();
         identity_copy::update(&self.member);
         let prepared = self.lock_wal().and_then(|()| prepare(&self.member.join("snap")));
+        disks::record(&self.places());
+        modes::make_private(&self.places());
         prepared.map_err(|error| access::explain(error, &data_dir, &self.wal))
     }
 
@@ -241,6 +263,7 @@ impl DataDir {
 
     /// Stores the record of the first start durably. Must be called before anything else is written.
     pub fn save_founding(&mut self, founding: Founding) -> anyhow::Result<()> {
+        self.forget_emptied()?;
         prepare(&self.member.join("snap"))?;
         forget_log_end(&self.member)?;
         write(&self.member, IDENTITY_FILE, &to_text(&founding)?)?;
@@ -257,8 +280,9 @@ impl DataDir {
 
 /// Removes the records of a log that is replaced, and the copy of its member's identity.
 fn forget_log_end(member: &Path) -> anyhow::Result<()> {
-    let records = [identity_copy::FILE, COVERED_FILE, LOG_END_FILE].map(|name| member.join(name));
-    for path in records.iter().filter(|path| path.exists()) {
+    let names = [identity_copy::FILE, COVERED_FILE, LOG_END_FILE];
+    let records = [member.to_owned(), member.join("snap")].map(|folder| names.map(|name| folder.join(name)));
+    for path in records.as_flattened().iter().filter(|path| path.exists()) {
         steps::remove_file(path)
             .and_then(|()| sync_parent(path))
             .with_context(|| format!("remove {}", path.display()))?;
@@ -284,7 +308,8 @@ pub fn write(member: &Path, name: &str, content: impl AsRef<[u8]>) -> anyhow::Re
     let path = member.join(name);
     let unfinished = path.with_extension("new");
     let written = || -> io::Result<()> {
-        let mut file = File::create(&unfinished)?;
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
         file.write_all(content.as_ref())?;
         file.sync_all()?;
         steps::rename(&unfinished, &path)?;
@@ -358,6 +383,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
         .write(true)
         .create(true)
         .truncate(false)
+        .mode(0o600)
         .open(&path)
         .with_context(|| format!("open {}", path.display()))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -381,11 +407,16 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
 
 fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     let path = member.join(IDENTITY_FILE);
-    let text = match fs::read_to_string(&path) {
-        Ok(text) => format::without_fence(&text),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
-    };
+    match fs::read_to_string(&path) {
+        Ok(text) => parse_founding(member, &text).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+    }
+}
+
+fn parse_founding(member: &Path, text: &str) -> anyhow::Result<Founding> {
+    let path = member.join(IDENTITY_FILE);
+    let text = format::inner(text);
     let field = |name: &str| {
         text.lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
@@ -409,13 +440,13 @@ fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
     };
     let adopted = field("adopted").ok().map(serde_json::from_str).transpose();
     let adopted = adopted.with_context(|| format!("{}: adopted", path.display()))?;
-    Ok(Some(Founding {
+    Ok(Founding {
         identity,
         founders: members("founders")?,
         peers: members("peers")?,
         adopted,
         follows_etcd: format::follows_etcd(&text),
-    }))
+    })
 }
 
 fn holds_files(dir: &Path) -> io::Result<bool> {
@@ -511,7 +542,7 @@ mod tests {
     fn newer_formats_and_foreign_files_are_refused() {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path()).unwrap());
-        fs::write(root.path().join("member/quorate-format"), "format 6\ncluster 1\nmember 1\n").unwrap();
+        fs::write(root.path().join("member/quorate-format"), "format 7\ncluster 1\nmember 1\n").unwrap();
         assert!(open(root.path()).unwrap_err().to_string().contains("newer release"));
 
         for place in ["state/db/CURRENT", "db/CURRENT", "db.3/CURRENT", "db"] {

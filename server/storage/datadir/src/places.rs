@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::access::quoted;
-use crate::giving_back::is_of_log;
+use crate::giving_back::{is_of_log, is_segment};
 use crate::taking_over::files;
-use crate::{STATE, holds_files};
+use crate::{STATE, holds_files, identity_copy};
 
 /// The paths of a member's files.
 #[derive(Debug, Clone)]
@@ -29,6 +29,11 @@ impl Places {
         Self { state: member.join("snap").join(STATE).join("db"), member, wal: wal_dir.to_owned() }
     }
 
+    /// The folder `snap`.
+    pub fn snap(&self) -> PathBuf {
+        self.member.join("snap")
+    }
+
     /// The directory for the files of a member that follows etcd.
     pub fn beside_etcd(&self) -> PathBuf {
         self.state.with_file_name("etcd")
@@ -36,7 +41,11 @@ impl Places {
 
     /// The member's id. `None`: its file is missing or damaged.
     pub fn member_id(&self) -> Option<u64> {
-        Some(crate::read_founding(&self.member).ok()??.identity.member_id)
+        let founding = match identity_copy::replacement(&self.member) {
+            Some(copy) => crate::parse_founding(&self.member, &copy).ok(),
+            None => crate::read_founding(&self.member).ok().flatten(),
+        };
+        Some(founding?.identity.member_id)
     }
 
     /// Returns true if the state's directory has files. Otherwise its disk may not be mounted.
@@ -51,6 +60,11 @@ impl Places {
         files(&self.wal, "").is_ok_and(|files| files.iter().any(is_own))
     }
 
+    /// Returns true if the log's directory has a segment.
+    pub fn has_segments(&self) -> bool {
+        files(&self.wal, "").is_ok_and(|files| files.iter().any(|path| is_segment(path)))
+    }
+
     /// Checks that another member's state fits beside this one.
     ///
     /// # Errors
@@ -58,12 +72,12 @@ impl Places {
     pub fn check_space_for_a_second_state(&self) -> anyhow::Result<()> {
         let tables = self.folders_of_state().flat_map(|folder| files(&folder, ".sst").unwrap_or_default());
         let needed: u64 = tables.filter_map(|table| Some(table.metadata().ok()?.len())).sum();
-        let disk = rustix::fs::statvfs(&self.member)?;
+        let disk = rustix::fs::statvfs(self.snap())?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         anyhow::ensure!(
             needed <= free,
             "a second state needs {needed} bytes on the disk of {}",
-            self.member.display()
+            self.snap().display()
         );
         Ok(())
     }

@@ -1,14 +1,12 @@
 //! The directory of a member that was removed from its cluster. It may have the last copy of the data.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use tracing::warn;
 
-use crate::giving_back::is_of_log;
-use crate::taking_over::files;
-use crate::{DataDir, IF_REMOVED, lock, make_dir, real_path, steps, sync_parent, write};
+use crate::{DataDir, IF_REMOVED, Places, aside, lock, sync_parent, write};
 
 const REMOVED_FILE: &str = "removed";
 /// The folder for the files of a removed member, in the data directory and in a separate directory of the log.
@@ -18,7 +16,7 @@ impl DataDir {
     /// Records that the member was removed from its cluster. No member starts on this directory again, until
     /// [`DataDir::forget_removal`].
     pub fn mark_removed(&self) -> anyhow::Result<()> {
-        write(&self.member, REMOVED_FILE, "")
+        self.format().with_records(|folder| write(folder, REMOVED_FILE, ""))
     }
 
     /// Lets a member start on the directory of a removed one, for `--force-new-cluster`. Does nothing on other
@@ -28,10 +26,7 @@ impl DataDir {
     /// If the removed member still runs, or this user may not change the directory.
     pub fn forget_removal(data_dir: &Path) -> anyhow::Result<()> {
         let member = data_dir.join("member");
-        let mark = member.join(REMOVED_FILE);
-        if !mark.exists() {
-            return Ok(());
-        }
+        let Some(mark) = find_mark(&member) else { return Ok(()) };
         let _lock = lock(&member)?;
         fs::remove_file(&mark)
             .and_then(|()| sync_parent(&mark))
@@ -49,49 +44,33 @@ impl DataDir {
     /// # Errors
     /// If the removed member still runs, or the disk fails. The next call continues.
     pub fn set_aside_if_removed(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
-        let (member, aside) = (data_dir.join("member"), data_dir.join(SET_ASIDE));
-        if !member.join(REMOVED_FILE).exists() {
+        let places = Places::of(data_dir, wal_dir);
+        if find_mark(&places.member).is_none() {
             return Ok(());
         }
-        let _lock = lock(&member)?;
-        set_aside(data_dir, wal_dir, SET_ASIDE)?;
+        let _lock = lock(&places.member)?;
+        let aside = aside::move_all(&places, SET_ASIDE)?;
         warn!(path = %aside.display(), "this member was removed from its cluster: it has set its data aside, and joins as a new one");
         Ok(())
     }
 
     /// Returns true if the data directory has the folder `member.removed`.
     pub fn has_set_aside(&self) -> bool {
-        self.member.with_file_name(SET_ASIDE).exists()
+        aside::folder(&self.member, SET_ASIDE).exists()
     }
 }
 
-/// Moves the member's files to the folder `name`, in place of earlier ones. The caller has the lock.
-pub(super) fn set_aside(data_dir: &Path, wal_dir: &Path, name: &str) -> anyhow::Result<()> {
-    let (member, aside, log) = (data_dir.join("member"), data_dir.join(name), wal_dir.join(name));
-    let moved = || -> anyhow::Result<()> {
-        if aside.exists() {
-            warn!(path = %aside.display(), "deleting the data of an earlier removal");
-            // The log first: the other folder tells the next call that this one is old.
-            for old in [&log, &aside] {
-                steps::clear(old)?;
-                old.parent().filter(|parent| parent.exists()).map_or(Ok(()), |_| sync_parent(old))?;
-            }
-        }
-        if wal_dir.exists() && !real_path(wal_dir)?.starts_with(real_path(&member)?) {
-            make_dir(&log)?;
-            for path in files(wal_dir, "")?.iter().filter(|path| is_of_log(path)) {
-                steps::rename(path, &log.join(path.file_name().unwrap_or_default()))?;
-            }
-            sync_parent(&log.join("file")).and_then(|()| sync_parent(&log))?;
-        }
-        Ok(steps::rename(&member, &aside).and_then(|()| sync_parent(&aside))?)
-    };
-    moved().with_context(|| format!("move the files of the removed member to {}", aside.display()))
+/// The format may have changed since the mark was written.
+fn find_mark(member: &Path) -> Option<PathBuf> {
+    [member.join("snap"), member.to_owned()]
+        .map(|folder| folder.join(REMOVED_FILE))
+        .into_iter()
+        .find(|mark| mark.exists())
 }
 
 pub(super) fn refuse(data_dir: &Path) -> anyhow::Result<()> {
     ensure!(
-        !data_dir.join("member").join(REMOVED_FILE).exists(),
+        find_mark(&data_dir.join("member")).is_none(),
         "{} belongs to a member that has been permanently removed from its cluster: {IF_REMOVED}",
         data_dir.display()
     );
@@ -102,6 +81,7 @@ pub(super) fn refuse(data_dir: &Path) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use crate::steps::killed_after;
+    use crate::taking_over::files;
 
     #[test]
     fn a_removed_member_does_not_come_back() {
@@ -116,7 +96,7 @@ mod tests {
     #[test]
     fn the_files_of_the_last_removed_member_stay_after_a_kill_at_any_step() {
         let segment = |round: usize| format!("{round:016x}-{round:016x}.log");
-        for (changes, wal) in (0..6).flat_map(|changes| [(changes, "data/member/wal"), (changes, "wal")]) {
+        for (changes, wal) in (0..9).flat_map(|changes| [(changes, "data/member/wal"), (changes, "wal")]) {
             let root = tempfile::tempdir().unwrap();
             let (data, wal) = (root.path().join("data"), root.path().join(wal));
             for round in 0..2 {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use crate::replacement::REPLACED;
-use crate::{Cause, Places, STATE, make_dir, steps, sync_parent, write};
+use crate::{Cause, Places, STATE, aside, make_dir, steps, sync_parent, write};
 
 pub(crate) const REQUEST: &str = "repair";
 pub(crate) const LIST: &str = "repairs";
@@ -147,7 +147,7 @@ impl Repairs {
         let kept = self.places.member.join(DAMAGED);
         let keep = || -> anyhow::Result<()> {
             self.clear_damaged()?;
-            let to = kept.join("snap").join(STATE);
+            let to = aside::snap_folder(&self.places, REPLACED, &kept)?.join(STATE);
             make_dir(&to)?;
             let is_of_state = |name: &str| name.starts_with("db") && name != "db.empty";
             Ok(link_all(self.places.state.parent().unwrap_or(&self.places.state), &to, &is_of_state)?)
@@ -181,8 +181,7 @@ impl Repairs {
     }
 
     fn clear_damaged(&self) -> io::Result<()> {
-        steps::clear(&self.places.wal.join(REPLACED))?;
-        steps::clear(&self.places.member.join(DAMAGED))
+        aside::delete(&self.places, REPLACED, &self.places.member.join(DAMAGED))
     }
 
     fn list(&self) -> MutexGuard<'_, Vec<Repair>> {
@@ -198,6 +197,12 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
 }
 
+/// A file with an unreadable sector cannot be copied.
+fn copy_or_link(from: &Path, to: &Path) -> io::Result<()> {
+    let copied = fs::copy(from, to).and_then(|_| fs::File::open(to)?.sync_all());
+    copied.or_else(|error| fs::remove_file(to).and_then(|()| fs::hard_link(from, to)).map_err(|_| error))
+}
+
 /// Copies the chosen entries of a folder. Table files never change, so they are hard links where possible.
 fn link_all(from: &Path, to: &Path, is_chosen: &dyn Fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
@@ -208,7 +213,7 @@ fn link_all(from: &Path, to: &Path, is_chosen: &dyn Fn(&str) -> bool) -> io::Res
         }
         let copied = match from.is_dir() {
             true => fs::create_dir(&to).and_then(|()| link_all(&from, &to, &|_| true)),
-            false => fs::copy(&from, &to).and_then(|_| fs::File::open(&to)?.sync_all()),
+            false => copy_or_link(&from, &to),
         };
         // RocksDB deletes the files that it no longer needs.
         copied.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;

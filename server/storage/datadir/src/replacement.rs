@@ -12,9 +12,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::removal::set_aside;
 use crate::repairs::{DAMAGED, OUTVOTED};
-use crate::{DataDir, Repairs, Reserve, lock, steps, sync_parent, write};
+use crate::{DataDir, Places, Repairs, Reserve, aside, lock, steps, sync_parent, write};
 
 const MARK: &str = "rejoin";
 /// The folder of the old files, in the data directory and in a separate directory of the log.
@@ -36,6 +35,15 @@ pub struct Rejoin {
 }
 
 impl DataDir {
+    /// Checks that the member's files can be moved aside, and that a new state fits beside them.
+    ///
+    /// # Errors
+    /// The obstacle.
+    pub fn check_replaceable(&self) -> anyhow::Result<()> {
+        aside::check(&self.places(), REPLACED)?;
+        self.places().check_space_for_a_second_state()
+    }
+
     /// Records that the cluster has removed this member, and unlocks the directory.
     ///
     /// # Errors
@@ -55,12 +63,12 @@ impl DataDir {
         }
         let _lock = lock(&member)?;
         Reserve::free(&member);
-        set_aside(data_dir, wal_dir, REPLACED)
+        aside::move_all(&Places::of(data_dir, wal_dir), REPLACED).map(drop)
     }
 
     /// The folder with the old files, until the member has its new id.
     pub fn replaced(&self) -> PathBuf {
-        self.member.with_file_name(REPLACED)
+        aside::folder(&self.member, REPLACED)
     }
 
     /// The record of an unfinished replacement.
@@ -99,7 +107,7 @@ impl DataDir {
 mod tests {
     use super::*;
     use crate::steps::killed_after;
-    use crate::{Founding, Identity, Places};
+    use crate::{Founding, Identity};
 
     #[test]
     fn after_a_kill_at_any_step_the_member_has_one_id_and_its_old_files() {
@@ -118,7 +126,7 @@ mod tests {
             adopted: None,
             follows_etcd: false,
         };
-        for (changes, wal) in (0..10).flat_map(|changes| [(changes, "data/member/wal"), (changes, "wal")]) {
+        for (changes, wal) in (0..18).flat_map(|changes| [(changes, "data/member/wal"), (changes, "wal")]) {
             let root = tempfile::tempdir().unwrap();
             let (data, wal) = (root.path().join("data"), root.path().join(wal));
             let repairs = || Repairs::open(Places::of(&data, &wal), 3);
@@ -140,7 +148,7 @@ mod tests {
                 anyhow::Ok(dir.founding().cloned())
             };
             let was_killed = killed_after(changes, || drop(start()));
-            assert!(changes < 9 || !was_killed, "there are more steps");
+            assert!(changes < 17 || !was_killed, "there are more steps");
             assert_eq!(start().unwrap(), Some(founding(3)));
             let kept =
                 if wal.starts_with(&data) { data.join("member/damaged/wal") } else { wal.join(REPLACED) };

@@ -31,7 +31,7 @@ use tracing::warn;
 
 use super::{
     DataDir, Founding, IDENTITY_FILE, Reserve, STATE, forget_log_end, keeping, lock, make_dir, marker,
-    prepare, read_founding, steps, sync_parent, to_text, write,
+    prepare, read_founding, runbooks, steps, sync_parent, to_text, write,
 };
 
 /// The directory of the new files until they are moved.
@@ -105,7 +105,7 @@ impl RestoredDir {
         }
         if logs.is_empty() {
             return Err(used(&format!(
-                "there is no log in {} (if the log is elsewhere, set --wal-dir; a restore needs the same flag)",
+                "there is no log in {} (if the log is elsewhere, set --wal-dir; a restore needs the same flag; if snap/db is a snapshot file, start once with --force-new-cluster)",
                 wal_dir.display()
             )));
         }
@@ -203,6 +203,9 @@ impl DataDir {
         {
             keeping::keep(&self.member, &self.wal)?;
         }
+        if let Some(RestoredDir { db, log_end: None, .. }) = &self.restored {
+            runbooks::record_conversion(&self.member.join("snap"), db)?;
+        }
         let new_files = self.member.join("snap").join(NEW_FILES);
         sync_parent(&new_files.join("db")).with_context(|| format!("sync {}", new_files.display()))?;
         forget_log_end(&self.member)?;
@@ -272,9 +275,9 @@ pub(super) fn finish(member: &Path, wal_dir: &Path, founding: &Founding) -> anyh
     // The log is moved before the state. So if the state is in its place, the log is too.
     move_log(wal_dir).with_context(|| format!("take over the log in {}", wal_dir.display()))?;
     if founding.follows_etcd || snap.join(NEW_FILES).join("db").exists() {
-        let logs = files(wal_dir, ".log").with_context(|| format!("read {}", wal_dir.display()))?;
+        let logs = files(wal_dir, "").with_context(|| format!("read {}", wal_dir.display()))?;
         ensure!(
-            !logs.is_empty(),
+            logs.iter().any(|path| super::giving_back::is_segment(path)),
             "{} does not contain the log of {}, whose first start was interrupted: use the same --wal-dir as at that start",
             wal_dir.display(),
             member.display()
@@ -447,7 +450,7 @@ mod tests {
             fs::write(member.join(path), "").unwrap();
         }
         fs::write(member.join("snap/taking-over/db/CURRENT"), "ours").unwrap();
-        for path in [FIRST, "taking-over/1-1.log", "taking-over/spare-0"] {
+        for path in [FIRST, "taking-over/0000000000000001-0000000000000001.log", "taking-over/spare-0"] {
             fs::write(wal.join(path), "").unwrap();
         }
         let founding = Founding {
@@ -475,7 +478,7 @@ mod tests {
             let (member, wal, founding) = before_moves(root.path());
             let killed = steps::killed_after(changes, || drop(finish(&member, &wal, &founding)));
             finish(&member, &wal, &founding).unwrap();
-            assert_eq!(names(&wal), ["1-1.log", "spare-0"], "{changes}");
+            assert_eq!(names(&wal), ["0000000000000001-0000000000000001.log", "spare-0"], "{changes}");
             assert_eq!(names(&member.join("snap")), ["state"], "{changes}");
             assert_eq!(names(&member.join("snap/state")), ["db"], "{changes}");
             assert_eq!(
@@ -500,7 +503,7 @@ mod tests {
             let (member, wal) = (root.path().join("member"), root.path().join("member/wal"));
             let founding = before_moves(&root.path().join("another")).2;
             fs::create_dir_all(&wal).unwrap();
-            fs::write(wal.join("1-1.log"), "").unwrap();
+            fs::write(wal.join("0000000000000001-0000000000000001.log"), "").unwrap();
             for path in entries {
                 let path = member.join("snap").join(path);
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -519,7 +522,7 @@ mod tests {
                 let text = fs::read(dir.state().parent().unwrap().join(path)).unwrap();
                 assert_eq!(text, was.as_os_str().as_encoded_bytes(), "{changes}");
             }
-            assert_eq!(names(&wal), ["1-1.log"]);
+            assert_eq!(names(&wal), ["0000000000000001-0000000000000001.log"]);
             assert!(fs::read_to_string(member.join(IDENTITY_FILE)).unwrap().starts_with("format 2\n"));
             if !killed {
                 assert!(changes > 4, "only {changes} changes were made");
@@ -578,6 +581,6 @@ mod tests {
         fs::remove_file(wal.join(FIRST)).unwrap();
         drop(DataDir::open(&root.path().join("another"), &wal).unwrap());
         finish(&member, &wal, &founding).unwrap();
-        assert_eq!(names(&wal), ["1-1.log", "lock", "spare-0"]);
+        assert_eq!(names(&wal), ["0000000000000001-0000000000000001.log", "lock", "spare-0"]);
     }
 }

@@ -190,8 +190,11 @@ impl Draft {
         let folder = target.parent().map_or(root.clone(), Path::to_owned);
         let created = blocking(move || {
             // If the directory itself is missing, its disk may not be mounted.
-            fs::metadata(&root)?;
+            let mode = fs::metadata(&root)?.permissions();
+            let new: Vec<&Path> = folder.ancestors().take_while(|above| !above.exists()).collect();
             fs::create_dir_all(&folder)?;
+            // A member's umask is meant for its data directory. Some file systems have no modes.
+            new.iter().for_each(|new| drop(fs::set_permissions(new, mode.clone())));
             let file = tempfile::Builder::new().prefix(".").suffix(PART).tempfile_in(&folder)?;
             // Without locks in this file system, the file counts as written for a while.
             file.as_file().try_lock().ok();

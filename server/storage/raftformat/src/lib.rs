@@ -99,7 +99,9 @@ pub fn to_state(raftlog::Entry { log_id, tag, payload }: raftlog::Entry) -> Opti
 /// The log's options. The first segment's number is random, so that no client can write a value that looks like a
 /// record.
 pub fn log_options(owner: u64) -> raftlog::Options {
-    raftlog::Options { owner, first_segment: rand::random_range(1..1 << 31), ..raftlog::Options::default() }
+    let first_segment = rand::random_range(1..1 << 31);
+    // Only a directory of format 6 may have other names.
+    raftlog::Options { owner, first_segment, keeps_old_names: true, ..raftlog::Options::default() }
 }
 
 /// The index of a log entry in the state, in messages for people, and in etcd: there the first entry has index 1, and 0

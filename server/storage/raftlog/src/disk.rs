@@ -43,6 +43,10 @@ pub trait File: Send + Sync + 'static {
     /// Extends the file to this length and reserves the space. So a full disk causes an error here and not in a later
     /// write.
     fn allocate(&self, len: u64) -> io::Result<()>;
+    /// Returns true if the page at the offset stays unreadable on a disk that works. `path` names this file.
+    fn has_bad_sector(&self, path: &Path, offset: u64) -> bool {
+        badsector::is_in(path, offset..offset + 1)
+    }
     /// Removes the file's synced data from the page cache. The content stays the same.
     fn drop_cache(&self) -> io::Result<()> {
         Ok(())

@@ -65,6 +65,8 @@ struct Node {
     current: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Write>,
+    /// Each read of the byte at this offset fails.
+    bad_sector: Option<usize>,
 }
 
 struct Write {
@@ -132,11 +134,23 @@ impl FakeDisk {
         state.nodes[node].durable = state.nodes[node].current.clone();
     }
 
+    /// Makes each read of one byte fail.
+    pub fn break_sector(&self, name: &str, offset: usize) {
+        let mut state = self.state.lock();
+        let node = state.names[name];
+        state.nodes[node].bad_sector = Some(offset);
+    }
+
     /// Creates or replaces a file, as if something other than the log had written it.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.state.lock();
         let node = state.nodes.len();
-        state.nodes.push(Node { current: bytes.clone(), durable: bytes, pending: Vec::new() });
+        state.nodes.push(Node {
+            current: bytes.clone(),
+            durable: bytes,
+            pending: Vec::new(),
+            bad_sector: None,
+        });
         state.names.insert(name.to_owned(), node);
         state.names_durable.insert(name.to_owned(), node);
     }
@@ -334,10 +348,21 @@ impl File for FakeFile {
         self.disk.with(false, |state, _| {
             state.read_max = state.read_max.max(buffer.len());
             let offset = offset as usize;
+            if state.nodes[self.node]
+                .bad_sector
+                .is_some_and(|at| (offset..offset + buffer.len()).contains(&at))
+            {
+                return Err(rustix::io::Errno::IO.into());
+            }
             let bytes = state.nodes[self.node].current.get(offset..offset + buffer.len());
             buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
             Ok(())
         })
+    }
+
+    fn has_bad_sector(&self, _path: &std::path::Path, offset: u64) -> bool {
+        let bad_sector = self.disk.state.lock().nodes[self.node].bad_sector;
+        bad_sector.is_some_and(|at| at as u64 / badsector::PAGE == offset / badsector::PAGE)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

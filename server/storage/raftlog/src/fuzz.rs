@@ -102,6 +102,7 @@ fn options(random: &mut StdRng) -> Options {
         first_segment: 1,
         ring_bytes: random.random_range(0..4000),
         fsync: true,
+        keeps_old_names: false,
     }
 }
 
@@ -301,7 +302,7 @@ fn damage_is_never_silent() {
         let whole = Model::of(&case.log);
         let disk = case.disk.restart(End::Kill);
         let segments: Vec<(String, usize)> =
-            disk.files().into_iter().filter(|(name, _)| name.ends_with(".log")).collect();
+            disk.files().into_iter().filter(|(name, _)| name.ends_with(".seg")).collect();
         let (name, len) = &segments[case.random.random_range(0..segments.len())];
         let seq = crate::segment::parse_name(name).expect("a segment");
         let offset = case.random.random_range(0..*len);
@@ -330,7 +331,7 @@ fn damage_is_never_silent() {
             Err(error) => {
                 assert!(used, "refused without need: {error}");
                 let text = error.to_string();
-                assert!(text.contains(name.as_str()) || text.contains(".log"), "no file in: {text}");
+                assert!(text.contains(name.as_str()) || text.contains(".seg"), "no file in: {text}");
             }
         }
     });

@@ -56,6 +56,11 @@ impl Inspection {
         self.recovered.damage.as_ref()
     }
 
+    /// Returns true if invalid records follow the last valid one. A crash leaves those, but so does damage to the last writes.
+    pub fn is_torn(&self) -> bool {
+        self.recovered.is_torn
+    }
+
     /// Replaces the vote by one that the owner knows from elsewhere. The log stores it when it opens.
     pub fn set_vote(&mut self, vote: Bytes) {
         self.recovered.index.vote = Some(vote.clone());

@@ -10,7 +10,7 @@
 //!   queue ─► log-flush thread: encodes all, one write, one fdatasync, callbacks in order
 //!                 │                           │ older entries: (file, offset)
 //!                 ▼                           │
-//!        wal/SEQ-FIRST.log ...  ◄─────────────┘    log-spare thread: allocates the next file, recycles purged ones
+//!        wal/SEQ-FIRST.seg ...  ◄─────────────┘    log-spare thread: allocates the next file, recycles purged ones
 //! ```
 //!
 //! Invariants
@@ -21,7 +21,7 @@
 //!  4. Every record contains the offset up to which its segment was synced when the record was written. If an invalid
 //!     record lies below that offset of a later record, it was durable once: the log is damaged, and opens only if
 //!     its owner accepts the [`Damage`]. The same holds for the first record of the only segment, unless the log is new.
-//!     Any other invalid record is a torn tail and is cut off. So only the owner can notice that the end is lost: see
+//!     Any other invalid record is a torn tail and is cut off, unless a sector is unreadable. So only the owner can notice that the end is lost: see
 //!     [`Log::synced`].
 //!  5. After a failed write or sync nothing more is written, because the content of the page cache is unknown.
 
@@ -50,4 +50,5 @@ pub use error::Error;
 pub use inspection::Inspection;
 pub use log::{Log, State, Synced};
 pub use recovery::Damage;
+pub use segment::is_segment;
 pub use types::{Callback, Entry, LogId, NoObserver, Observer, Options};

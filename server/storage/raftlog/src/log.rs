@@ -187,6 +187,11 @@ impl Log {
         self.queue(index, Op::Purge { upto })
     }
 
+    /// Ends [`Options::keeps_old_names`]. Earlier releases then no longer find the log.
+    pub fn rename_segments(&self, done: Callback) -> Result<(), Error> {
+        self.queue(self.usable()?, Op::RenameSegments { done })
+    }
+
     /// Records that the id is committed. The next group commit writes it too.
     pub fn hint_committed(&self, committed: Option<LogId>) {
         let mut index = self.shared.index.lock();
@@ -402,6 +407,9 @@ fn open_writer(
         changes: Vec::new(),
         failed: None,
     };
+    if !writer.options.keeps_old_names {
+        writer.rename_segments()?;
+    }
     // The header of a new segment has all that the damage hides.
     writer.begin(fresh, is_torn || damage.is_some())?;
     if !unneeded.is_empty() {
@@ -418,7 +426,7 @@ fn open_writer(
 /// The first segment of a new log.
 fn first_segment(disk: &Arc<dyn Disk>, options: &Options) -> Result<(Segment, Current), Error> {
     let seq = options.first_segment;
-    let (name, len) = (segment::name(seq, 0), options.first_segment_bytes.max(4096));
+    let (name, len) = (segment::new_name(options, seq, 0), options.first_segment_bytes.max(4096));
     let path = disk.path(&name);
     let file: Arc<dyn File> = disk.create(&name).map_err(|error| Error::io("create", &path, error))?;
     spare::allocate(&*file, len, options.fsync).map_err(|error| Error::io("allocate", &path, error))?;

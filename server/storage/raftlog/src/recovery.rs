@@ -14,6 +14,8 @@ use crate::scan::{Scan, Tail};
 use crate::segment::{self, Header, Segment, parse_name};
 use crate::{Disk, Error, File, LogId};
 
+const UNREADABLE: &str = "a sector is unreadable";
+
 /// The result of reading all segments.
 pub(crate) struct Recovered {
     pub index: Index,
@@ -116,10 +118,12 @@ fn pop_unused(disk: &dyn Disk, found: &mut VecDeque<SegmentFile>) -> Result<Opti
     let Some(last) = found.back().filter(|last| last.header.is_none()) else {
         return Ok(None);
     };
-    let is_unused = match Scan::new(&*last.file, last.len, disk.path(&last.name), last.seq).tail(0)? {
+    let mut scan = Scan::new(&*last.file, last.len, disk.path(&last.name), last.seq);
+    let is_unused = match scan.tail(0)? {
+        _ if !scan.unreadable.is_empty() => false,
         Tail::Damaged(_) => false,
         Tail::Torn(_) => found.len() > 1,
-        Tail::Clean => found.len() > 1 || last.name == segment::name(last.seq, 0),
+        Tail::Clean => found.len() > 1 || segment::renamed(&last.name) == segment::name(last.seq, 0),
     };
     Ok(found.pop_back_if(|_| is_unused).map(|last| last.name))
 }
@@ -160,12 +164,23 @@ impl Replay {
                 (Tail::Torn(at), None) if offset == 0 => Some(at),
                 (Tail::Clean, Some(next)) if offset > 0 && next.header.is_none() => return Ok(()),
                 (Tail::Clean, _) if offset == 0 || next.is_some() => None,
+                // No power cut makes a sector unreadable.
+                (Tail::Torn(at), _) if !scan.unreadable.is_empty() => Some(at),
+                (Tail::Clean, _) if scan.hides_record(offset)? => None,
                 (tail, _) => {
                     self.recovered.is_torn = tail != Tail::Clean || scan.begins_record(offset)?;
+                    if let Some(page) = scan.unreadable.last() {
+                        // No record is hidden. But the damage makes the log go on in a new segment.
+                        let error = Error::damaged(&path, *page, UNREADABLE);
+                        let harmless =
+                            Damage { error, lacks_entries: false, hides_end: false, hides_vote: false };
+                        self.recovered.damage.get_or_insert(harmless);
+                    }
                     return Ok(());
                 }
             };
             let detail = match resumed {
+                _ if scan.hides_record(offset)? => UNREADABLE,
                 _ if offset == 0 => "the segment's first record is invalid",
                 Some(_) => "the record is invalid, but valid records follow",
                 None => "the next segment does not continue this one",

@@ -1,5 +1,6 @@
 //! Reads the records of a segment's file, and finds valid ones behind invalid bytes.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::record::{ALIGNMENT, Checksum, HEADER_BYTES, Head};
@@ -28,11 +29,13 @@ pub(crate) struct Scan<'a> {
     epoch: u32,
     window: Vec<u8>,
     start: u64,
+    /// The offsets of the pages with a bad sector. They read as zeros.
+    pub unreadable: BTreeSet<u64>,
 }
 
 impl<'a> Scan<'a> {
     pub fn new(file: &'a dyn File, len: u64, path: PathBuf, seq: u64) -> Self {
-        Self { file, len, path, epoch: epoch(seq), window: Vec::new(), start: 0 }
+        Self { file, len, path, epoch: epoch(seq), window: Vec::new(), start: 0, unreadable: BTreeSet::new() }
     }
 
     /// The bytes at an offset. `None`: the file is too short.
@@ -45,12 +48,40 @@ impl<'a> Scan<'a> {
             self.window.clear();
             self.window.resize(size as usize, 0);
             self.start = offset;
-            self.file
-                .read_at(&mut self.window, offset)
-                .map_err(|error| Error::io("read", &self.path, error))?;
+            match self.file.read_at(&mut self.window, offset) {
+                Err(error) if badsector::is_eio(&error) => self.read_around_bad_sectors()?,
+                read => read.map_err(|error| Error::io("read", &self.path, error))?,
+            }
         }
         let at = (offset - self.start) as usize;
         Ok(Some(&self.window[at..at + count as usize]))
+    }
+
+    /// Fills the window page by page.
+    fn read_around_bad_sectors(&mut self) -> Result<(), Error> {
+        let (mut at, mut rest) = (self.start, &mut self.window[..]);
+        while !rest.is_empty() {
+            let page = at - at % badsector::PAGE;
+            let len = rest.len().min((page + badsector::PAGE - at) as usize);
+            let (part, after) = rest.split_at_mut(len);
+            if let Err(error) = self.file.read_at(part, at) {
+                if !self.unreadable.contains(&page) && !self.file.has_bad_sector(&self.path, page) {
+                    return Err(Error::io("read", &self.path, error));
+                }
+                self.unreadable.insert(page);
+                part.fill(0);
+            }
+            at += len as u64;
+            rest = after;
+        }
+        Ok(())
+    }
+
+    /// Returns true if a bad sector may hide a record that begins at the offset.
+    pub fn hides_record(&mut self, offset: u64) -> Result<bool, Error> {
+        let head_pages = offset - offset % badsector::PAGE..offset + HEADER_BYTES as u64;
+        let hides_head = self.unreadable.range(head_pages).next().is_some();
+        Ok(hides_head || self.unreadable.range(offset..).next().is_some() && self.begins_record(offset)?)
     }
 
     /// The head of the record at an offset, if the whole record is valid.

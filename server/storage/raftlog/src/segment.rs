@@ -5,18 +5,38 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::record::{u32_at, u64_at};
-use crate::{File, LogId};
+use crate::{File, LogId, Options};
 
 const FORMAT: u32 = 1;
 
-/// `SEQ-FIRST.log`, both numbers with 16 hexadecimal digits.
+const SUFFIX: &str = ".seg";
+/// Earlier releases know only this suffix. Jobs that clear log files delete such segments.
+const OLD_SUFFIX: &str = ".log";
+
+/// `SEQ-FIRST.seg`, both numbers with 16 hexadecimal digits.
 pub(crate) fn name(seq: u64, first: u64) -> String {
-    format!("{seq:016x}-{first:016x}.log")
+    format!("{seq:016x}-{first:016x}{SUFFIX}")
+}
+
+/// The name of a new segment in a log with these options.
+pub(crate) fn new_name(options: &Options, seq: u64, first: u64) -> String {
+    if options.keeps_old_names { name(seq, first).replace(SUFFIX, OLD_SUFFIX) } else { name(seq, first) }
+}
+
+/// The name with the present suffix.
+pub(crate) fn renamed(name: &str) -> String {
+    name.replace(OLD_SUFFIX, SUFFIX)
+}
+
+/// Returns true if a file with this name is a segment, of any release.
+pub fn is_segment(name: &str) -> bool {
+    parse_name(name).is_some()
 }
 
 /// The segment number in a file name.
 pub(crate) fn parse_name(name: &str) -> Option<u64> {
-    let (seq, first) = name.strip_suffix(".log")?.split_once('-')?;
+    let (seq, first) =
+        name.strip_suffix(SUFFIX).or_else(|| name.strip_suffix(OLD_SUFFIX))?.split_once('-')?;
     if seq.len() != 16 || first.len() != 16 {
         return None;
     }
@@ -118,6 +138,7 @@ mod tests {
     #[test]
     fn names_read_back() {
         assert_eq!(parse_name(&name(7, 0x1234)), Some(7));
+        assert_eq!(parse_name("0000000000000007-0000000000001234.log"), Some(7));
         assert_eq!(parse_name("spare-1"), None);
         assert_eq!(parse_name("0000000000000000-0000000000000000.wal"), None);
     }

@@ -1,6 +1,8 @@
 //! Tests of the log with its threads, on a real disk.
 
+mod bad_sectors;
 mod corrupt_files;
+mod renaming;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 
+use crate::fake::FakeDisk;
 use crate::{Callback, Entry, Error, Log, LogId, NoObserver, Options, RealDisk};
 
 fn open(dir: &Path, options: Options) -> Result<Log, Error> {
@@ -23,6 +26,16 @@ fn entry(term: u64, index: u64) -> Entry {
     Entry { log_id: LogId { term, index }, tag: 1, payload }
 }
 
+/// A log without threads that has the entries up to `count`, each from a group commit of its own.
+fn filled(disk: &FakeDisk, options: Options, count: u64) -> Log {
+    let log = Log::open_manual(Arc::new(disk.clone()), options, Arc::new(NoObserver)).expect("opens");
+    for index in 0..count {
+        log.append(vec![entry(1, index)], Box::new(|result| result.expect("durable"))).expect("accepted");
+        log.run_pending();
+    }
+    log
+}
+
 /// A callback, and the receiver of its result.
 fn waiter() -> (Callback, mpsc::Receiver<Result<(), Error>>) {
     let (sender, receiver) = mpsc::channel();
@@ -35,11 +48,11 @@ fn a_new_log_begins_at_the_segment_it_was_given() {
     let names = || -> Vec<String> {
         let names = std::fs::read_dir(dir.path()).expect("a folder");
         let names = names.map(|entry| entry.expect("listed").file_name().into_string().expect("ASCII"));
-        names.filter(|name| name.ends_with(".log")).collect()
+        names.filter(|name| name.ends_with(".seg")).collect()
     };
     let options = Options { first_segment: 0x7123_4567, ..small() };
     open(dir.path(), options.clone()).expect("opens").close().expect("closes");
-    assert_eq!(names(), ["0000000071234567-0000000000000000.log"]);
+    assert_eq!(names(), ["0000000071234567-0000000000000000.seg"]);
     // An existing log keeps its segment numbers.
     let log = open(dir.path(), Options { first_segment: 5, ..options }).expect("opens again");
     let (done, receiver) = waiter();
@@ -115,7 +128,7 @@ fn purged_segments_leave_the_disk() {
         let names = std::fs::read_dir(dir.path())
             .expect("a folder")
             .map(|entry| entry.expect("an entry").file_name());
-        names.filter(|name| name.to_string_lossy().ends_with(".log")).count()
+        names.filter(|name| name.to_string_lossy().ends_with(".seg")).count()
     };
     let log = open(dir.path(), small()).expect("opens");
     let (done, receiver) = waiter();
@@ -149,7 +162,7 @@ fn a_new_log_ignores_old_records_in_spare_files() {
     append(&log, 1, 200);
     log.purge(LogId { term: 1, index: 199 }).expect("accepted");
     log.close().expect("closes");
-    for segment in files().filter(|path| path.extension().is_some_and(|extension| extension == "log")) {
+    for segment in files().filter(|path| path.extension().is_some_and(|extension| extension == "seg")) {
         std::fs::remove_file(segment).expect("removed");
     }
     assert!(files().count() > 0, "a file is kept to be used again");
@@ -232,7 +245,7 @@ fn only_small_writes_are_followed_by_zeros() {
         let disk = crate::fake::FakeDisk::new(0);
         let log = Log::open_manual(Arc::new(disk.clone()), Options::default(), Arc::new(NoObserver))
             .expect("opens");
-        let (name, _) = disk.files().into_iter().find(|(name, _)| name.ends_with(".log")).expect("a segment");
+        let (name, _) = disk.files().into_iter().find(|(name, _)| name.ends_with(".seg")).expect("a segment");
         // After the records, and after the zeros that follow the header.
         disk.flip(&name, MARK, 1);
         for index in 0..(MARK / (len + 100)) as u64 {

@@ -78,15 +78,22 @@ impl Writer {
     /// Writes all operations, makes them durable and calls their callbacks, in order.
     pub fn flush(&mut self, ops: &mut Vec<Op>) {
         let mut waiting: Vec<Callback> = Vec::with_capacity(ops.len());
+        // First, while the index has all segments.
+        for op in ops.extract_if(.., |op| matches!(op, Op::RenameSegments { .. })) {
+            if let Op::RenameSegments { done } = op {
+                done(self.rename_segments());
+            }
+        }
         let mut result = self.failed.clone().map_or(Ok(()), Err);
         if result.is_ok() && !ops.is_empty() {
             result = self.write_all(ops, &mut waiting);
         }
         for op in ops.drain(..) {
             match op {
-                Op::Append { done, .. } | Op::Vote { done, .. } | Op::Truncate { done, .. } => {
-                    waiting.push(done)
-                }
+                Op::Append { done, .. }
+                | Op::Vote { done, .. }
+                | Op::Truncate { done, .. }
+                | Op::RenameSegments { done } => waiting.push(done),
                 Op::Purge { .. } => {}
             }
         }
@@ -134,6 +141,7 @@ impl Writer {
                     self.summary.purge(upto);
                     self.changes.push(Change::Purged { upto: upto.index });
                 }
+                Op::RenameSegments { .. } => unreachable!("`flush` has taken it"),
             }
         }
         if hint > self.summary.committed {
@@ -144,6 +152,28 @@ impl Writer {
         // First, because the observer may ask what is on disk.
         self.publish();
         self.observer.flushed(bytes, self.write_time, sync);
+        Ok(())
+    }
+
+    /// Gives all segments the present suffix, also later ones. After an error the log still works, with both suffixes.
+    pub fn rename_segments(&mut self) -> Result<(), Error> {
+        self.options.keeps_old_names = false;
+        let names: Vec<String> = self.index.lock().segments.iter().map(|it| it.name.clone()).collect();
+        // Only this thread adds and removes segments, so each keeps its position.
+        let old = names.iter().enumerate().filter(|(_, name)| segment::renamed(name) != **name);
+        for (position, name) in old {
+            let new = segment::renamed(name);
+            self.disk
+                .rename(name, &new)
+                .map_err(|error| Error::io("rename", &self.disk.path(name), error))?;
+            if self.current.name == *name {
+                self.current.name.clone_from(&new);
+            }
+            self.index.lock().segments[position].name = new;
+            self.disk
+                .sync_dir()
+                .map_err(|error| Error::io("sync the folder of", &self.disk.path(name), error))?;
+        }
         Ok(())
     }
 
@@ -263,7 +293,7 @@ impl Writer {
     }
 
     fn start_segment(&mut self, seq: u64, crc: u32, len: u64, header: &[u8]) -> Result<(), Error> {
-        let name = segment::name(seq, next_of(self.summary.last));
+        let name = segment::new_name(&self.options, seq, next_of(self.summary.last));
         let path = self.disk.path(&name);
         let (file, len, filled) = match self.spares.take(len) {
             Some(spare) => {

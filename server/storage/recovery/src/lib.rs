@@ -114,7 +114,7 @@ pub fn inspect_on(
             return if is_damage { stored.without_state(options, error) } else { Err(error) };
         }
     };
-    // An open state would go on with its compaction, which may need the damaged block too.
+    // An entry has needed a damaged block. If there are other members, the member votes without its state until the repair.
     if let Some(fault) = state.damage().filter(|_| fence.as_ref().is_some_and(|it| it.cause == Cause::Stuck))
         && let Ok(usable) = stored.without_state(options.clone(), anyhow!("{fault}"))
     {
@@ -138,8 +138,13 @@ pub fn inspect_on(
         }
         _ => true,
     });
-    // A lone member must apply its entries.
-    let fence = fence.map(|fence| if forces { Fence { cause: Cause::Damage, ..fence } } else { fence });
+    // No repair can help a lone member, so it tries its entries again.
+    let retry = |fence: Fence| {
+        if fence.cause == Cause::Stuck { Fence { cause: Cause::Damage, ..fence } } else { fence }
+    };
+    let found = || state.damage().map(|fault| Fence { cause: Cause::Damage, reason: fault.to_string() });
+    let is_alone = Covered::read(&places.member, member_id).is_some_and(|covered| covered.nodes().len() < 2);
+    let fence = fence.map(|fence| if forces || is_alone { retry(fence) } else { fence }).or_else(found);
     Ok(Usable { state, log, fence, stands_in: None })
 }
 

@@ -1,4 +1,4 @@
-//! The file `member/log-end`: evidence outside the log that the log exists, and how far it was on disk.
+//! The file `log-end`: evidence outside the log that the log exists, and how far it was on disk.
 //!
 //! The log cannot know that its own end is lost. This record follows each sync within a second, so no write waits for it. It
 //! is never ahead of the log, so a power cut proves no loss. It fits into one sector, and is overwritten in place.
@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use bytes::Bytes;
-use datadir::LOG_END_FILE;
+use datadir::{Format, LOG_END_FILE};
 use prost::Message;
 use raftlog::{LogId, State, Synced};
 
@@ -45,9 +45,9 @@ impl LogEnd {
     /// The record of this member in its folder `member`. Owner 0 stands for any member. `None`: it is missing or damaged, and so
     /// proves nothing.
     pub fn read(member: &Path, owner: u64) -> Option<Self> {
-        let path = member.join(LOG_END_FILE);
+        let path = Format::of(member).with_records(|folder| folder.join(LOG_END_FILE));
         let read = fs::read(&path);
-        if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        if read.as_ref().map_or_else(|error| error.kind() == io::ErrorKind::NotFound, Vec::is_empty) {
             return None;
         }
         let Some(stored) = read.ok().as_deref().and_then(decode) else {
@@ -71,13 +71,18 @@ impl LogEnd {
             Stored { owner, vote, purged: numbers(state.purged), last: numbers(state.last), is_closed };
         let mut bytes = stored.encode_length_delimited_to_vec();
         bytes.resize(LEN - size_of::<u32>(), 0);
-        let path = member.join(LOG_END_FILE);
-        let is_new = !path.exists();
-        let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        file.write_all_at(&[&crc32fast::hash(&bytes).to_le_bytes()[..], &bytes].concat(), 0)?;
-        file.sync_data()?;
-        if is_new { File::open(member)?.sync_all() } else { Ok(()) }
+        let bytes = [&crc32fast::hash(&bytes).to_le_bytes()[..], &bytes].concat();
+        Format::of(member).with_records(|folder| overwrite(folder, &bytes))
     }
+}
+
+fn overwrite(folder: &Path, bytes: &[u8]) -> io::Result<()> {
+    let path = folder.join(LOG_END_FILE);
+    let is_new = !path.exists();
+    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    file.write_all_at(bytes, 0)?;
+    file.sync_data()?;
+    if is_new { File::open(folder)?.sync_all() } else { Ok(()) }
 }
 
 fn decode(bytes: &[u8]) -> Option<Stored> {

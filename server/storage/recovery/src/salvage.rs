@@ -13,6 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use datadir::beside::DATABASE;
 use datadir::{Format, Places};
+use mutants::Rule;
 use raftformat::state_index;
 use raftlog::{Inspection, RealDisk};
 use snapshot::bbolt::{Database, Source};
@@ -50,6 +51,7 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
     let (options, applied) = begin(places, scratch, end.as_ref(), &mut losses)?;
     let (mut state, reader) = State::open(options)?;
     let follows_loss = !losses.is_empty();
+    let before = reader.view().revision();
     match applied {
         Some(applied) => {
             let cause = replay(places, &mut state, end.as_ref(), applied).err();
@@ -57,15 +59,14 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
             losses.extend(cause.map(|cause| format!("any writes after revision {revision}: {cause:#}")));
             if follows_loss && state.applied() > applied {
                 losses.push(format!(
-                    "certainty about the entries after entry {}: they were applied again without the lost parts",
-                    applied.index
+                    "certainty about the writes after revision {before}: they were applied again without the lost parts"
                 ));
             }
         }
-        None if end.is_some_and(|end| end.is_closed) => {}
+        // Even a closed log may have entries that the state lacks: a fenced member applies none.
+        None if end.is_some_and(|end| end.is_closed) && mutants::breaks(Rule::LogBeyondState) => {}
         None => losses.push(format!(
-            "any writes after revision {}: the state has lost its position in the log",
-            reader.view().revision()
+            "any writes after revision {before}: the state has lost its position, so the log cannot follow it"
         )),
     }
     ensure!(
@@ -121,7 +122,9 @@ fn begin(
     let lacks_entries = !applied(&remains).is_some_and(is_complete);
     if lacks_entries || !remains.as_ref().is_some_and(Remains::is_whole) {
         let rebuilt = Remains::by_tables(&stored, scratch)?;
-        if remains.is_none() || lacks_entries && applied(&rebuilt) > applied(&remains) {
+        let hides_tables = remains.as_ref().is_some_and(|remains| !remains.lists_all_tables());
+        let is_better = applied(&rebuilt) > applied(&remains);
+        if remains.is_none() || lacks_entries && hides_tables && is_better {
             remains = rebuilt;
         } else if let Some((remains, rebuilt)) = remains.as_mut().zip(rebuilt) {
             remains.add_records_of(rebuilt);
@@ -164,7 +167,14 @@ fn replay(places: &Places, state: &mut State, end: Option<&LogEnd>, applied: Log
     }
     let has_all =
         end.is_some_and(|end| end.is_closed && end.synced.state.last == in_the_log(state.applied()));
-    lack.filter(|_| !has_all).map_or(Ok(()), |lack| Err(lack.into()))
+    if let Some(lack) = lack.filter(|_| !has_all) {
+        return Err(lack.into());
+    }
+    ensure!(
+        has_all || !log.is_torn(),
+        "the last record of the log is invalid: a crash has interrupted it, or it is damaged"
+    );
+    Ok(())
 }
 
 fn read_log(places: &Places, applied: LogId) -> Result<Inspection, raftlog::Error> {

@@ -119,7 +119,7 @@ impl Budget {
 }
 
 /// The query for the records that an operation returns. `None`: it returns none itself.
-fn returned(operation: &Request) -> Result<Option<Query>, Fault> {
+pub(crate) fn returned(operation: &Request) -> Result<Option<Query>, Fault> {
     Ok(match operation {
         Request::RequestRange(range) => Some(txn::query(range)?),
         Request::RequestPut(put) => put.prev_kv.then(|| Query::all(KeyRange::Single(put.key.clone()))),
@@ -128,7 +128,7 @@ fn returned(operation: &Request) -> Result<Option<Query>, Fault> {
     })
 }
 
-fn keys(delete: &pb::DeleteRangeRequest) -> KeyRange {
+pub(crate) fn keys(delete: &pb::DeleteRangeRequest) -> KeyRange {
     KeyRange::parse(delete.key.clone(), delete.range_end.clone())
 }
 

@@ -261,6 +261,11 @@ impl State {
         reader::flush(&self.storage, self.mvcc.applied())
     }
 
+    /// See [`Mvcc::stop`].
+    pub(crate) fn stop_writing(&mut self) {
+        self.mvcc.stop();
+    }
+
     fn entry(
         &mut self,
         log_id: LogId,

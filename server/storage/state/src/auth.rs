@@ -29,7 +29,7 @@ use proto::command::command::Op;
 use proto::command::{Caller, Login};
 use proto::etcdserverpb::{self as pb, request_op::Request};
 
-pub(crate) use alignment::comparable_hash;
+pub(crate) use alignment::{add_row, comparable_hash};
 pub(crate) use rows::{Table, check, is_enabled, put, put_defaults, rows, store};
 pub use users::{Access, Users};
 

@@ -9,11 +9,11 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::log_version::{WITH_AUTH, WITH_ZSTD};
-use crate::storage::Storage;
+use crate::storage::{Filters, Storage};
 use crate::{EntryHash, Fault, LogId, auth, members, mvcc, zstd};
 
 /// The member's own database is open too.
-const OPEN_FILES_MAX: i32 = 16;
+pub(crate) const OPEN_FILES_MAX: i32 = 16;
 
 /// Describes the files of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Checkpoint {
     /// # Errors
     /// If the files are damaged or do not belong to a state.
     pub fn read(dir: &Path) -> Result<Self, Fault> {
-        let storage = Storage::open_read_only(dir, OPEN_FILES_MAX)?;
+        let storage = Storage::open_read_only(dir, OPEN_FILES_MAX, Filters::Used)?;
         let (applied, entry_hash) = mvcc::applied(&storage)?;
         let log_version = match (zstd::is_marked(&storage)?, auth::is_enabled(&storage)?) {
             (true, _) => WITH_ZSTD,

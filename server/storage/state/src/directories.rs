@@ -47,6 +47,8 @@ impl Directories {
                     .filter(|_| !self.options.dir.exists())
                     .unwrap_or((self.options.dir.clone(), true)));
             }
+            // The newest state counts, as for a file with a wrong name.
+            Err(_) if badsector::is_in(&pointer, 0..1) => String::new(),
             Err(source) => return Err(Fault::Io { path: pointer, source }),
         };
         let named =
@@ -59,7 +61,7 @@ impl Directories {
 
     /// Opens the current state in `dir`, or creates an empty one. Removes the other directories, which an install left behind.
     pub(crate) fn open(&self, dir: &Path, is_damaged: bool) -> Result<Storage, Fault> {
-        let memory = if is_damaged { self.memory.without_merges() } else { self.memory.clone() };
+        let memory = if is_damaged { self.memory.for_damage() } else { self.memory.clone() };
         let storage = Storage::open(dir, dir == self.options.dir, &memory)?;
         // The Raft log drops entries that the state contains. So the state's directory must survive a power failure.
         sync(self.parent())?;

@@ -2,9 +2,12 @@
 //! member.
 
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::auth::AuthError;
+
+/// The operating system's text for `EIO`. RocksDB reports it as corruption too, if it happens while a database opens.
+const EIO: &str = "Input/output error";
 
 /// True if the error reports a full disk. RocksDB's errors have no code for that, only the operating system's text.
 pub fn is_full_disk(error: &dyn Display) -> bool {
@@ -44,7 +47,8 @@ pub enum Refusal {
         /// Its limit in bytes.
         limit: u64,
     },
-    /// Beside etcd: the writes of the command were executed, but its reads failed. This is the only refusal after a change.
+    /// Beside etcd, or at a damaged block: the writes of the command were executed, but its reads failed. This is the only
+    /// refusal after a change.
     #[error("the write was executed, but its response is lost")]
     ResponseLost,
     /// Beside etcd: a change of the members does not fit the current members.
@@ -62,7 +66,7 @@ pub enum Refusal {
 }
 
 /// A failure of this member's storage or log. The member cannot trust or reach its state any more: it logs the fault
-/// and stops. Only [`Fault::IncompleteAnswer`] and a [bad checksum](Fault::is_bad_checksum) in a read are different: they
+/// and stops. Only [`Fault::IncompleteAnswer`] and a [bad block](Fault::is_bad_block) in a read are different: they
 /// end one answer, and the member continues.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
@@ -73,6 +77,14 @@ pub enum Fault {
         path: PathBuf,
         /// The error of RocksDB.
         source: rocksdb::Error,
+    },
+    /// A sector of a file stays unreadable, although its disk works.
+    #[error("{} has an unreadable sector: {detail}", path.display())]
+    BadSector {
+        /// The file.
+        path: PathBuf,
+        /// The error of the read.
+        detail: String,
     },
     /// A file operation outside RocksDB failed.
     #[error("{}: {source}", path.display())]
@@ -117,9 +129,40 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// An error of RocksDB for the database in `dir`. For `EIO`, this examines the disk.
+    pub(crate) fn of_storage(dir: &Path, source: rocksdb::Error) -> Self {
+        Self::Storage { path: dir.to_owned(), source }.or_bad_sector(dir)
+    }
+
+    /// Becomes [`Fault::BadSector`] if it is `EIO` for a file in `dir` that has one.
+    pub(crate) fn or_bad_sector(self, dir: &Path) -> Self {
+        let detail = self.to_string();
+        if !detail.contains(EIO) {
+            return self;
+        }
+        let number_after =
+            |word: &str| detail.split_once(word)?.1.split([' ', ':']).next()?.parse::<u64>().ok();
+        // RocksDB's text is "While pread offset 0 len 10: FILE".
+        let part = number_after(" offset ").zip(number_after(" len "));
+        let part = part.map_or(0..u64::MAX, |(offset, len)| offset..offset.saturating_add(len));
+        let mut files = dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+        let is_named = |file: &PathBuf| {
+            file.file_name().is_some_and(|name| detail.contains(&format!("/{}:", name.display())))
+        };
+        match files.find(|file| is_named(file) && badsector::is_in(file, part.clone())) {
+            Some(path) => Self::BadSector { path, detail },
+            None => self,
+        }
+    }
+
+    /// True if a read has failed with `EIO`, and no sector is to blame.
+    pub(crate) fn is_outage(&self) -> bool {
+        !matches!(self, Self::BadSector { .. }) && self.to_string().contains(EIO)
+    }
+
     /// True if the stored data is corrupt. Other faults can be temporary, such as a lack of file descriptors.
     pub(crate) fn is_damage(&self) -> bool {
-        self.is_bad_checksum() || matches!(self, Self::Corrupt { .. })
+        self.is_bad_block() || matches!(self, Self::Corrupt { .. })
     }
 
     /// True if a file of the state is damaged or lost. A lack of permissions, space, descriptors or memory is no damage.
@@ -140,9 +183,14 @@ impl Fault {
         (self.is_damage() || is_lost || lacks_column) && !OF_THE_HOST.iter().any(|cause| text.contains(cause))
     }
 
-    /// True if RocksDB has found that a file differs from the one that it wrote.
-    pub fn is_bad_checksum(&self) -> bool {
-        matches!(self, Self::Storage { source, .. } if source.kind() == rocksdb::ErrorKind::Corruption)
+    /// True if a file differs from the one that RocksDB wrote, or has an unreadable sector.
+    pub fn is_bad_block(&self) -> bool {
+        match self {
+            Self::Storage { source, .. } => {
+                source.kind() == rocksdb::ErrorKind::Corruption && !source.as_ref().contains(EIO)
+            }
+            other => matches!(other, Self::BadSector { .. }),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! A member that follows etcd stores etcd's bytes unchanged, and the state machine reads them when it applies them
 //! (`apply/etcd_entry.rs`). Each entry that etcd can apply has the same result here, by the rules of its release.
 
+mod corrections;
 pub(crate) mod members;
 pub(crate) mod rights;
 pub(crate) mod rules;
@@ -17,13 +18,14 @@ use prost::Message;
 use proto::authpb::User;
 use proto::command::auth_change::Change;
 use proto::command::command::Op;
-use proto::command::{AuthChange, Caller, ClusterVersion, Downgrade, Login, MemberAttributes};
+use proto::command::{Archived, AuthChange, Caller, ClusterVersion, Downgrade, Login, MemberAttributes};
 use proto::raftpb::request::Body;
 use proto::raftpb::{Alignment, Header, Request, V2Request, alignment};
 use proto::schema::LOGGED_V2_REQUEST;
 use sha2::{Digest, Sha256};
 use snapshot::schema::{Member, member_id};
 
+pub use corrections::Corrections;
 pub use rights::depends_on_release;
 
 use crate::Reader;
@@ -92,14 +94,17 @@ fn caller(header: Header) -> Caller {
     Caller { name: names::text(&header.user), revision: header.auth_revision, member: false }
 }
 
-/// The request that gives all members this one's users, roles and times of leases. No entry may come between the applied ones
+/// The request that gives all members this one's users, roles, times of leases and progress of the archive. No entry may come between the applied ones
 /// and it.
-pub fn alignment(reader: &Reader) -> Body {
+pub fn alignment(reader: &Reader, corrections: &Corrections, archived: Option<Archived>) -> Body {
     let leases = reader
         .leases()
         .into_iter()
         .map(|crate::Lease { id, ttl, remaining, .. }| alignment::Lease { id, ttl, remaining });
-    Body::Alignment(Alignment { leases: leases.collect(), ..reader.users().alignment() })
+    let archived = archived.map(|progress| progress.encode_to_vec().into()).unwrap_or_default();
+    let mut alignment = Alignment { leases: leases.collect(), archived, ..reader.users().alignment() };
+    corrections.apply(&mut alignment);
+    Body::Alignment(alignment)
 }
 
 /// The command for a request. `None`: it only reads, is an alignment, or etcd refuses it in any state.

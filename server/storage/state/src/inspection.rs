@@ -3,9 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use mutants::Rule;
+
 use crate::directories::{self, Directories};
 use crate::manifest::{self, Manifest};
-use crate::storage::{Column, Storage};
+use crate::storage::{Column, Filters, Storage};
 use crate::{Fault, LogId, Options, Reader, State, alarm, auth, lease, members, mvcc, prefix_quota};
 
 /// A state that was read, but not opened.
@@ -51,6 +53,8 @@ impl Inspection {
                 (Content::default(), Repair::Discard)
             }
             Err(fault) if fault.to_string().contains("Permission denied") => return Err(fault),
+            // An outage of the storage may have ended meanwhile, and says nothing about the manifest.
+            Err(fault) if fault.is_outage() => return Err(fault),
             Err(fault) => {
                 let trial = directories.trial();
                 let opens = |manifest: Manifest| {
@@ -77,7 +81,7 @@ impl Inspection {
         self.content.applied
     }
 
-    /// The first block that does not match its checksum, if all were read.
+    /// The first damaged block that was found.
     pub fn damage(&self) -> Option<&Fault> {
         self.content.damage.as_ref()
     }
@@ -117,7 +121,35 @@ impl Inspection {
 
 impl Content {
     fn read(dir: &Path, open_files_max: i32, verifies: bool) -> Result<Self, Fault> {
-        let storage = Storage::open_read_only(dir, open_files_max)?;
+        let (applied, mut damage) = match Self::read_position(dir, open_files_max, Filters::Used) {
+            Err(fault) if fault.is_bad_block() => {
+                match Self::read_position(dir, open_files_max, Filters::Ignored) {
+                    Ok(applied) => (applied, Some(fault)),
+                    Err(_) => return Err(fault),
+                }
+            }
+            read => (read?, None),
+        };
+        if verifies && damage.is_none() {
+            damage = match Self::verify(dir, open_files_max) {
+                Err(fault) if !fault.is_bad_block() => return Err(fault),
+                verified => verified.err(),
+            };
+        }
+        Ok(Self { applied, damage })
+    }
+
+    fn verify(dir: &Path, open_files_max: i32) -> Result<(), Fault> {
+        if mutants::breaks(Rule::VerifyFilters) {
+            return Storage::open_read_only(dir, open_files_max, Filters::Ignored)?
+                .verify_column(Column::Idx);
+        }
+        Storage::verify_files(dir, open_files_max)
+    }
+
+    /// Makes the same reads as `State::load`.
+    fn read_position(dir: &Path, open_files_max: i32, filters: Filters) -> Result<LogId, Fault> {
+        let storage = Storage::open_read_only(dir, open_files_max, filters)?;
         storage.check_files()?;
         let applied = mvcc::Progress::read(&storage)?.applied;
         if applied.index == 0 && storage.scan(Column::Rev, b"", None).next().is_some() {
@@ -126,7 +158,6 @@ impl Content {
                 detail: "it has records, but no position in the log".to_owned(),
             });
         }
-        // The same reads as in `State::load`.
         storage.verify_column(Column::Pages)?;
         storage.verify_column(Column::Meta)?;
         lease::Table::load(&storage)?;
@@ -134,10 +165,6 @@ impl Content {
         auth::Store::load(&storage, applied.index)?;
         prefix_quota::Table::load(&storage)?;
         members::Table::load(&storage)?;
-        let damage = match verifies.then(|| storage.verify()) {
-            Some(Err(fault)) if !fault.is_bad_checksum() => return Err(fault),
-            verified => verified.and_then(Result::err),
-        };
-        Ok(Self { applied, damage })
+        Ok(applied)
     }
 }

@@ -75,6 +75,20 @@ impl State {
         Ok(())
     }
 
+    /// After a fault in [`State::apply`]: forgets all changes after the last whole batch, and loads the state again.
+    ///
+    /// # Errors
+    /// If RocksDB takes no more writes, or cannot read. The process must then end.
+    pub fn reload(&mut self) -> Result<(), Fault> {
+        self.storage.is_writable()?;
+        self.stop_writing();
+        let mut next = State::load(self.directories.clone(), self.storage.clone())?;
+        self.reader.switch_to(&next.reader);
+        next.reader = self.reader.clone();
+        *self = next;
+        Ok(())
+    }
+
     /// Applies entries, and writes the result to disk: the log may drop them once this state is the current one.
     fn replay(&mut self, later: Later<'_>) -> Result<(), Fault> {
         let received = self.applied();

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
+use proto::raftpb::alignment;
 
 use crate::fingerprint::row_hash;
 use crate::storage::{Batch, Column, Read, Storage};
@@ -231,6 +232,18 @@ pub(crate) fn records(
         let granted_at = if with_grants { record.granted_at } else { 0 };
         Ok((key, Record { granted_at, is_etcds: false, ..record }.encode_to_vec()))
     })
+}
+
+/// The encoded lease with this id, with the log index of its grant.
+pub(crate) fn record(from: &impl Read, id: i64) -> Result<Option<Vec<u8>>, Fault> {
+    Ok(from.get(Column::Lease, &record_key(id))?.map(Vec::from))
+}
+
+/// The times in a row of the lease column. `None`: it is no lease.
+pub(crate) fn times(key: &[u8], value: &[u8]) -> Option<alignment::Lease> {
+    let Record { id, ttl, remaining, .. } =
+        Record::decode(value).ok().filter(|_| key.first() == Some(&RECORD))?;
+    Some(alignment::Lease { id, ttl, remaining })
 }
 
 fn rows(from: &impl Read) -> impl Iterator<Item = Result<(Bytes, Record), Fault>> {

@@ -45,6 +45,7 @@ mod options;
 pub mod prefix_quota;
 mod quota;
 mod reader;
+pub mod rehearsal;
 pub mod reply;
 mod revision;
 pub mod snapshot;

@@ -6,7 +6,7 @@
 use proto::command::command::Op;
 
 /// The newest version of the log that this build knows.
-pub const LOG_VERSION: u32 = WITH_ALIGNMENT;
+pub const LOG_VERSION: u32 = WITH_FORMAT_6;
 /// The first version with users, roles and logins.
 pub const WITH_AUTH: u32 = 1;
 /// The first version with the progress of the archive.
@@ -25,6 +25,8 @@ pub const WITH_COMPRESSION: u32 = 7;
 pub const WITH_ZSTD: u32 = 8;
 /// The first version with an [alignment](crate::etcd_log::alignment) among etcd's entries.
 pub const WITH_ALIGNMENT: u32 = 9;
+/// The first version that opens a data directory of format 6. It has no new command.
+pub const WITH_FORMAT_6: u32 = 10;
 
 /// The first version of the log that has this command. A new command gets a new version.
 pub fn log_version(op: &Op) -> u32 {

@@ -21,6 +21,7 @@ use proto::command::command::Op;
 use proto::data_check::{Part, Piece, Span, Table};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
+use proto::raftpb::Alignment;
 
 use crate::fingerprint::{mix, row_hash};
 use crate::mvcc::{Progress, compared};
@@ -130,15 +131,12 @@ impl Moment {
             Ok(hash)
         };
         let of_rows = |table: Table, hash_of: fn(&[u8], &[u8]) -> u64| {
-            self.read(|cursors| {
-                let (rows, mut hash) = (&mut cursors.tables[table as usize], 0);
-                let mut next = rows.at_or_after(&[])?;
-                while let Some((key, value)) = next {
-                    hash = mix(hash, hash_of(key, value));
-                    next = rows.next()?;
-                }
-                Ok(hash)
-            })
+            let mut hash = 0;
+            let add = |key: &[u8], value: &[u8]| {
+                hash = mix(hash, hash_of(key, value));
+                Ok(())
+            };
+            self.for_each_row(table, add).map(|()| hash)
         };
         let leases = of_rows(Table::Leases, |key, _times| row_hash(key, &[]));
         [
@@ -149,6 +147,42 @@ impl Moment {
         ]
         .into_iter()
         .collect()
+    }
+
+    /// The values that an [alignment](crate::etcd_log::alignment) overwrites, for a [vote](crate::etcd_log::Corrections).
+    ///
+    /// # Errors
+    /// If RocksDB cannot read, or the data is damaged.
+    pub fn alignment(&self) -> Result<Alignment, Fault> {
+        let mut alignment = Alignment::default();
+        self.for_each_row(Table::Leases, |key, value| {
+            alignment.leases.extend(lease::times(key, value));
+            Ok(())
+        })?;
+        self.for_each_row(Table::Users, |key, value| {
+            let corrupt = |error: prost::DecodeError| Fault::Corrupt {
+                what: "user or role",
+                detail: error.to_string(),
+            };
+            auth::add_row(&mut alignment, key, value).map_err(corrupt)
+        })?;
+        Ok(alignment)
+    }
+
+    fn for_each_row(
+        &self,
+        table: Table,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        self.read(|cursors| {
+            let rows = &mut cursors.tables[table as usize];
+            let mut next = rows.at_or_after(&[])?;
+            while let Some((key, value)) = next {
+                visit(key, value)?;
+                next = rows.next()?;
+            }
+            Ok(())
+        })
     }
 
     /// Describes a row for an operator.

@@ -32,6 +32,7 @@ mod forecast;
 mod history;
 mod index;
 mod lookup;
+pub(crate) mod marks;
 mod page;
 mod query;
 mod read_ahead;

@@ -303,6 +303,33 @@ impl Reader {
         self.source.load().views.compaction_finished()
     }
 
+    /// The revision of the last compaction that has stopped at a damaged block; -1 if there is none.
+    pub fn compaction_abandoned(&self) -> i64 {
+        self.source.load().views.compaction_abandoned()
+    }
+
+    /// Returns true if a damaged block of this state is known. RocksDB then merges no files.
+    pub fn is_damaged(&self) -> bool {
+        self.source.load().storage.is_given_up()
+    }
+
+    /// Reads the parts of the files that no scan of the rows needs: the manifest, and the indexes and filters of the table files.
+    ///
+    /// # Errors
+    /// If they cannot be read. The observer learns of damage.
+    pub fn verify_metadata(&self) -> Result<(), Fault> {
+        self.source.load_full().storage.verify_metadata()
+    }
+
+    /// Reads all rows that a command needs unless it [reads values](crate::rehearsal::reads_values).
+    ///
+    /// # Errors
+    /// The same.
+    pub fn verify_index(&self) -> Result<(), Fault> {
+        let storage = &self.source.load_full().storage;
+        [Column::Idx, Column::Lease].into_iter().try_for_each(|column| storage.verify_column(column))
+    }
+
     /// Waits until the records superseded at `revision` are deleted. False: the timeout passed first.
     pub fn wait_compacted(&self, revision: i64, timeout: Duration) -> bool {
         let mut left = timeout;

@@ -118,6 +118,7 @@ impl std::fmt::Debug for Storage {
 #[derive(Clone)]
 pub(crate) struct Memory {
     rocksdb_compaction: bool,
+    filters: Filters,
     open_files_max: i32,
     cache: Cache,
     buffers: WriteBufferManager,
@@ -135,6 +136,7 @@ impl Memory {
             WriteBufferManager::new_write_buffer_manager_with_cache(buffers_max, false, cache.clone());
         Self {
             rocksdb_compaction,
+            filters: Filters::Used,
             open_files_max,
             cache,
             buffers,
@@ -144,9 +146,16 @@ impl Memory {
     }
 
     /// The same memory for a database with a damaged block. A merge that met the block would stop all writes.
-    pub(crate) fn without_merges(&self) -> Self {
-        Self { rocksdb_compaction: false, ..self.clone() }
+    pub(crate) fn for_damage(&self) -> Self {
+        Self { rocksdb_compaction: false, filters: Filters::Ignored, ..self.clone() }
     }
+}
+
+/// Whether reads use the Bloom filters. They only save time, so a database with a damaged one works without them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Filters {
+    Used,
+    Ignored,
 }
 
 impl Storage {
@@ -186,19 +195,20 @@ impl Storage {
         options.set_stats_dump_period_sec(0);
         options.set_paranoid_checks(true);
         change(&mut options);
-        let db = DB::open_cf_descriptors(&options, dir, columns(&memory.cache, memory.rocksdb_compaction));
+        let db = DB::open_cf_descriptors(&options, dir, columns(memory));
         Self::wrap(db, dir, Some(memory.clone()))
     }
 
     /// Opens the database in a directory without changing its files. The number of open files also decides how many
     /// RocksDB checks now.
-    pub(crate) fn open_read_only(dir: &Path, open_files_max: i32) -> Result<Self, Fault> {
-        Self::open_read_only_with(dir, open_files_max, |_| {})
+    pub(crate) fn open_read_only(dir: &Path, open_files_max: i32, filters: Filters) -> Result<Self, Fault> {
+        Self::open_read_only_with(dir, open_files_max, filters, |_| {})
     }
 
     fn open_read_only_with(
         dir: &Path,
         open_files_max: i32,
+        filters: Filters,
         change: impl Fn(&mut BlockBasedOptions),
     ) -> Result<Self, Fault> {
         let mut options = rocksdb::Options::default();
@@ -206,9 +216,9 @@ impl Storage {
         options.set_allow_concurrent_memtable_write(false);
         let cache = Cache::new_lru_cache(1 << 20);
         let columns = COLUMNS.map(|(column, name)| {
-            let (mut options, mut table) = (column_options(column, &cache), table_options(column, &cache));
+            let mut table = table_options(column, &cache, filters);
             change(&mut table);
-            options.set_block_based_table_factory(&table);
+            let mut options = column_options(column, &table);
             // A scan then reads every block, also those that have only old versions of a row.
             options.set_max_sequential_skip_in_iterations(u64::MAX);
             ColumnFamilyDescriptor::new(name, options)
@@ -219,7 +229,7 @@ impl Storage {
     fn wrap(db: Result<DB, rocksdb::Error>, dir: &Path, memory: Option<Memory>) -> Result<Self, Fault> {
         exit::skip_destructors();
         let dir = dir.to_owned();
-        let db = db.map_err(|source| Fault::Storage { path: dir.clone(), source })?;
+        let db = db.map_err(|source| Fault::of_storage(&dir, source))?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         let db = OpenDb::new(db, |db| {
@@ -256,7 +266,7 @@ impl Storage {
     /// Creates hard links to the database files in a new directory. RocksDB flushes first.
     pub(crate) fn checkpoint(&self, dir: &Path) -> Result<(), Fault> {
         let taken = Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(dir));
-        taken.map_err(|source| Fault::Storage { path: dir.to_owned(), source })
+        taken.map_err(|source| Fault::Storage { path: dir.to_owned(), source }.or_bad_sector(&self.inner.dir))
     }
 
     /// An empty batch.
@@ -390,21 +400,21 @@ impl Storage {
     }
 
     fn fault(&self, source: rocksdb::Error) -> Fault {
-        let fault = Fault::Storage { path: self.inner.dir.clone(), source };
+        let fault = Fault::of_storage(&self.inner.dir, source);
         self.report_damage(&fault);
         fault
     }
 }
 
-fn columns(cache: &Cache, compaction: bool) -> impl Iterator<Item = ColumnFamilyDescriptor> {
+fn columns(memory: &Memory) -> impl Iterator<Item = ColumnFamilyDescriptor> {
     COLUMNS.iter().map(move |(column, name)| {
-        let mut options = column_options(*column, cache);
-        options.set_disable_auto_compactions(!compaction);
+        let mut options = column_options(*column, &table_options(*column, &memory.cache, memory.filters));
+        options.set_disable_auto_compactions(!memory.rocksdb_compaction);
         ColumnFamilyDescriptor::new(*name, options)
     })
 }
 
-fn table_options(column: Column, cache: &Cache) -> BlockBasedOptions {
+fn table_options(column: Column, cache: &Cache, filters: Filters) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
@@ -415,14 +425,14 @@ fn table_options(column: Column, cache: &Cache) -> BlockBasedOptions {
     table.set_pin_top_level_index_and_filter(true);
     table.set_format_version(6);
     table.set_block_size(if column == Column::Rev { 8 << 10 } else { 4 << 10 });
-    if column != Column::Rev {
+    if column != Column::Rev && filters == Filters::Used {
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);
     }
     table
 }
 
-fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
+fn column_options(column: Column, table: &BlockBasedOptions) -> rocksdb::Options {
     // The blocks of a removed file leave the cache. Otherwise they would fill it over time, however small the database is.
     let options = rocksdb::Options::default().get_options_from_string("uncache_aggressiveness=300");
     let mut options = options.expect("a known option");
@@ -432,7 +442,7 @@ fn column_options(column: Column, cache: &Cache) -> rocksdb::Options {
         options =
             options.get_options_from_string("bottommost_file_compaction_delay=3600").expect("a known option");
     }
-    options.set_block_based_table_factory(&table_options(column, cache));
+    options.set_block_based_table_factory(table);
     options.set_compression_type(DBCompressionType::Lz4);
     if column == Column::Pages {
         // Each new key writes a row here, and only a start reads them. So the rows are sorted only for a flush.
@@ -461,6 +471,10 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
     pub(crate) fn put(&mut self, column: Column, key: &[u8], value: &[u8]) {
         self.put_compared_as(column, key, value, value);
     }

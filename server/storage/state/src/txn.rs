@@ -456,7 +456,12 @@ fn holds(mvcc: &Mvcc, compare: &pb::Compare, record: &Record) -> Result<bool, Fa
 
 pub(crate) fn compare_view(view: &View, compare: &pb::Compare) -> Result<bool, Fault> {
     let range = KeyRange::parse(compare.key.clone(), compare.range_end.clone());
-    let Ok(mut rows) = view.range(&Query::all(range))? else { return Ok(false) };
+    compare_rows(view, &Query::all(range), compare)
+}
+
+/// Evaluates a compare on the rows of a query for its keys.
+pub(crate) fn compare_rows(view: &View, query: &Query, compare: &pb::Compare) -> Result<bool, Fault> {
+    let Ok(mut rows) = view.range(query)? else { return Ok(false) };
     if rows.count == 0 {
         return Ok(holds_without_keys(compare));
     }

@@ -91,8 +91,21 @@ fn outage(cluster: &Cluster) -> Option<Finding> {
         let is_down = any(&[State::NotRunning]) && !any(&[State::NotReachable, State::Corrupt]);
         return is_down.then(|| Finding::fault("leader", fact, advice).see(NO_MEMBER));
     }
+    if let Some(damaged) =
+        cluster.members.iter().find(|it| it.state() == State::Corrupt || !it.damage.is_empty())
+    {
+        let fact = format!(
+            "The cluster accepts no writes, and the data of {} is damaged or differs",
+            damaged.label()
+        );
+        let advice = "That member sends its data to no other, so a member that is far behind cannot catch up. Start the members \
+                      that do not run: the cluster then recovers by itself. Keep every data directory. If those members are lost \
+                      for good, salvage the damaged data, and restore it.";
+        return Some(Finding::fault("leader", fact, advice).see(DAMAGE));
+    }
     let advice = "Start the members that do not run: the cluster then recovers by itself. Keep every data directory. \
-                  If those members are lost for good, make a new cluster from a remaining member.";
+                  If those members are lost for good, or refuse to start on old or damaged files, make a new cluster from a \
+                  remaining member with --force-new-cluster.";
     if !cluster.is_listed() {
         let fact = "The majority is probably lost: no member at the given endpoints knows a leader. Without a leader, \
                     the cluster accepts no writes and no logins";
@@ -222,7 +235,8 @@ fn fenced(member: &Member, has_leader: bool) -> Finding {
         false => Finding::fault(
             "data",
             fact,
-            "It still votes. Keep its data directory until the cluster has a leader.",
+            "It still votes. Keep its data directory until the cluster has a leader. If no other member has its data, \
+             salvage it.",
         ),
     };
     finding.run([LOG]).see(CORRUPTION)

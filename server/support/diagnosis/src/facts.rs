@@ -100,6 +100,8 @@ pub struct Member {
     pub damage: String,
     /// The reason why it has not repaired itself, with the next step.
     pub repair_obstacle: String,
+    /// The ids of removed members that have entries which it lacks.
+    pub removed_with_other_entries: Vec<u64>,
     /// Its last repairs, the oldest first.
     pub repairs: Vec<insight::Repair>,
     /// True if it leads and cannot write to the archive.
@@ -234,6 +236,7 @@ impl Member {
             seconds_without_snapshot: None,
             damage: String::new(),
             repair_obstacle: String::new(),
+            removed_with_other_entries: Vec::new(),
             repairs: Vec::new(),
             archive_failing: false,
             archive: None,
@@ -274,6 +277,7 @@ impl Member {
         let running = health.running_nanos as f64 / 1e9;
         self.damage.clone_from(&health.damage);
         self.repair_obstacle.clone_from(&health.repair_obstacle);
+        self.removed_with_other_entries.clone_from(&health.removed_with_other_entries);
         self.repairs.clone_from(&health.repairs);
         if health.is_fenced {
             self.status = Err(CORRUPT.to_owned());

@@ -13,6 +13,7 @@ const LEADER_CHANGES_MAX: u64 = 3;
 /// In seconds.
 const LEADER_TIME_MIN: f64 = 3600.0;
 
+const REMOVED: &str = "server/docs/emergencies.md#a-member-stops-as-removed";
 const UPGRADE: &str = "server/docs/upgrades.md#upgrade";
 
 /// Checks the members.
@@ -20,6 +21,7 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut findings: Vec<Finding> =
         cluster.members.iter().filter(|member| member.following.is_none()).filter_map(without_vote).collect();
     findings.extend(cluster.members.iter().filter_map(lag));
+    findings.extend(cluster.members.iter().filter_map(lacks_writes));
     findings.extend(voters(cluster));
     findings.extend(leader_changes(cluster));
     findings.extend(versions(cluster));
@@ -55,6 +57,16 @@ fn without_vote(member: &Member) -> Option<Finding> {
     let waits = member.has_vote == Some(false);
     let fact = format!("{label} is new and has no vote yet{missing}");
     waits.then(|| Finding::note("vote", fact, "It gets its vote by itself when it has caught up.").of(member))
+}
+
+/// A member that has removed others, although they had later writes.
+fn lacks_writes(member: &Member) -> Option<Finding> {
+    let ids: Vec<String> = member.removed_with_other_entries.iter().map(|id| format!("{id:x}")).collect();
+    let removed = if ids.len() == 1 { "member" } else { "members" };
+    let fact = format!("{} lacks writes of the removed {removed} {}", member.label(), ids.join(", "));
+    let advice = "It has probably started with --force-new-cluster on old data. Keep the data directories of the removed \
+                  members, and decide which data counts. A restart of this member ends this finding.";
+    (!ids.is_empty()).then(|| Finding::warning("history", fact, advice).of(member).see(REMOVED))
 }
 
 fn lag(member: &Member) -> Option<Finding> {

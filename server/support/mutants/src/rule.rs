@@ -2,7 +2,7 @@
 
 use crate::{Simulated, simulated};
 
-/// A rule of the decisions 0007 and 0030 to 0033 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
+/// A rule of the decisions 0007 and 0030 to 0034 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// A start opens the state for writing only after it has read the log.
@@ -31,6 +31,14 @@ pub enum Rule {
     TunnelForEachKind,
     /// A leader that has lost its quorum counts all leases again.
     RecountLeases,
+    /// A fence is lifted only if the filters of the table files are right too.
+    VerifyFilters,
+    /// A salvage applies no log entries to rows that are newer than the state's position.
+    OnePosition,
+    /// A salvage does not take a closed log for proof that the state has all its entries.
+    LogBeyondState,
+    /// A salvage names lost leases.
+    NameEachLoss,
 }
 
 /// Returns true if this process runs the mutant for this rule.

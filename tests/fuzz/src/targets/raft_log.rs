@@ -101,7 +101,7 @@ fn segments(input: Input<'_>) -> Vec<(String, Vec<u8>)> {
     }
     // The zeros leave space for the further entry.
     let named =
-        |(seq, file): (u64, Vec<u8>)| (format!("{seq:016x}-{:016x}.log", 0), [file, vec![0; 128]].concat());
+        |(seq, file): (u64, Vec<u8>)| (format!("{seq:016x}-{:016x}.seg", 0), [file, vec![0; 128]].concat());
     (1..).zip(files).map(named).collect()
 }
 
@@ -125,7 +125,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     let after = |operation: &dyn Fn() -> Result<(), Error>| {
         operation().expect("a valid operation");
         log.run_pending();
-        let names = disk.files().into_iter().map(|(name, _)| name).filter(|name| name.ends_with(".log"));
+        let names = disk.files().into_iter().map(|(name, _)| name).filter(|name| name.ends_with(".seg"));
         sample(&[], names.flat_map(|name| pieces(Input(&disk.content(&name)))))
     };
     operations.map(after).into()

@@ -12,7 +12,7 @@ use super::Responses;
 use super::fragments::{Fragments, Read};
 use crate::client::api::message::{PREFIX_LEN, put_prefix};
 use crate::client::api::status::ANSWER_BYTES_MAX;
-use crate::node::{Invalid, Node, read_failure};
+use crate::node::{Failure, Invalid, Node, read_failure};
 use crate::watch::{Item, first_revision};
 
 /// The size of fragments of a [`crate::watch::Batch`], in bytes. It is smaller than etcd's, because each stream keeps a fragment in
@@ -33,6 +33,17 @@ pub(super) enum Headers {
 }
 
 impl Headers {
+    /// The end of a stream that needs a damaged block. After the code `Unavailable`, a client goes on at another member.
+    fn at_damage(&self) -> Failure {
+        match self {
+            Self::Node(node) if !node.raft().fence().is_alone() => {
+                let text = "etcdserver: the data of this member is damaged".to_owned();
+                Failure::Relayed { code: tonic::Code::Unavailable, text }
+            }
+            _ => state::Refusal::Corrupt.into(),
+        }
+    }
+
     fn at(&self, revision: i64) -> pb::ResponseHeader {
         match self {
             Self::Node(node) => node.header(revision),
@@ -80,6 +91,7 @@ impl<R> Responses<R> {
                 }
                 self.put_item(Item::Compacted { id: rest.response.watch_id, compact_revision });
             }
+            Err(fault) if fault.is_bad_block() => self.put_item(Item::Unreadable),
             Err(fault) => self.end = Some(read_failure(fault)),
         }
     }
@@ -114,6 +126,7 @@ impl<R> Responses<R> {
                     pb::WatchResponse { header, watch_id: id, canceled: true, compact_revision, ..none };
                 (response, Bytes::new())
             }
+            Item::Unreadable => return self.end = Some(self.headers.at_damage()),
             Item::Progress { id, revision } => {
                 (pb::WatchResponse { header: header(revision), watch_id: id, ..none }, Bytes::new())
             }

@@ -6,9 +6,10 @@ use adoption::entries;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use prost::Message as _;
-use proto::command::EtcdEntry;
+use proto::command::{Archived, EtcdEntry};
 use proto::raftpb::{Entry, EntryKind, Envelope, Message};
-use state::{Reply, etcd_log};
+use state::Reply;
+use state::etcd_log::{self, Corrections};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
@@ -141,14 +142,20 @@ impl Etcd {
 
     /// Appends the leader's users, roles and times of leases. The caller holds the turn alone. Returns false if this member
     /// does not lead in the term, or cannot apply its log in time.
-    pub(crate) async fn append_alignment(&self, term: u64) -> bool {
+    pub(crate) async fn append_alignment(
+        &self,
+        term: u64,
+        corrections: &Corrections,
+        archived: Option<Archived>,
+    ) -> bool {
         let end =
             async || self.settle().await.ok().and(last_log_id(&self.log)).map(|last| state_index(last.index));
         let (Some(before), Some(release)) = (end().await, self.release()) else { return false };
         if timeout(2 * self.peers.timeouts().election, self.status.wait_applied(before)).await.is_err() {
             return false;
         }
-        let entry = Proposal::of_alignment(&self.settings.reader).entry(0);
+        let entry = Proposal::of_alignment(etcd_log::alignment(&self.settings.reader, corrections, archived))
+            .entry(0);
         let (rules, _) = self.label(&entry, release, self.peers.member_id());
         self.write(Command::new(None, entries::command(entry, &rules)), term).await;
         end().await > Some(before)

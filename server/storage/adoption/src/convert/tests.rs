@@ -118,7 +118,7 @@ impl TestDir {
         };
         let mut snap = names(&self.data.join("member/snap"));
         snap.sort();
-        assert_eq!(snap, ["db", "state"]);
+        assert_eq!(snap, ["converted", "db", "state"]);
         let log = names(&self.wal);
         assert!(log.iter().any(|name| name.ends_with(".log")), "{log:?}");
         assert!(!log.iter().any(|name| name.ends_with(".wal") || name == "taking-over"), "{log:?}");

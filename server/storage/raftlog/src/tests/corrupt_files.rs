@@ -142,11 +142,11 @@ fn open_and_use(files: &Files, valid_checksums: bool, random: &mut StdRng) -> Op
 fn assert_names_file(error: &Error) {
     assert!(matches!(error, Error::Damaged { .. } | Error::Format { .. }), "{error}");
     let text = error.to_string();
-    assert!(text.contains(".log") || text.contains(".wal"), "no file in: {text}");
+    assert!(text.contains(".seg") || text.contains(".wal"), "no file in: {text}");
 }
 
 fn pick_segment<'a>(files: &'a Files, random: &mut StdRng) -> Option<&'a String> {
-    let names: Vec<&String> = files.keys().filter(|name| name.ends_with(".log")).collect();
+    let names: Vec<&String> = files.keys().filter(|name| name.ends_with(".seg")).collect();
     (!names.is_empty()).then(|| names[random.random_range(0..names.len())])
 }
 
@@ -206,7 +206,7 @@ fn cut_files_do_no_harm() {
         let mut random = StdRng::seed_from_u64(seed);
         let history = random_history(&mut random);
         let mut files = history.files.clone();
-        let last = files.keys().rfind(|name| name.ends_with(".log")).cloned().expect("a segment");
+        let last = files.keys().rfind(|name| name.ends_with(".seg")).cloned().expect("a segment");
         // A log without its last records is still valid, unless one of them recorded a purge. So half of the runs cut
         // only the last file.
         let only_last = random.random_ratio(1, 2);
@@ -382,7 +382,7 @@ fn extreme_fields_do_no_harm() {
 /// Recomputes the checksums from one record on to the last record of the directory.
 fn recompute_checksums(files: &mut Files, from: &str, which: usize, starts: &[usize]) {
     let mut before = None;
-    for (name, file) in files.range_mut(from.to_owned()..).filter(|(name, _)| name.ends_with(".log")) {
+    for (name, file) in files.range_mut(from.to_owned()..).filter(|(name, _)| name.ends_with(".seg")) {
         let starts = if name == from { starts[which..].to_vec() } else { records(file) };
         for at in starts {
             if let Some(crc) = before {
@@ -521,7 +521,7 @@ fn random_records_do_no_harm() {
 fn a_folder_that_is_refused_stays_as_it_is() {
     let mut files = histories()[0].files.clone();
     let names: Vec<String> =
-        files.keys().rev().filter(|name| name.ends_with(".log")).take(2).cloned().collect();
+        files.keys().rev().filter(|name| name.ends_with(".seg")).take(2).cloned().collect();
     assert_eq!(names.len(), 2);
     for name in &names {
         files.insert(name.clone(), vec![0; 4096]);
@@ -553,7 +553,7 @@ fn the_only_segment_is_never_treated_as_unused() {
     log.run_pending();
     drop(log);
     let names = disk.files().into_iter().map(|(name, _)| name);
-    let segments: Vec<String> = names.filter(|name| name.ends_with(".log")).collect();
+    let segments: Vec<String> = names.filter(|name| name.ends_with(".seg")).collect();
     assert_eq!(segments, [segment::name(2, 1)]);
 
     let whole = disk.content(&segments[0]);

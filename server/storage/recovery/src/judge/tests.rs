@@ -118,7 +118,7 @@ fn after_damage_a_start_is_refused_or_has_all_that_was_recorded() {
         let needed = member.needed(&member.log);
 
         let disk = member.disk.restart(End::Kill);
-        let segments: Vec<_> = files(&disk).into_iter().filter(|(name, _)| name.ends_with(".log")).collect();
+        let segments: Vec<_> = files(&disk).into_iter().filter(|(name, _)| name.ends_with(".seg")).collect();
         let (name, mut bytes) = segments[random.random_range(0..segments.len())].clone();
         let at = random.random_range(0..=bytes.iter().rposition(|byte| *byte != 0).expect("a header"));
         match random.random_range(0..5) {

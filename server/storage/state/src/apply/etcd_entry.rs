@@ -5,8 +5,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use prost::Message;
 use proto::command::command::Op;
-use proto::command::{AuthChange, Caller, EtcdEntry};
+use proto::command::{Archived, AuthChange, Caller, EtcdEntry};
 use proto::raftpb::{Alignment, EntryKind, alignment, request::Body};
 use tracing::warn;
 
@@ -16,7 +17,7 @@ use crate::error::Stop;
 use crate::etcd_log::rules::{self, Rules};
 use crate::etcd_log::{self, Foreign, members, rights};
 use crate::txn::Checks;
-use crate::{Fault, LeaseChange, LogId, Refusal, Response, alarm};
+use crate::{Fault, LeaseChange, LogId, Refusal, Response, alarm, archived};
 
 impl State {
     pub(super) fn etcd_entry(
@@ -151,6 +152,10 @@ impl State {
                     LeaseChange::Checkpointed { id, remaining },
                 ]);
             }
+        }
+        if let Some(progress) = Archived::decode(alignment.archived.clone()).ok().filter(|it| it.branch != 0)
+        {
+            archived::put(self.mvcc.batch(), &progress);
         }
         self.auth.align(self.mvcc.batch(), alignment, index);
         Response::Done

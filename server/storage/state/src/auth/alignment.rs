@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message;
 use proto::authpb::{Role, User};
 use proto::raftpb::Alignment;
-use snapshot::schema::AUTH_ENABLED;
+use snapshot::schema::{AUTH_ENABLED, AUTH_REVISION};
 
 use super::{Store, Table, Users, rows};
 use crate::fingerprint::row_hash;
@@ -22,7 +23,7 @@ impl Users {
             auth_revision: self.revision,
             users: self.users.values().map(|user| user.record.clone()).collect(),
             roles: self.roles.values().map(|role| Role::clone(role)).collect(),
-            leases: Vec::new(),
+            ..Alignment::default()
         }
     }
 }
@@ -40,6 +41,20 @@ impl Store {
             Arc::new(Users { changed_at: index, ..Users::new(auth_enabled, auth_revision, roles, users) });
         self.published.store(Arc::clone(&self.current));
     }
+}
+
+/// Adds a stored row to an alignment.
+pub(crate) fn add_row(alignment: &mut Alignment, key: &[u8], value: &[u8]) -> Result<(), prost::DecodeError> {
+    let Some((&table, name)) = key.split_first() else { return Ok(()) };
+    let name = Bytes::copy_from_slice(name);
+    if table == Table::Users as u8 {
+        alignment.users.push(User { name, ..User::decode(value)? });
+    } else if table == Table::Roles as u8 {
+        alignment.roles.push(Role { name, ..Role::decode(value)? });
+    } else if name == AUTH_REVISION {
+        alignment.auth_revision = value.try_into().map_or(0, u64::from_be_bytes);
+    }
+    Ok(())
 }
 
 /// The hash of a stored row, without the parts in which sound members can differ before an alignment.

@@ -215,10 +215,10 @@ fn an_alignment_removes_all_differences_that_the_digest_leaves_out() {
     };
     assert_eq!(digest(&followers[0]), digest(&followers[1]));
     assert!(pieces(&followers[0]).iter().zip(pieces(&followers[1])).all(|(one, other)| *one != other));
-    let request = alignment(&followers[0].reader);
+    let request = alignment(&followers[0].reader, &Corrections::default(), None);
     followers.iter_mut().for_each(|follower| drop(follower.root(request.clone())));
     assert_eq!(pieces(&followers[0]), pieces(&followers[1]));
-    assert_eq!(alignment(&followers[1].reader), request);
+    assert_eq!(alignment(&followers[1].reader, &Corrections::default(), None), request);
     for (table, change) in [
         (3, grant("y", "", 0)),
         (2, Body::LeaseRevoke(pb::LeaseRevokeRequest { id: 1 })),

@@ -89,17 +89,27 @@ impl Compactor {
             }
         }
     }
-}
 
-impl Drop for Compactor {
-    fn drop(&mut self) {
+    /// The worker writes no batch that it has not begun yet.
+    pub(super) fn ask_to_stop(&self) {
         self.worker.signal.state.lock().stop = true;
         self.worker.signal.changed.notify_one();
+    }
+
+    /// Returns when the worker has ended.
+    pub(super) fn stop(&mut self) {
+        self.ask_to_stop();
         if let Some(thread) = self.thread.get_mut().take()
             && thread.join().is_err()
         {
             tracing::error!("the compaction worker panicked");
         }
+    }
+}
+
+impl Drop for Compactor {
+    fn drop(&mut self) {
+        self.stop();
     }
 }
 
@@ -117,8 +127,14 @@ struct Worker {
 impl Worker {
     fn run(self) {
         while self.wait() {
-            if let Err(fault) = self.compact() {
-                self.observer.compaction_failed(&fault);
+            match self.compact() {
+                Ok(()) => {}
+                // No step was written in part, and the storage has reported the damage.
+                Err(fault) if fault.is_bad_block() && self.shared.storage.is_writable().is_ok() => {
+                    tracing::error!(%fault, "a compaction has stopped at a damaged block: the old revisions stay on disk");
+                    self.shared.abandoned.store(self.shared.core.lock().compacted, Ordering::Release);
+                }
+                Err(fault) => self.observer.compaction_failed(&fault),
             }
         }
     }
@@ -177,7 +193,14 @@ impl Worker {
             }
             next = end;
         }
+        // As in etcd, a pause also follows a last batch that was full.
+        if deleted >= self.batch_limit {
+            self.sleep(self.pause);
+        }
         let mut core = self.shared.core.lock();
+        if self.stopped() {
+            return Ok(());
+        }
         let mut batch = core.take_batch(&self.shared.storage);
         put_finished(&mut batch, to);
         core.commit(&self.shared, batch, &[])?;
@@ -242,9 +265,16 @@ impl Worker {
     fn compact_keys(&self, keys: &[Bytes], compacted: i64) -> Result<(usize, usize), Fault> {
         let shared = &self.shared;
         let mut core = shared.core.lock();
+        if self.stopped() {
+            return Ok((0, 0));
+        }
         let started = Instant::now();
-        let mut step =
-            Step { shared, batch: core.take_batch(&shared.storage), compacted, freed: 0, records: 0 };
+        // A step that meets a damaged block drops its batch. So that batch must have no rows of earlier commits.
+        if !core.next.is_empty() {
+            let page_rows = core.take_batch(&shared.storage);
+            core.commit(shared, page_rows, &[])?;
+        }
+        let mut step = Step { shared, batch: shared.storage.batch(), compacted, freed: 0, records: 0 };
         let (mut trimmed, mut done) = (Vec::new(), 0);
         while done < keys.len().min(KEYS_A_STEP) && step.records < RECORDS_A_STEP.min(self.batch_limit) {
             let key = &keys[done];

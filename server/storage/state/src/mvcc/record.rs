@@ -2,7 +2,7 @@
 
 use super::entry::Entry;
 use super::rows::Hit;
-use crate::{Fault, Revision};
+use crate::Revision;
 
 /// The index's data about the newest live record of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,13 +29,6 @@ impl Entry {
             lease: self.lease,
             value_len: self.value_len,
         })
-    }
-}
-
-impl Record {
-    /// Reads a row of the index: the revision of the key's last change, and its record if the key is live.
-    pub(crate) fn of_index_row(row: &[u8]) -> Result<(Revision, Option<Self>), Fault> {
-        Entry::decode(row).map(|entry| (entry.modified, entry.record()))
     }
 }
 

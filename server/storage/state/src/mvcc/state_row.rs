@@ -103,6 +103,12 @@ impl Progress {
         let StateRow { revision, applied, compacted, .. } = StateRow::read(from)?;
         Ok(Self { revision, applied, compacted, finished: finished(from)? })
     }
+
+    /// Like [`Progress::read`], for a damaged state. If the end of the last compaction is unreadable, that compaction runs again.
+    pub(crate) fn read_lenient(from: &impl Read) -> Result<Self, Fault> {
+        let StateRow { revision, applied, compacted, .. } = StateRow::read(from)?;
+        Ok(Self { revision, applied, compacted, finished: finished(from).unwrap_or(NEVER_COMPACTED) })
+    }
 }
 
 /// The revision up to which superseded records are deleted; -1 before the first compaction.

@@ -33,6 +33,8 @@ pub(super) struct Shared {
     pub core: Arc<Mutex<Core>>,
     /// The revision up to which superseded rows are deleted.
     pub finished: AtomicI64,
+    /// The revision of the last compaction that has stopped at a damaged block.
+    pub abandoned: AtomicI64,
     pub finished_changed: (Mutex<()>, Condvar),
 }
 
@@ -64,6 +66,11 @@ impl Views {
     /// The revision up to which superseded rows have been deleted; -1 before the first compaction.
     pub fn compaction_finished(&self) -> i64 {
         self.shared.finished.load(Ordering::Acquire)
+    }
+
+    /// The revision of the last compaction that has stopped at a damaged block; -1 if there is none.
+    pub fn compaction_abandoned(&self) -> i64 {
+        self.shared.abandoned.load(Ordering::Acquire)
     }
 
     /// Waits until the rows superseded at `revision` are deleted. False: the timeout passed first.
@@ -188,6 +195,20 @@ impl View {
             let (revision, tombstone) = Revision::from_key(&key)?;
             Ok((revision, tombstone, value))
         })
+    }
+
+    /// Reads the index as a change of these keys would: their pages, and the row of a single key.
+    pub(crate) fn read_index_for_change(&self, range: &KeyRange) -> Result<(), Fault> {
+        let (table, index) = (&self.snapshot.table, &self.shared.index);
+        if let KeyRange::Single(key) = range {
+            self.shared.storage.get(Column::Idx, key)?;
+        }
+        let mut place = Some(table.locate(range.start()));
+        while let Some(at) = place.filter(|at| !range.is_before(&table.page(*at).slot.first)) {
+            index.page(table.page(at).slot)?;
+            place = table.next(at);
+        }
+        Ok(())
     }
 
     /// The number of live keys.

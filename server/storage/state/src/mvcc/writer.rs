@@ -89,6 +89,7 @@ impl Mvcc {
             }),
             core: Arc::new(Mutex::new(core)),
             finished: AtomicI64::new(finished),
+            abandoned: AtomicI64::new(-1),
             finished_changed: (Mutex::new(()), Condvar::new()),
         });
         let compactor = Compactor::start(shared.clone(), options);
@@ -292,6 +293,13 @@ impl Mvcc {
             self.compactor.wake();
         }
         Ok(())
+    }
+
+    /// Drops the staged changes, and ends the compaction worker. Its memory may be half changed, so it must write nothing more.
+    pub(crate) fn stop(&mut self) {
+        self.compactor.ask_to_stop();
+        self.staged = None;
+        self.compactor.stop();
     }
 
     fn write_staged(&mut self, applied: LogId, entry_hash: EntryHash) -> Result<(), Fault> {

@@ -8,7 +8,8 @@ use snapshot::schema::{Bucket, ConfState, Downgrade, MEMBER_REMOVED, Member, Met
 use super::ExportError;
 use crate::members::Cluster;
 use crate::mvcc::Progress;
-use crate::storage::{Column, DbSnapshot, Storage};
+use crate::mvcc::marks::{self, Spilled};
+use crate::storage::{Column, DbSnapshot, Read, Storage};
 use crate::{Fault, LogId, alarm, auth, lease};
 
 /// The export asks `wanted` again after this many records.
@@ -147,8 +148,8 @@ impl<'a> Image<'a> {
     }
 
     fn records(&self, emit: Emit<'_>) -> Result<(), ExportError> {
-        let mut unchecked = 0;
-        self.snapshot.for_each_row(Column::Rev, |key, row| {
+        let (mut unchecked, mut last) = (0, Vec::new());
+        let mut emit = |key: &[u8], row: &[u8]| {
             unchecked += 1;
             if unchecked == RECORDS_PER_CHECK {
                 unchecked = 0;
@@ -157,7 +158,34 @@ impl<'a> Image<'a> {
                 }
             }
             emit(key, row)
-        })
+        };
+        let scanned = self.snapshot.for_each_row(Column::Rev, |key, row| {
+            key.clone_into(&mut last);
+            emit(key, row)
+        });
+        match scanned {
+            // A scan also reads the blocks whose records are all deleted.
+            Err(ExportError::Fault(fault)) if fault.is_bad_block() => self.records_after(&last, &mut emit),
+            scanned => scanned,
+        }
+    }
+
+    /// Emits the records after the row `last` one by one.
+    fn records_after(&self, last: &[u8], emit: Emit<'_>) -> Result<(), ExportError> {
+        let mut later = Vec::new();
+        marks::for_each(&self.snapshot, Spilled::Included, |record| {
+            if record.revision.to_key(record.is_delete).as_ref() > last {
+                later.push((record.revision, record.is_delete));
+            }
+        })?;
+        later.sort_unstable();
+        for (revision, is_delete) in later {
+            let key = revision.to_key(is_delete);
+            let missing =
+                || Fault::IncompleteAnswer { detail: format!("the record of {revision:?} is missing") };
+            emit(key.as_ref(), &self.snapshot.get(Column::Rev, key.as_ref())?.ok_or_else(missing)?)?;
+        }
+        Ok(())
     }
 
     fn meta(&self) -> Meta {

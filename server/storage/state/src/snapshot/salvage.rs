@@ -3,16 +3,19 @@
 //! | damaged column | the image has |
 //! |---|---|
 //! | index, history, pages | everything: an import builds them again |
-//! | records | the newest record of each key, without history. A stand-in takes the place of a lost record, so later log entries get their revisions |
-//! | leases | a new lease for each one that keys name |
+//! | records | each readable record that is not hidden behind a lost one. A stand-in takes the place of a key's lost value, so later log entries get their revisions |
+//! | leases | the readable ones, and a new lease for each other one that keys name |
 //! | users | no users and roles |
-//! | metadata | no position, so no log entry can follow |
+//! | metadata | no alarms. Without its position, no log entry can follow |
+
+mod records;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use mutants::Rule;
 use prost::Message;
 use proto::etcdserverpb::AlarmType;
 use proto::mvccpb::KeyValue;
@@ -24,9 +27,9 @@ use super::{ExportError, Image};
 use crate::directories::Directories;
 use crate::manifest::{self, Manifest};
 use crate::members::Cluster;
-use crate::mvcc::{FIRST_REVISION, Progress, Record};
-use crate::storage::{Column, Storage};
-use crate::{Checkpoint, Fault, LogId, Options, Revision};
+use crate::mvcc::{FIRST_REVISION, Progress};
+use crate::storage::{Column, Read, Storage};
+use crate::{Checkpoint, Fault, LogId, Options, Revision, lease};
 
 /// The value of a record whose own value is lost.
 const STAND_IN: &[u8] = b"quorate: this value was lost in a damaged file";
@@ -47,12 +50,22 @@ pub enum Loss {
     /// The old values and the events up to this revision.
     #[error("the history up to revision {0}: the snapshot is compacted there")]
     History(i64),
-    /// A revision that no table file has.
-    #[error("the changes of revision {0}")]
-    Revision(i64),
+    /// The first and the last of some revisions that no table file has.
+    #[error("the changes of the revisions {0} to {1}")]
+    Revisions(i64, i64),
     /// The rows of some leases.
-    #[error("the times to live of leases: each such lease now has {LEASE_TTL} seconds")]
-    LeaseTimes,
+    #[error(
+        "some leases: one without keys may be missing or back, and one with keys may now have {LEASE_TTL} seconds to live"
+    )]
+    Leases,
+    /// The rows of the alarms.
+    #[error("the alarms, if there were any")]
+    Alarms,
+    /// The list of the table files.
+    #[error(
+        "certainty that the state is whole: its manifest is damaged, so a lost table file would go unnoticed"
+    )]
+    Manifest,
     /// Rows of users or roles.
     #[error("all users and roles: authentication is off in the snapshot")]
     Users,
@@ -69,6 +82,7 @@ pub struct Remains {
     spare: Option<Storage>,
     /// False: the manifest was rebuilt from the table files.
     has_manifest: bool,
+    lists_all_tables: bool,
     losses: RefCell<Vec<Loss>>,
 }
 
@@ -84,8 +98,13 @@ impl Remains {
             for (number, manifest) in Manifest::all(dir)?.iter().enumerate() {
                 let dir = scratch.join(format!("copy-{at}-{number}"));
                 manifest.copy_to(&dir)?;
+                let present = manifest::tables(&dir)?;
                 let Ok(storage) = directories.open_damaged(&dir) else { continue };
+                let listed = storage.table_names()?;
                 found.push(Self {
+                    lists_all_tables: present
+                        .iter()
+                        .all(|table| listed.iter().any(|name| table.ends_with(name))),
                     dir,
                     storage,
                     spare: None,
@@ -109,11 +128,13 @@ impl Remains {
             let Ok(storage) = directories.open_damaged(&dir) else { continue };
             let lost =
                 lost.iter().map(|path| Loss::File(original.join(path.file_name().unwrap_or_default())));
+            let lost = lost.chain((!mutants::breaks(Rule::OnePosition)).then_some(Loss::Manifest));
             found.push(Self {
                 dir,
                 storage,
                 spare: None,
                 has_manifest: false,
+                lists_all_tables: true,
                 losses: RefCell::new(lost.collect()),
             });
         }
@@ -131,6 +152,11 @@ impl Remains {
         self.progress().map(|progress| progress.applied)
     }
 
+    /// Returns true if the manifest lists each table file that exists. Then the files alone can give no newer state.
+    pub fn lists_all_tables(&self) -> bool {
+        self.lists_all_tables && !mutants::breaks(Rule::OnePosition)
+    }
+
     /// Returns true if the copy opens as a state, and has no damage.
     pub fn is_whole(&self) -> bool {
         self.has_manifest && self.applied().is_some() && Checkpoint::verify(&self.dir).is_ok()
@@ -141,87 +167,46 @@ impl Remains {
         (self.dir, self.losses.into_inner())
     }
 
+    /// `None` also if the records are newer than the stored position. Its own row is then lost, and an older one has taken its place.
     fn progress(&self) -> Option<Progress> {
-        let is_empty = || self.storage.scan(Column::Rev, b"", None).next().is_none();
-        Progress::read(&self.storage).ok().filter(|progress| progress.applied.index > 0 || is_empty())
+        let progress = Progress::read_lenient(&self.storage).ok()?;
+        let mut records = self.storage.cursor_up_to(Column::Rev, None);
+        let fits = match records.last() {
+            Ok(None) => true,
+            _ if progress.applied.index == 0 => false,
+            Ok(Some((key, _))) => {
+                Revision::from_key(key).is_ok_and(|(last, _)| last.main <= progress.revision)
+            }
+            Err(_) => true,
+        };
+        (fits || progress.applied.index > 0 && mutants::breaks(Rule::OnePosition)).then_some(progress)
     }
 
     fn lose(&self, loss: Loss) {
-        self.losses.borrow_mut().push(loss);
+        let mut losses = self.losses.borrow_mut();
+        if !losses.contains(&loss) {
+            losses.push(loss);
+        }
     }
 
-    /// Emits all records up to the revision of `progress`. Later ones are from a flush that did not end. Returns the last
-    /// revision.
-    fn history(&self, progress: Option<Progress>, emit: Emit<'_>) -> Result<i64, ExportError> {
-        let (compacted, end) = progress.map_or((i64::MAX, i64::MAX), |it| (it.compacted, it.revision));
-        let mut last = FIRST_REVISION;
-        let missing = |last: i64, next: i64| {
-            (last.max(compacted).saturating_add(1)..next).for_each(|main| self.lose(Loss::Revision(main)));
-        };
-        self.storage.snapshot().for_each_row(Column::Rev, |key, row| {
-            let main = Revision::from_key(key)?.0.main;
-            if main > end {
-                return Ok(());
+    /// `named`: the leases that the records name.
+    fn leases(&self, named: &BTreeSet<i64>, emit: Emit<'_>) -> Result<(), ExportError> {
+        let readable = |storage| lease::records(storage, true).map_while(Result::ok);
+        let mut rows: BTreeMap<Bytes, Vec<u8>> = readable(&self.storage).collect();
+        if lease::records(&self.storage, true).any(|row| row.is_err()) {
+            if !mutants::breaks(Rule::NameEachLoss) {
+                self.lose(Loss::Leases);
             }
-            missing(std::mem::replace(&mut last, main), main);
-            emit(key, row)
-        })?;
-        missing(last, end.saturating_add(1));
-        Ok(last)
-    }
-
-    /// Emits the newest record of each live key in the index. Returns the last revision that the index knows.
-    fn newest(&self, emit: Emit<'_>) -> Result<i64, ExportError> {
-        let (mut live, mut last, mut last_key) = (Vec::new(), FIRST_REVISION, Bytes::new());
-        for row in self.storage.scan(Column::Idx, b"", None) {
-            let Ok((key, (modified, record))) =
-                row.and_then(|(key, row)| Ok((key, Record::of_index_row(&row)?)))
-            else {
-                self.lose(Loss::KeysAfter(last_key));
-                break;
-            };
-            (last, last_key) = (last.max(modified.main), key.clone());
-            live.extend(record.filter(|_| !key.is_empty()).map(|record| (record, key)));
-        }
-        live.sort_by_key(|(record, _)| record.modified);
-        for (Record { modified, created, version, lease, .. }, key) in live {
-            let read = |storage: &Storage| storage.get(Column::Rev, modified.to_key(false).as_ref()).ok()?;
-            let row = read(&self.storage).or_else(|| read(self.spare.as_ref()?));
-            let (create_revision, mod_revision, value) = (created, modified.main, STAND_IN.into());
-            let stand_in = KeyValue { key, create_revision, mod_revision, version, value, lease };
-            emit(modified.to_key(false).as_ref(), &row.unwrap_or_else(|| stand_in.encode_to_vec().into()))?;
-        }
-        Ok(last)
-    }
-
-    /// Emits the records, and fits the image's metadata to them. Returns the leases that they name.
-    fn records(&self, image: &mut Image<'_>, emit: Emit<'_>) -> Result<BTreeSet<i64>, ExportError> {
-        let (progress, mut leases) = (self.progress(), BTreeSet::new());
-        let mut emit = |key: &[u8], row: &[u8]| {
-            leases.extend(KeyValue::decode(row).ok().map(|record| record.lease).filter(|id| *id != 0));
-            emit(key, row)
-        };
-        let has_history = self.storage.verify_column(Column::Rev).is_ok();
-        let last = if has_history { self.history(progress, &mut emit)? } else { self.newest(&mut emit)? };
-        if !has_history || progress.is_none() {
-            let revision = last.max(image.progress.revision);
-            image.progress = Progress { revision, compacted: revision, finished: -1, ..image.progress };
-            self.lose(Loss::History(revision));
-        }
-        Ok(leases)
-    }
-
-    fn leases(&self, image: &Image<'_>, named: &BTreeSet<i64>, emit: Emit<'_>) -> Result<(), ExportError> {
-        let mut rows = BTreeMap::new();
-        let read = image.rows(Bucket::Lease, true, &mut |id, row| {
-            rows.insert(id.to_vec(), row.to_vec());
-            Ok(())
-        });
-        if read.is_err() {
-            self.lose(Loss::LeaseTimes);
+            let key = |id: i64| Bytes::copy_from_slice(&id.to_be_bytes());
+            rows.extend(
+                named.iter().filter_map(|&id| Some((key(id), lease::record(&self.storage, id).ok()??))),
+            );
+            for (id, row) in self.spare.iter().flat_map(readable) {
+                rows.entry(id).or_insert(row);
+            }
             for &id in named {
-                let lease = || Lease { id, ttl: LEASE_TTL, ..Lease::default() }.to_bytes();
-                rows.entry(id.to_be_bytes().to_vec()).or_insert_with(lease);
+                rows.entry(key(id))
+                    .or_insert_with(|| Lease { id, ttl: LEASE_TTL, ..Lease::default() }.to_bytes());
             }
         }
         rows.iter().try_for_each(|(id, row)| emit(id, row))
@@ -279,10 +264,10 @@ impl Source for Remains {
             visitor.bucket(bucket.name().as_bytes())?;
             let emit = &mut |key: &[u8], value: &[u8]| visitor.row(key, value);
             match bucket {
-                Bucket::Alarm if self.storage.verify_column(Column::Meta).is_err() => {}
+                Bucket::Alarm if self.storage.verify_column(Column::Meta).is_err() => self.lose(Loss::Alarms),
                 Bucket::Auth | Bucket::AuthRoles | Bucket::AuthUsers if !has_users => {}
                 Bucket::Key => leases = self.records(&mut image, emit)?,
-                Bucket::Lease => self.leases(&image, &leases, emit)?,
+                Bucket::Lease => self.leases(&leases, emit)?,
                 _ => image.rows(bucket, true, emit)?,
             }
         }

@@ -11,7 +11,7 @@ use std::{fs, io};
 use bytes::Bytes;
 use rocksdb::{Cache, IngestExternalFileOptions, SstFileWriter};
 
-use super::{Column, Storage, column_options};
+use super::{Column, Filters, Storage, column_options, table_options};
 use crate::Fault;
 
 /// The size of a file, as RocksDB itself chooses it.
@@ -66,7 +66,7 @@ impl Drop for Bulk {
 /// Writes the next file while a further thread waits until the previous one is on disk.
 fn write_files(storage: &Storage, column: Column, rows: impl Iterator<Item = Row>) -> Result<(), Fault> {
     let paths = UNFINISHED.map(|name| storage.inner.dir.join(name));
-    let options = column_options(column, &Cache::new_lru_cache(0));
+    let options = column_options(column, &table_options(column, &Cache::new_lru_cache(0), Filters::Used));
     let (mut rows, failed) = (rows.peekable(), |error| storage.fault(error));
     thread::scope(|scope| {
         let mut previous = None;

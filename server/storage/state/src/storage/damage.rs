@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 
 use rocksdb::{BlockBasedTablePinningTier, BottommostLevelCompaction, CompactOptions, DB};
 
-use super::{COLUMNS, Column, Memory, Storage};
+use super::{COLUMNS, Column, Filters, Memory, Read, Storage};
+use crate::checkpoint::OPEN_FILES_MAX;
 use crate::{Fault, Options};
 
 impl Storage {
@@ -23,13 +24,15 @@ impl Storage {
         Ok(())
     }
 
+    /// The names of the table files that the manifest lists.
+    pub(crate) fn table_names(&self) -> Result<Vec<String>, Fault> {
+        let files = self.db().live_files().map_err(|e| self.fault(e))?;
+        Ok(files.iter().map(|file| file.name.trim_start_matches('/').to_owned()).collect())
+    }
+
     /// Reads all files of the database in a directory, also their filters, and changes nothing.
     pub(crate) fn verify_files(dir: &Path, open_files_max: i32) -> Result<(), Fault> {
-        // No scan reads a filter. But when RocksDB opens a file for a scan that fills the cache, it reads all pinned blocks.
-        let storage = Self::open_read_only_with(dir, open_files_max, |table| {
-            table.set_partition_pinning_tier(BlockBasedTablePinningTier::All);
-        })?;
-        storage.check_files()?;
+        let storage = Self::open_pinning(dir, open_files_max)?;
         COLUMNS.iter().try_for_each(|(column, _)| {
             let mut rows = storage.db().raw_iterator_cf(storage.handle(*column));
             rows.seek_to_first();
@@ -40,9 +43,39 @@ impl Storage {
         })
     }
 
-    /// Reads all blocks with rows, which compares them with their checksums.
-    pub(crate) fn verify(&self) -> Result<(), Fault> {
-        COLUMNS.iter().try_for_each(|(column, _)| self.verify_column(*column))
+    /// Reads the manifest, and the footer, the index and the filter of each table file, from the disk. An open database has many of
+    /// these in memory, and needs the others only for some reads. So damage there would show only after a restart.
+    pub(crate) fn verify_metadata(&self) -> Result<(), Fault> {
+        self.db().disable_file_deletions().map_err(|e| self.fault(e))?;
+        // The first try may have seen a manifest that was just being written.
+        let verified = Self::verify_metadata_in(self.dir()).or_else(|_| Self::verify_metadata_in(self.dir()));
+        self.db().enable_file_deletions().map_err(|e| self.fault(e))?;
+        verified.inspect_err(|fault| {
+            if fault.is_damaged_file() {
+                self.report(fault);
+            }
+        })
+    }
+
+    fn verify_metadata_in(dir: &Path) -> Result<(), Fault> {
+        if mutants::breaks(mutants::Rule::VerifyFilters) {
+            return Ok(());
+        }
+        let storage = Self::open_pinning(dir, OPEN_FILES_MAX)?;
+        for file in storage.db().live_files().map_err(|e| storage.fault(e))? {
+            let column = COLUMNS.iter().find(|(_, name)| *name == file.column_family_name);
+            let (Some((column, _)), Some(first)) = (column, file.start_key) else { continue };
+            storage.cursor(*column, &first, &[&first[..], &[0]].concat()).at_or_after(&first)?;
+        }
+        Ok(())
+    }
+
+    /// No scan reads a filter. But when RocksDB opens a file for a scan that fills the cache, it reads all pinned blocks.
+    fn open_pinning(dir: &Path, open_files_max: i32) -> Result<Self, Fault> {
+        let storage = Self::open_read_only_with(dir, open_files_max, Filters::Used, |table| {
+            table.set_partition_pinning_tier(BlockBasedTablePinningTier::All);
+        })?;
+        storage.check_files().map(|()| storage)
     }
 
     pub(crate) fn verify_column(&self, column: Column) -> Result<(), Fault> {
@@ -51,7 +84,7 @@ impl Storage {
 
     /// Opens a copy of a database. A table file that is missing or damaged fails only the reads that need it.
     pub(crate) fn open_damaged(dir: &Path, memory: &Memory) -> Result<Self, Fault> {
-        Self::open_with(dir, &memory.without_merges(), |options| options.set_paranoid_checks(false))
+        Self::open_with(dir, &memory.for_damage(), |options| options.set_paranoid_checks(false))
     }
 
     /// Writes a new manifest for the table files in a copy of a database. Moves the damaged ones to the folder `lost`.
@@ -79,9 +112,20 @@ impl Storage {
         self.inner.is_given_up.store(true, Ordering::Relaxed);
     }
 
-    /// At the first failed checksum: stops the merges, and tells the observer.
+    /// Returns true if a damaged block is known, or the database was replaced.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.inner.is_given_up.load(Ordering::Relaxed)
+    }
+
     pub(super) fn report_damage(&self, fault: &Fault) {
-        let Some(memory) = self.inner.memory.as_ref().filter(|_| fault.is_bad_checksum()) else { return };
+        if fault.is_bad_block() {
+            self.report(fault);
+        }
+    }
+
+    /// At the first damage: stops the merges, and tells the observer.
+    fn report(&self, fault: &Fault) {
+        let Some(memory) = &self.inner.memory else { return };
         if self.inner.is_given_up.swap(true, Ordering::Relaxed) {
             return;
         }

@@ -84,7 +84,7 @@ impl Storage {
     }
 
     /// False while all write buffers are full. Like any write, this begins the flush that is due, and reports a failed one.
-    fn is_writable(&self) -> Result<bool, Fault> {
+    pub(crate) fn is_writable(&self) -> Result<bool, Fault> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         options.set_no_slowdown(true);

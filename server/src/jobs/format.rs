@@ -1,0 +1,46 @@
+//! Raises the data directory to format 6 once all members run a release that knows it. Until then, an upgrade can go back.
+
+use std::time::Duration;
+
+use datadir::Format;
+use state::log_version::WITH_FORMAT_6;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::base::shutdown::stopped;
+use crate::base::threads::blocking;
+use crate::node::Node;
+
+/// The pause after a failure.
+const PAUSE: Duration = Duration::from_secs(60);
+
+/// Ends when the directory has the format, or `stop` is true.
+pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
+    let raising = async {
+        while !is_due(&node) {
+            sleep(node.settings().timeouts.election).await;
+        }
+        while let Err(error) = raise(&node, &format).await {
+            warn!(error = format!("{error:#}"), "cannot raise the format of the data directory");
+            sleep(PAUSE).await;
+        }
+    };
+    tokio::select! {
+        () = raising => {}
+        () = stopped(&mut stop) => {}
+    }
+}
+
+fn is_due(node: &Node) -> bool {
+    // A new member first applies lists of members that are long outdated.
+    let is_listed = node.reader().members().iter().any(|member| member.id == node.member_id());
+    // A silent member may have gone back since its last answer.
+    is_listed && node.raft().silent_peers().is_empty() && node.all_members_know(WITH_FORMAT_6)
+}
+
+async fn raise(node: &Node, format: &Format) -> anyhow::Result<()> {
+    let format = format.clone();
+    blocking(move || format.raise_to_newest()).await??;
+    node.raft().rename_segments().await
+}

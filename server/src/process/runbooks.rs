@@ -1,0 +1,130 @@
+//! Starts after a script for etcd has emptied `member/snap` and `member/wal`, or has put a snapshot there
+//! (`docs/internals/decisions/0034-snap-and-wal.md`).
+//!
+//! Invariants
+//!  1. A member whose disks may only be unmounted never starts empty, unless an operator has added it under a new id.
+//!  2. An emptied member has forgotten its votes. So it never takes its old id beside a member that has known it.
+
+use anyhow::{Result, bail, ensure};
+use datadir::{DataDir, Emptied, Founding, SnapshotInPlace};
+use diagnosis::GUIDES;
+use futures::future::join_all;
+use recovery::Covered;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::auto_membership::{PAUSE, REPEAT, restore};
+use super::bootstrap::fetch_members_from;
+use crate::config::Config;
+use crate::net::dial::Dialer;
+use crate::observe::repeats::Repeats;
+use crate::raft::transport::http::{FOUNDING, PeerHttp};
+
+/// With `--force-new-cluster`, restores a snapshot that lies at the path of etcd's database.
+///
+/// # Errors
+/// If the snapshot is damaged, or the disk fails.
+pub(super) async fn restore_in_place(config: &Config) -> Result<()> {
+    let snapshot = SnapshotInPlace::find(&config.data_dir, &config.wal_dir)?;
+    let Some(snapshot) = snapshot.filter(|_| config.flags.force_new_cluster) else { return Ok(()) };
+    info!(path = %snapshot.path().display(), "the database is a snapshot: restoring it as a cluster of one member");
+    let token = &config.flags.initial_cluster_token;
+    restore::as_only_member(config, [snapshot.path()], &snapshot.restored()?, token).await?;
+    snapshot.install()
+}
+
+/// With `--auto-membership`, a member would have its own id removed, although its data may only be out of reach.
+///
+/// # Errors
+/// If it may be.
+pub(super) fn check_mounts_for_pods(config: &Config, dir: &DataDir) -> Result<()> {
+    dir.emptied()
+        .filter(|_| config.flags.auto_membership)
+        .map_or(Ok(()), |emptied| check_mounts(dir, emptied))
+}
+
+/// Returns when an emptied member may begin with this record of a first start. Does nothing for other members.
+///
+/// # Errors
+/// If it must not.
+pub(super) async fn until_safe_to_begin(
+    dir: &DataDir,
+    new: &Founding,
+    dialer: &Dialer,
+    http: &PeerHttp,
+) -> Result<()> {
+    let Some(emptied) = dir.emptied() else { return Ok(()) };
+    let former_id = emptied.former.identity.member_id;
+    let has_new_id = new.identity.member_id != former_id;
+    if has_new_id && new.founders.is_empty() {
+        return Ok(());
+    }
+    check_mounts(dir, emptied)?;
+    if has_new_id {
+        return Ok(());
+    }
+    let Some(covered) = Covered::read(&dir.places().member, former_id) else {
+        bail!("{}, and the record of its cluster's members is missing; {}", finding(dir), steps(dir));
+    };
+    let others: Vec<state::Node> = covered.nodes().into_iter().filter(|node| node.id != former_id).collect();
+    http.offer_founding(new.identity.cluster_id);
+    let logged = Repeats::every(REPEAT);
+    loop {
+        let answers = join_all(others.iter().map(|other| has_known(other, new, dialer))).await;
+        let names = |answer: Option<bool>| {
+            let matching = others.iter().zip(&answers).filter(|(_, given)| **given == answer);
+            matching.map(|(other, _)| other.peer_urls.join(",")).collect::<Vec<_>>().join(", ")
+        };
+        let (with_data, silent) = (names(Some(true)), names(None));
+        ensure!(with_data.is_empty(), "{}, but {with_data} has its data; {}", finding(dir), steps(dir));
+        if silent.is_empty() {
+            return Ok(());
+        }
+        if logged.allow(&silent) {
+            warn!("{}: it waits until {silent} answers that it is empty too; {}", finding(dir), steps(dir));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Whether the other member has data from a time in which this one has run. `None`: it does not answer.
+async fn has_known(other: &state::Node, new: &Founding, dialer: &Dialer) -> Option<bool> {
+    let ask = async |url: &str| {
+        if dialer.get(url, FOUNDING).await.ok()?.status().is_success() {
+            return Some(false);
+        }
+        // The others may have founded the cluster a moment ago. A member publishes its client URLs at its first start.
+        let members = fetch_members_from(url, dialer).await.ok()?.members;
+        let own = members.iter().find(|member| member.id == new.identity.member_id);
+        Some(own.is_none_or(|own| !own.client_urls.is_empty()))
+    };
+    let answers = other.peer_urls.iter().map(|url| timeout(2 * dialer.request_time(), ask(url)));
+    join_all(answers).await.into_iter().find_map(|answer| answer.ok().flatten())
+}
+
+fn check_mounts(dir: &DataDir, emptied: &Emptied) -> Result<()> {
+    ensure!(
+        !emptied.may_be_unmounted,
+        "{}, but they may have disks of their own: first check --wal-dir, and that these disks are mounted; {}",
+        finding(dir),
+        steps(dir)
+    );
+    Ok(())
+}
+
+fn finding(dir: &DataDir) -> String {
+    let places = dir.places();
+    format!(
+        "this member has run before, and {} and {} are empty",
+        places.snap().display(),
+        places.wal.display()
+    )
+}
+
+fn steps(dir: &DataDir) -> String {
+    format!(
+        "if its cluster goes on, remove this member and add it again, see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member; \
+         to give up all data of the cluster, delete {} on each member",
+        dir.identity_file().display()
+    )
+}

@@ -1,0 +1,82 @@
+//! The apply thread's steps after an entry has met a damaged block.
+//!
+//! A member with peers ends, and is repaired after its restart. A lone member would meet the same block at each start. So it
+//! stays up, and applies all entries before that one. It never skips an entry: its write may be acknowledged, or archived.
+
+use std::vec;
+
+use datadir::Cause;
+use state::{Fault, LogId, Refusal, Reply};
+
+use super::{ApplySink, Waiter, Worker, count_members, read_after, record_if_stuck};
+use crate::base::shutdown::{fatal, stop_following};
+use crate::raft::storage::machine::Machine;
+
+/// Returns true if the member goes on after the fault. Its state is then back at the last entry that readers have seen.
+pub(super) fn goes_on(machine: &mut impl Machine, sink: &mut impl ApplySink, fault: &Fault) -> bool {
+    let goes_on = fault.is_bad_block() && count_members(machine) == Some(1) && machine.reload();
+    if goes_on {
+        sink.replaced(machine.applied());
+    }
+    goes_on
+}
+
+impl<M: Machine, S: ApplySink> Worker<M, S> {
+    /// Handles a fault in the entries with these ids.
+    pub(super) fn after_fault(
+        &mut self,
+        fault: &Fault,
+        ids: Vec<LogId>,
+        waiters: vec::IntoIter<Option<Waiter>>,
+    ) {
+        self.reload_or_end(fault);
+        for (id, waiter) in ids.into_iter().zip(waiters) {
+            match self.skipped {
+                Some(_) => self.skip(vec![(self.entry(id), waiter)]),
+                None => self.apply_singly(id, waiter),
+            }
+        }
+    }
+
+    /// If only the response needs the block, the entry is applied without one.
+    fn apply_singly(&mut self, id: LogId, waiter: Option<Waiter>) {
+        let mut waiters = vec![waiter].into_iter();
+        if id > self.machine.applied() && self.try_apply(id, &mut waiters).is_ok() {
+            return;
+        }
+        let waiter = waiters.next().flatten();
+        if let Err(fault) = self.try_apply(id, &mut vec![None].into_iter())
+            && id > self.machine.applied()
+        {
+            self.status
+                .fence
+                .raise(Cause::Stuck, &format_args!("entry {} needs a damaged block: {fault}", id.index));
+            self.skipped = Some(self.machine.applied());
+            return self.skip(vec![(self.entry(id), waiter)]);
+        }
+        if let Some(Waiter::Local(responder) | Waiter::ForMember(responder)) = waiter {
+            responder.send(Reply { revision: 0, result: Err(Refusal::ResponseLost) });
+        }
+    }
+
+    fn try_apply(&mut self, id: LogId, waiters: &mut vec::IntoIter<Option<Waiter>>) -> Result<(), Fault> {
+        let mut entries = vec![self.entry(id)].into_iter();
+        self.apply(&[id], &mut entries, waiters).inspect_err(|fault| self.reload_or_end(fault))
+    }
+
+    fn reload_or_end(&mut self, fault: &Fault) {
+        if let Fault::EtcdEntry { .. } = fault {
+            stop_following(fault);
+        }
+        if !goes_on(&mut self.machine, &mut self.sink, fault) {
+            record_if_stuck(&self.machine, &self.status, fault);
+            fatal(fault);
+        }
+        self.status.fingerprints.replaced();
+        self.status.set_applied(self.machine.applied().index);
+    }
+
+    fn entry(&self, id: LogId) -> state::Entry {
+        read_after(&self.log, id.index - 1, id.index).unwrap_or_else(|error| fatal(&error)).remove(0)
+    }
+}
