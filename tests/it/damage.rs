@@ -1,23 +1,29 @@
 //! Damaged files cost no write, and stop only their own member (`server/docs/internals/decisions/0030-damaged-files.md`).
 
+mod alone;
+mod blocks;
 pub mod harm;
+mod history;
 mod lone;
 mod members;
 mod repairs;
 mod rules;
-mod writes;
+mod salvage;
+mod sectors;
+mod tables;
+pub mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use proto::etcdserverpb::HashKvRequest;
+use proto::etcdserverpb::{DefragmentRequest, HashKvRequest};
 use recovery::LogEnd;
 use tests::{Cluster, Member, Program, eventually, files};
 
 /// The content of each file in a directory, except for the lock, which has the number of the last process.
-fn content(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
+pub fn content(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     files::list(dir)?
         .into_iter()
         .filter(|name| !name.ends_with("member/lock"))
@@ -25,7 +31,7 @@ fn content(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
         .collect()
 }
 
-fn is_unchanged(dir: &Path, before: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
+pub fn is_unchanged(dir: &Path, before: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
     let after = content(dir)?;
     let changed = before.keys().chain(after.keys()).filter(|name| before.get(*name) != after.get(*name));
     ensure!(*before == after, "these files have changed: {:?}", changed.collect::<Vec<_>>());
@@ -55,8 +61,12 @@ async fn starts(member: &mut Member) -> Result<bool> {
 }
 
 /// Kills a member after it has recorded the end of its log. Before that, a lost end looks like a power cut.
-async fn kill_at_rest(member: &mut Member) -> Result<()> {
+pub async fn kill_at_rest(member: &mut Member) -> Result<()> {
     let last = member.connect().await?.status().await?.raft_applied_index;
+    kill_after_entry(member, last).await
+}
+
+async fn kill_after_entry(member: &mut Member, last: u64) -> Result<()> {
     eventually("the member records the end of its log", || async {
         let end = LogEnd::read(&member.data_dir().join("member"), 0).and_then(|end| end.synced.state.last);
         ensure!(end.is_some_and(|end| end.index + 1 >= last), "{end:?}");
@@ -66,8 +76,14 @@ async fn kill_at_rest(member: &mut Member) -> Result<()> {
     member.kill().await
 }
 
+/// Merges the table files into the lowest level.
+async fn defragment(member: &Member) -> Result<()> {
+    member.connect().await?.maintenance.defragment(DefragmentRequest {}).await?;
+    Ok(())
+}
+
 /// Waits until a member that must not go on has ended with this text.
-async fn ends_with(member: &mut Member, text: &str) -> Result<()> {
+pub async fn ends_with(member: &mut Member, text: &str) -> Result<()> {
     let status = member.wait_exit(Duration::from_secs(60)).await?;
     ensure!(!status.success() && member.log().contains(text), "{status}: {}", member.log_tail());
     Ok(())
@@ -87,7 +103,7 @@ async fn are_equal(cluster: &Cluster) -> Result<()> {
     .await
 }
 
-fn request_repair(member: &Member) -> Result<()> {
+pub fn request_repair(member: &Member) -> Result<()> {
     let output =
         std::process::Command::new(Program::etcdutl()).arg("repair").arg(member.data_dir()).output()?;
     ensure!(output.status.success(), "{output:?}");

@@ -159,7 +159,7 @@ async fn a_damaged_log_is_refused_with_file_and_offset() -> Result<()> {
 }
 
 /// Whether a command succeeds. Tests use it to find out if they may mount or change the user, which needs root.
-fn works(command: &[&str]) -> bool {
+pub fn works(command: &[&str]) -> bool {
     let output = Command::new(command[0]).args(&command[1..]).output();
     output.is_ok_and(|output| output.status.success())
 }

@@ -27,6 +27,7 @@ mod downgrade;
 mod election;
 mod flags;
 mod floods;
+mod habits;
 mod http;
 mod insight;
 mod json;

@@ -9,6 +9,8 @@ use tests::Caller;
 use super::refusals::fails_with;
 use super::replacing::{ctl, swap};
 use super::*;
+use crate::archive::archived;
+use crate::cluster::move_leader;
 
 /// Replaces some bytes in the database of an etcd, and then that etcd by Quorate.
 async fn swap_with_change(member: &mut Member, old: &[u8], new: &[u8]) -> Result<()> {
@@ -186,5 +188,80 @@ async fn a_cluster_that_began_with_etcd_3_4_moves_there_back_and_there_again() -
         ensure!(client.kv.range(root.request(request)).await?.get_ref().count == 1, "round {round} is lost");
     }
     client.auth.auth_disable(root.request(pb::AuthDisableRequest {})).await?;
+    cluster.finish().await
+}
+
+/// Regression test: the leader's damaged hash replaced the two right ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_majority_decides_the_hash_of_a_password() -> Result<()> {
+    let Some(shape) = etcds(3) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape.arg("--bcrypt-cost=4")).await?;
+    ctl(&cluster[0], "user add root:pw")?;
+    ctl(&cluster[0], "user grant-role root root")?;
+    swap_with_change(&mut cluster[0], b"$2a$04$", b"$2a$05$").await?;
+    cluster[0].ready().await?;
+    for at in 1..3 {
+        swap(&mut cluster[at]).await?;
+    }
+    move_leader(&mut cluster, 0).await?;
+    eventually("the last step", || async { ctl(&cluster[0], "finish-adoption --yes") }).await?;
+    ctl(&cluster[0], "auth enable")?;
+    for at in 0..3 {
+        eventually("a login", || async { ctl(&cluster[at], "--user=root:pw get k") }).await?;
+    }
+    cluster.hide_logs();
+    Ok(())
+}
+
+/// Regression test: the uploads of a follower ended with the step, and a member without its state counted as mixed again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_archive_goes_on_and_a_lost_state_is_repaired() -> Result<()> {
+    let Some(shape) = etcds(3) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape).await?;
+    let archive = cluster.dir().join("archive");
+    std::fs::create_dir(&archive)?;
+    for at in 0..3 {
+        swap(&mut cluster[at]).await?;
+    }
+    cluster[1].terminate().await?;
+    cluster[1].options_mut().args.push(format!("--archive=file://{}", archive.display()));
+    cluster[1].start_again().await?;
+    move_leader(&mut cluster, 0).await?;
+    let put = async |cluster: &Cluster| {
+        eventually("a put", || async { Ok(cluster.client(2).put("k", "").await?.revision) }).await
+    };
+    let before = archived(&archive, 1, put(&cluster).await?).await?;
+    put(&cluster).await?;
+    eventually("the last step", || async { ctl(&cluster[0], "finish-adoption --yes") }).await?;
+    let after = archived(&archive, 1, put(&cluster).await?).await?;
+    ensure!(after.len() == 1 && (&after[0].0, after[0].1) == (&before[0].0, before[0].1), "{after:?}");
+
+    cluster[2].terminate().await?;
+    std::fs::remove_dir_all(cluster[2].data_dir().join("member/snap/state"))?;
+    crate::damage::request_repair(&cluster[2])?;
+    cluster[2].spawn()?;
+    put(&cluster).await?;
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_says_if_the_way_back_is_closed() -> Result<()> {
+    let Some(shape) = etcds(3) else { return Ok(()) };
+    let mut cluster = Cluster::start(shape).await?;
+    for at in 0..3 {
+        swap(&mut cluster[at]).await?;
+    }
+    move_leader(&mut cluster, 0).await?;
+    // Member 2 cannot write its mark.
+    let obstacle = cluster[2].data_dir().join("member/snap/state/etcd/sealed");
+    std::fs::create_dir_all(obstacle.join("folder"))?;
+    eventually("the failure", || async {
+        let failure = ctl(&cluster[0], "finish-adoption --yes").err().context("it has finished")?.to_string();
+        ensure!(failure.contains("the way back to etcd is closed"), "{failure}");
+        Ok(())
+    })
+    .await?;
+    std::fs::remove_dir_all(obstacle)?;
+    eventually("the last step", || async { ctl(&cluster[0], "finish-adoption --yes") }).await?;
     cluster.finish().await
 }

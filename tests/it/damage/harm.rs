@@ -1,5 +1,6 @@
 //! The cases of a sweep: each file of a directory with each kind of damage.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +9,8 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use tests::files;
+
+use super::tables::{self, Block};
 
 const BLOCK: usize = 4096;
 
@@ -19,6 +22,8 @@ pub enum Harm {
     Bit,
     ZeroedBlock,
     Older,
+    /// One bit in a block of a table file.
+    In(Block),
 }
 
 #[derive(Debug)]
@@ -33,8 +38,15 @@ pub struct Case {
 /// `count` of the cases for the directory `now`, which `SEED` chooses. `DAMAGE_CASES` replaces the number. `older` is an
 /// earlier copy of the directory.
 pub fn cases(now: &Path, older: &Path, count: usize) -> Result<Vec<Case>> {
-    let mut random = StdRng::seed_from_u64(seeds::first());
-    let mut cases = Vec::new();
+    let mut cases = all_cases(now, older, seeds::first())?;
+    cases.truncate(std::env::var("DAMAGE_CASES").map_or(Ok(count), |count| count.parse())?);
+    Ok(cases)
+}
+
+/// All cases, in a random order.
+pub fn all_cases(now: &Path, older: &Path, seed: u64) -> Result<Vec<Case>> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut cases = in_each_block(now)?;
     for file in files::list(now)? {
         let bytes = fs::read(now.join(&file))?;
         let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
@@ -49,7 +61,26 @@ pub fn cases(now: &Path, older: &Path, count: usize) -> Result<Vec<Case>> {
         }
     }
     cases.shuffle(&mut random);
-    cases.truncate(std::env::var("DAMAGE_CASES").map_or(Ok(count), |count| count.parse())?);
+    Ok(cases)
+}
+
+/// A random bit nearly always lies in a data block. These cases hit each kind of block, in each level of three columns.
+fn in_each_block(dir: &Path) -> Result<Vec<Case>> {
+    let (mut cases, mut seen) = (Vec::new(), BTreeSet::new());
+    for table in tables::list(dir)? {
+        if ["idx", "rev", "meta"].contains(&&*table.column) && seen.insert((table.column, table.level)) {
+            let bytes = fs::read(dir.join(&table.file))?;
+            let case = |block| {
+                Some(Case {
+                    file: table.file.clone(),
+                    harm: Harm::In(block),
+                    at: tables::place(&bytes, block)?,
+                    bit: 0,
+                })
+            };
+            cases.extend(Block::ALL.into_iter().filter_map(case));
+        }
+    }
     Ok(cases)
 }
 
@@ -61,7 +92,7 @@ impl Case {
             Harm::Missing => return Ok(fs::remove_file(path)?),
             Harm::Empty => bytes.clear(),
             Harm::Cut => bytes.truncate(self.at),
-            Harm::Bit => bytes[self.at] ^= 1 << self.bit,
+            Harm::Bit | Harm::In(_) => bytes[self.at] ^= 1 << self.bit,
             Harm::ZeroedBlock => bytes.chunks_mut(BLOCK).nth(self.at / BLOCK).expect("a block").fill(0),
             Harm::Older => bytes = fs::read(older.join(&self.file))?,
         }

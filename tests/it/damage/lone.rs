@@ -1,5 +1,6 @@
 //! The sweep for a lone member, whose directory is the last copy.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -7,9 +8,9 @@ use tests::{Member, Options, Program, files};
 
 use super::harm::cases;
 use super::writes::{PREFIX, Writes};
-use super::{FINDING, kill_at_rest, starts};
+use super::{FINDING, defragment, kill_at_rest, starts, tables};
 
-/// A stopped member with several table files and segments. Its log is purged.
+/// A stopped member with table files in several levels, and with several segments. Its log is purged.
 pub struct Lone {
     pub member: Member,
     pub writes: Writes,
@@ -25,6 +26,9 @@ impl Lone {
         let (mut writes, older) = (Writes::default(), member.dir().join("older"));
         for numbers in [0..1200, 1000..2400] {
             writes.put(&member.connect().await?, numbers).await?;
+            if !older.exists() {
+                defragment(&member).await?;
+            }
             member.terminate().await?;
             if !older.exists() {
                 files::copy(&member.data_dir(), &older)?;
@@ -45,6 +49,7 @@ impl Lone {
     async fn outcome(&mut self, damaged: &Path) -> Result<String> {
         let Self { member, writes, .. } = self;
         let outcome = if starts(member).await? {
+            ensure!(member.runs(), "it would end at each start: {}", member.log_tail());
             let error = match async { anyhow::Ok(member.connect().await?.list(PREFIX).await?) }.await {
                 Ok(list) => return writes.are_in(&list).map(|()| "serves all".to_owned()),
                 Err(error) => error,
@@ -67,6 +72,8 @@ async fn sweep(is_killed: bool) -> Result<()> {
     let mut lone = Lone::new(Options::new(Program::ours()), is_killed).await?;
     let (dir, sound) = (lone.member.data_dir(), lone.member.dir().join("sound"));
     files::copy(&dir, &sound)?;
+    let levels: BTreeSet<i32> = tables::list(&sound)?.iter().map(|table| table.level).collect();
+    ensure!(levels.len() > 1, "{levels:?}");
     let mut failures = Vec::new();
     for case in cases(&sound, &lone.older, 8)? {
         files::copy(&sound, &dir)?;

@@ -102,6 +102,9 @@ async fn sweep(others: Program, role: Role) -> Result<()> {
     for numbers in [0..300, 200..500] {
         writes.put(&cluster.client(1), numbers).await?;
         writes.are_served_by(&cluster.client(at)).await?;
+        if !older.exists() {
+            super::defragment(&cluster[at]).await?;
+        }
         cluster[at].terminate().await?;
         if !older.exists() {
             files::copy(&cluster[at].data_dir(), &older)?;

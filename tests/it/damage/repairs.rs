@@ -13,6 +13,7 @@ use super::writes::{PREFIX, Writes};
 use super::{
     REPAIRED, are_equal, content, ends_with, is_unchanged, kill_at_rest, request_repair, salvage, starts,
 };
+use crate::cluster::auto_membership::has;
 use crate::cluster::divergence::{await_fence, change_value, set_check_interval};
 use crate::mutant::rules;
 
@@ -53,7 +54,7 @@ fn delete_table(member: &Member) -> Result<()> {
 async fn lose_log(member: &mut Member) -> Result<()> {
     kill_at_rest(member).await?;
     let newest =
-        with_extension(member, "log")?.into_iter().filter(|file| file.iter().any(|part| part == "wal")).max();
+        with_extension(member, "seg")?.into_iter().filter(|file| file.iter().any(|part| part == "wal")).max();
     Ok(fs::File::options().write(true).open(newest.context("a segment")?)?.set_len(100)?)
 }
 
@@ -351,7 +352,7 @@ async fn another_history_is_never_taken(options: Options) -> Result<()> {
     kill_at_rest(&mut cluster[2]).await?;
     // The log keeps its first entries, and loses its last ones.
     let segment =
-        with_extension(&cluster[2], "log")?.into_iter().find(|file| file.iter().any(|part| part == "wal"));
+        with_extension(&cluster[2], "seg")?.into_iter().find(|file| file.iter().any(|part| part == "wal"));
     fs::File::options().write(true).open(segment.context("a segment")?)?.set_len(20_000)?;
     for at in [0, 1] {
         cluster[at].kill().await?;
@@ -370,4 +371,40 @@ rules! {
     VerifyRepair: a_damaged_state_is_never_taken,
     RetireFirst: two_damaged_logs_stay_as_they_are,
     SameHistory: another_history_is_never_taken,
+}
+
+/// Regression: the repair renamed the mounted folder, or failed at each start after it had given up the id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_is_repaired_on_its_mounted_disks() -> Result<()> {
+    if !crate::directory::works(&["unshare", "--mount", "true"]) {
+        tests::skipped("mount points", "unshare needs root");
+        return Ok(());
+    }
+    let (mut cluster, writes) = used(ours(), "--auto-membership").await?;
+    cluster.client(0).put("key", "").await?;
+    for (at, part) in ["member", "member/snap", "member/wal"].into_iter().enumerate() {
+        cluster[at].terminate().await?;
+        let (disk, place) = (cluster[at].dir().join("disk"), cluster[at].data_dir().join(part));
+        let mount = format!("mount --bind {} {} && exec \"$@\"", disk.display(), place.display());
+        cluster[at].options_mut().wrapper =
+            ["unshare", "--mount", "sh", "-c", &mount, "sh"].map(String::from).into();
+        for lost in ["seg", "sst"] {
+            for file in with_extension(&cluster[at], lost)? {
+                fs::write(file, "")?;
+            }
+            fs::rename(&place, &disk)?;
+            fs::create_dir(&place)?;
+            for _ in 0..2 {
+                cluster[at].start_again().await?;
+                writes.are_served_by(&cluster.client(at)).await.context(part)?;
+                has(&cluster, 3).await?;
+                cluster[at].terminate().await?;
+            }
+            // This fails if the member has written beside its disk.
+            fs::rename(&disk, &place)?;
+        }
+        cluster[at].options_mut().wrapper.clear();
+        cluster[at].start_again().await?;
+    }
+    are_equal(&cluster).await
 }

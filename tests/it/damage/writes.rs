@@ -11,6 +11,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::{Client, Member, Options, Program, eventually};
 
+use super::history::Item;
+use super::salvage::covers;
 use super::{content, is_unchanged, salvage};
 
 pub const PREFIX: &str = "key/";
@@ -85,14 +87,8 @@ impl Writes {
         let is_named = |key: &Bytes| losses.contains(&format!("key \"{}\"", key.escape_ascii()).as_str());
         ensure!(!list.kvs.iter().any(|kv| is_named(&kv.key)), "it has a lost key: {report}");
         for (key, changed) in self.wrong_in(&list) {
-            let explains = |loss: &&str| match loss.strip_prefix("all keys after \"") {
-                Some(last) => key > last.trim_end_matches('"').as_bytes(),
-                None if loss.starts_with("any writes after") && changed > revision => true,
-                None => {
-                    *loss == format!("the changes of revision {changed}") || loss.starts_with("the unknown")
-                }
-            };
-            ensure!(is_named(key) || losses.iter().any(explains), "{key:?} at {changed} is lost: {report}");
+            let is_reported = losses.iter().any(|loss| covers(loss, &Item::Key(key.clone()), changed));
+            ensure!(is_reported, "{key:?} at {changed} is lost: {report}");
         }
         Ok(losses.iter().map(ToString::to_string).collect())
     }
