@@ -375,7 +375,7 @@ impl Drop for Stream {
 }
 
 fn was_abandoned() -> io::Error {
-    io::Error::other("another connection has taken the place of this one")
+    io::Error::other(progress::REPLACED)
 }
 
 impl AsyncWrite for Stream {

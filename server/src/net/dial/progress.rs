@@ -6,6 +6,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// The error of a call whose connection was replaced. It says nothing about the new one.
+pub const REPLACED: &str = "another connection has taken the place of this one";
+
 /// The state of the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {

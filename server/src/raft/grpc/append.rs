@@ -17,6 +17,7 @@ use tonic::metadata::MetadataValue;
 
 use super::keepalive::with_pulses;
 use super::{Grpc, wire};
+use crate::net::dial::progress::REPLACED;
 use crate::raft::replication::inflights::{Inflights, limit_in_flight};
 use crate::raft::status::divergence;
 use crate::raft::transport::connections::{Connection, ConnectionKind};
@@ -36,7 +37,7 @@ impl Grpc {
         let moving = Arc::clone(&link);
         let mut replaced = Box::pin(async move {
             moving.connections.replaced(ConnectionKind::Append, &connection).await;
-            Status::cancelled("another connection has taken the place of this one")
+            Status::cancelled(REPLACED)
         });
         let inflights = Arc::new(Inflights::new(Arc::clone(&link), self.peers.timeouts().linger()));
         let (assumed_sender, assumed) = mpsc::unbounded_channel();

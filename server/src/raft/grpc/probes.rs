@@ -35,9 +35,10 @@ async fn probe_repeatedly(peers: &Peers, link: &Arc<Link>) {
             .connection(link, ConnectionKind::Control)
             .ok()
             .and_then(|_| link.connections.url_in_use(ConnectionKind::Control));
+        let is_lost = url.is_some() && link.probed.lock().active_since.is_none();
         let answer = tokio::select! {
             answer = probe(peers, link) => answer,
-            () = until_other_url_answers(peers, link), if url.is_some() => {
+            () = detour::until_other_url_answers(peers, link), if is_lost => {
                 connect_ahead(peers, link, ConnectionKind::Append);
                 continue;
             }
@@ -50,20 +51,6 @@ async fn probe_repeatedly(peers: &Peers, link: &Arc<Link>) {
         peers.record_probe(link, url, answer);
         tokio::time::sleep(pause).await;
     }
-}
-
-/// Tries all URLs of a peer that has several and does not answer, because an attempt at one of them may hang.
-async fn until_other_url_answers(peers: &Peers, link: &Link) {
-    let is_needed = link.connections.urls().len() > 1 && link.probed.lock().active_since.is_none();
-    if is_needed {
-        tokio::time::sleep(peers.timeouts().heartbeat).await;
-        let (tried, limit) = (link.connections.url(), peers.timeouts().request());
-        let answered = detour::reconnect(peers, link, ConnectionKind::Control, limit).await;
-        if answered.is_ok() && link.connections.url() != tried {
-            return;
-        }
-    }
-    std::future::pending().await
 }
 
 /// Probes a peer now.

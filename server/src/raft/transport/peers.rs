@@ -23,7 +23,7 @@ use super::roster::{Fact, Roster};
 use super::senders::Senders;
 use crate::net::dial::Dialer;
 use crate::net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
-use crate::net::dial::progress::Progress;
+use crate::net::dial::progress::{Progress, REPLACED};
 use crate::observe::metrics::METRICS;
 use crate::raft::types::timeouts::Timeouts;
 
@@ -215,6 +215,9 @@ impl Peers {
 
     /// Records a failed call. If the peer has several URLs, the next call may use another one.
     pub fn failed(&self, link: &Link, kind: ConnectionKind, status: &Status) {
+        if status.message() == REPLACED {
+            return;
+        }
         METRICS.network.peer_sent_failures.with_label_values(&[&link.name()]).inc();
         self.note_refusal(status);
         if status.code() == Code::Unavailable {
