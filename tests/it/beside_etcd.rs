@@ -126,7 +126,7 @@ async fn a_quiet_learner_reports_and_archives_without_entries_of_its_own() -> Re
     let flags = [&format!("--archive={url}"), "--archive-interval=1s", "--quota-backend-bytes=1"];
     let mut cluster = pair(shape, &flags).await?;
     let format = std::fs::read_to_string(cluster[1].data_dir().join("member/quorate-format"))?;
-    ensure!(format.starts_with("format 3\n"), "{format}");
+    ensure!(format.starts_with("format 6\nformat 3\n"), "{format}");
     let (etcd, refusal) = (cluster.client(0), cluster.client(1).put("k", "v").await.unwrap_err());
     ensure!(refusal.message() == "etcdserver: rpc not supported for learner");
     let archived = async |cluster: &Cluster, value| {

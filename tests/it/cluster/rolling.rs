@@ -75,7 +75,10 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     upgrade(&mut cluster, 2).await?;
     serves_under(&mut cluster, 2, &load).await?;
     for at in 0..3 {
-        let is_renamed = || async { Ok(ensure!(!has_old_segments(&cluster[at])?)) };
+        let is_renamed = || async {
+            ensure!(!has_old_segments(&cluster[at])?);
+            Ok(())
+        };
         eventually("the segments are renamed", is_renamed).await?;
     }
     // The last release refuses the new format, and changes nothing.

@@ -56,6 +56,8 @@ async fn a_watcher_is_sent_to_another_member() -> Result<()> {
     loop {
         match responses.next().await.context("the stream ends without an error")? {
             Ok(response) => ensure!(response.created && !response.canceled, "{response:?}"),
+            // The fence also closes the connection. gRPC's libraries report that as `Unavailable`, but tonic does not.
+            Err(status) if std::error::Error::source(&status).is_some() => break,
             Err(status) => break ensure!(status.code() == Code::Unavailable, "{status}"),
         }
     }

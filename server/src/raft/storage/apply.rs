@@ -124,14 +124,13 @@ impl Applier {
         Surroundings { status, peers, log, timing, record, repairs }: Surroundings,
     ) -> anyhow::Result<(Self, Thread)> {
         let is_stuck = status.fence.is_stuck();
-        if !machine.awaits_import() && !is_stuck {
-            if let Err(error) = replay(&mut machine, &mut sink, &log) {
-                let Some(fault) = error.downcast_ref() else { return Err(error) };
-                // After that, consensus gives the thread the remaining entries.
-                if !alone::goes_on(&mut machine, &mut sink, fault) {
-                    record_if_stuck(&machine, &status, fault);
-                    return Err(error);
-                }
+        let can_replay = !machine.awaits_import() && !is_stuck;
+        if can_replay && let Err(error) = replay(&mut machine, &mut sink, &log) {
+            let Some(fault) = error.downcast_ref() else { return Err(error) };
+            // After that, consensus gives the thread the remaining entries.
+            if !alone::goes_on(&mut machine, &mut sink, fault) {
+                record_if_stuck(&machine, &status, fault);
+                return Err(error);
             }
         }
         status.set_committed(machine.applied().index);

@@ -118,7 +118,9 @@ impl TestDir {
         };
         let mut snap = names(&self.data.join("member/snap"));
         snap.sort();
-        assert_eq!(snap, ["converted", "db", "state"]);
+        // Only the database of a restore leaves a record of its conversion.
+        let expected: &[&str] = if has_run { &["db", "state"] } else { &["converted", "db", "state"] };
+        assert_eq!(snap, expected);
         let log = names(&self.wal);
         assert!(log.iter().any(|name| name.ends_with(".log")), "{log:?}");
         assert!(!log.iter().any(|name| name.ends_with(".wal") || name == "taking-over"), "{log:?}");
