@@ -39,7 +39,7 @@ impl Repair {
         }
         Repairs::request(&member).map_err(|error| Failure::general(format!("{error:#}")))?;
         output::print_line(format!(
-            "The member with the directory {dir} may repair itself once. Start it if it is stopped, and read its log."
+            "The member with the directory {dir} may repair itself once, if other members have its data. Start it if it is stopped, and read its log."
         ))
     }
 }

@@ -154,7 +154,8 @@ fn from_directory(dir: &Path, request: &mut restore::Restore) -> Result<Saved, F
     let refusal = |reason: &str| {
         let marker = request.snapshot.display();
         Failure::general(format!(
-            "{marker} only marks the directory of a member, {reason}; save its data with `{command}`, and restore that file"
+            "{marker} only marks the directory of a member, {reason}; save its data with `{command}` and its --wal-dir, if it has one, \
+             and restore that file"
         ))
     };
     restore::check(request).map_err(Failure::general)?;
@@ -163,7 +164,7 @@ fn from_directory(dir: &Path, request: &mut restore::Restore) -> Result<Saved, F
     }
     let saved = salvage::save(dir, None, existing_parent(&request.data_dir))?;
     if let Some(loss) = saved.content.losses.first() {
-        return Err(refusal(&format!("which has lost {loss}; if it has a --wal-dir, add that flag")));
+        return Err(refusal(&format!("and the files there lack {loss}")));
     }
     request.snapshot = saved.file();
     request.skip_hash_check = true;

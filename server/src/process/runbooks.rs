@@ -64,7 +64,7 @@ pub(super) async fn until_safe_to_begin(
         return Ok(());
     }
     let Some(covered) = Covered::read(&dir.places().member, former_id) else {
-        bail!("{}, and the record of its cluster's members is missing; {}", finding(dir), steps(dir));
+        bail!("{}, and the record of its cluster's members is missing; {}", finding(dir), steps());
     };
     let others: Vec<state::Node> = covered.nodes().into_iter().filter(|node| node.id != former_id).collect();
     http.offer_founding(new.identity.cluster_id);
@@ -76,12 +76,16 @@ pub(super) async fn until_safe_to_begin(
             matching.map(|(other, _)| other.peer_urls.join(",")).collect::<Vec<_>>().join(", ")
         };
         let (with_data, silent) = (names(Some(true)), names(None));
-        ensure!(with_data.is_empty(), "{}, but {with_data} has its data; {}", finding(dir), steps(dir));
+        ensure!(with_data.is_empty(), "{}, but {with_data} has its data; {}", finding(dir), steps());
         if silent.is_empty() {
             return Ok(());
         }
         if logged.allow(&silent) {
-            warn!("{}: it waits until {silent} answers that it is empty too; {}", finding(dir), steps(dir));
+            warn!(
+                "{}: it waits until the members at {silent} answer that they are empty too; {}",
+                finding(dir),
+                steps()
+            );
         }
         sleep(PAUSE).await;
     }
@@ -107,7 +111,7 @@ fn check_mounts(dir: &DataDir, emptied: &Emptied) -> Result<()> {
         !emptied.may_be_unmounted,
         "{}, but they may have disks of their own: first check --wal-dir, and that these disks are mounted; {}",
         finding(dir),
-        steps(dir)
+        steps()
     );
     Ok(())
 }
@@ -121,10 +125,9 @@ fn finding(dir: &DataDir) -> String {
     )
 }
 
-fn steps(dir: &DataDir) -> String {
+fn steps() -> String {
     format!(
         "if its cluster goes on, remove this member and add it again, see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member; \
-         to give up all data of the cluster, delete {} on each member",
-        dir.identity_file().display()
+         to give up all data of the cluster, stop all members, and move all files out of their data directories"
     )
 }

@@ -197,10 +197,14 @@ async fn the_refusal_of_a_proxy_stops_nobody() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the server of the last release, named by RELEASED_ETCD_BIN"]
 async fn beside_the_last_release_a_forced_member_costs_no_write() -> Result<()> {
-    let mut cluster = used(pods(ours(), 3)).await?;
+    let mut cluster = used(pods(Options::new(released()?), 3)).await?;
+    for at in [0, 1] {
+        cluster[at].terminate().await?;
+        cluster[at].options_mut().program = Program::ours();
+        cluster[at].start_again().await?;
+    }
     cluster[2].terminate().await?;
     put_eventually(&cluster, 0, "later", "").await?;
-    cluster[2].options_mut().program = released()?;
     force(&mut cluster[2]).await?;
     for at in [0, 1] {
         only_stops(&mut cluster[at], "keeps its data").await?;

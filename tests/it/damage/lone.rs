@@ -49,6 +49,10 @@ impl Lone {
     async fn outcome(&mut self, damaged: &Path) -> Result<String> {
         let Self { member, writes, .. } = self;
         let outcome = if starts(member).await? {
+            // A RocksDB compaction that meets the damage ends the member once. The next start knows of the damage, and runs none.
+            if !member.runs() {
+                member.start_again().await.context("it ends at each start")?;
+            }
             ensure!(member.runs(), "it would end at each start: {}", member.log_tail());
             let error = match async { anyhow::Ok(member.connect().await?.list(PREFIX).await?) }.await {
                 Ok(list) => return writes.are_in(&list).map(|()| "serves all".to_owned()),

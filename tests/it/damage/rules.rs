@@ -241,7 +241,7 @@ async fn a_restored_directory_is_salvaged_without_its_manifest() -> Result<()> {
         fs::remove_file(dir.join(file))?;
     }
     let losses = writes.are_salvaged_from(&member).await?;
-    ensure!(losses.len() == 1 && losses[0].starts_with("certainty that the state is whole"), "{losses:?}");
+    ensure!(losses.len() == 1 && losses[0].starts_with("perhaps a table file"), "{losses:?}");
     Ok(())
 }
 

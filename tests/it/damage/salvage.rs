@@ -23,8 +23,9 @@ enum End {
 /// Whether the text of a line `lost:` covers an item that last changed at this revision.
 pub fn covers(loss: &str, item: &Item, changed: i64) -> bool {
     let numbers = |text: &str| -> Vec<i64> { text.split([' ', ':']).flat_map(str::parse).take(2).collect() };
-    let after =
-        loss.strip_prefix("any writes after").or(loss.strip_prefix("certainty about the writes after"));
+    let after = loss
+        .strip_prefix("any writes after")
+        .or(loss.strip_prefix("perhaps the results of the writes after"));
     if let Some(revision) = after {
         // Only the change of a key has a revision of its own.
         return changed >= numbers(revision)[0] + i64::from(matches!(item, Item::Key(_)));

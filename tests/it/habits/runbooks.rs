@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Member, Program, Shape, eventually, files};
 
 use super::{ours, script};
-use crate::damage::{content, ends_with, is_unchanged, kill_at_rest};
+use crate::damage::{content, ends_with, is_unchanged, kill_at_rest, request_repair};
 use crate::snapshot::stream;
 
 const EMPTY: &str = "rm -rf member/snap/* member/wal/*";
@@ -49,12 +49,14 @@ fn restore(member: &Member, file: &Path) -> Result<std::process::Output> {
 
 fn old_files(member: &Member) -> Result<PathBuf> {
     let mut entries = fs::read_dir(member.data_dir())?.flatten().map(|entry| entry.path());
-    entries.find(|path| path.to_string_lossy().contains("member.old-")).context("no old files")
+    entries.find(|path| path.to_string_lossy().contains("member.before-")).context("no old files")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_lone_member_starts_empty() -> Result<()> {
     let (mut member, _) = used().await?;
+    script(&member.data_dir(), &format!("cp member/snap/db ../copy; {EMPTY}; cp ../copy member/snap/db"))?;
+    refuses(&mut member, "only a marker and no backup").await?;
     script(&member.data_dir(), EMPTY)?;
     has(&mut member, &[]).await?;
     ensure!(old_files(&member)?.join("quorate-format").exists());
@@ -69,6 +71,8 @@ async fn disks_that_are_not_mounted_never_make_a_member_start_empty() -> Result<
     has(&mut member, &["old", "new"]).await?;
     script(&dir, "for d in snap wal; do mv ../$d ../$d.disk; mkdir ../$d; done")?;
     refuses(&mut member, "that these disks are mounted").await?;
+    request_repair(&member)?;
+    refuses(&mut member, "it is the only member").await?;
     script(&dir, "for d in snap wal; do rm -r ../$d; mv ../$d.disk ../$d; done")?;
     has(&mut member, &["old", "new"]).await?;
     // Without its record, the member cannot know.
@@ -160,7 +164,9 @@ async fn a_restore_from_the_marker_has_all_data_or_fails() -> Result<()> {
     };
     script(&dir, "mv member/wal ../away")?;
     fails(&member, &marker, "any writes after")?;
-    script(&dir, "mv ../away member/wal")?;
+    script(&dir, "mv ../away member/wal; mv member/snap/log-end ..")?;
+    fails(&member, &marker, "the log may have been longer")?;
+    script(&dir, "mv ../log-end member/snap")?;
     ensure!(restore(&member, &marker)?.status.success());
     script(&dir, "rm -r member; mv ../restored/member .")?;
     has(&mut member, &["old", "new"]).await?;
@@ -188,6 +194,28 @@ async fn an_emptied_member_never_votes_under_its_old_id() -> Result<()> {
     cluster.remove(id, 2).await?;
     cluster.add(0, false, 2).await?;
     cluster[0].start_again().await?;
+    ensure!(cluster.client(0).get("new").await?.is_some() && cluster.id(0).await? != id);
+    cluster.finish().await
+}
+
+/// Regression: with the request for a repair, the emptied member began under its old id, and elected the stale one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_repair_of_an_emptied_member_gives_it_a_new_id() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
+    let id = cluster.id(0).await?;
+    cluster[1].terminate().await?;
+    eventually("a put", || async { Ok(cluster.client(0).put("new", "").await?) }).await?;
+    for at in [0, 2] {
+        cluster[at].kill().await?;
+    }
+    script(&cluster[0].data_dir(), EMPTY)?;
+    request_repair(&cluster[0])?;
+    (0..2).try_for_each(|at| cluster[at].spawn())?;
+    cluster[0].logs("this member has not repaired itself").await?;
+
+    cluster[2].spawn()?;
+    cluster[0].logs("this member has repaired itself").await?;
+    cluster.ready().await?;
     ensure!(cluster.client(0).get("new").await?.is_some() && cluster.id(0).await? != id);
     cluster.finish().await
 }

@@ -59,8 +59,8 @@ impl History {
         if !self.is_contradicted.swap(true, Ordering::SeqCst) {
             error!(
                 "the leader belongs to another history: its entry {} has term {}, but this member has applied entry {} in \
-                 term {}. The other members have probably started on empty disks: stop them, keep this member's directory, \
-                 and see {GUIDES}/server/docs/emergencies.md#the-majority-is-lost",
+                 term {}. The other members have probably started on empty disks or on a restore: stop all members, keep their \
+                 directories, and see {GUIDES}/server/docs/emergencies.md#the-majority-is-lost",
                 other.index, other.term, applied.index, applied.term
             );
         }

@@ -23,7 +23,7 @@
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
 //!       snap/db                 a marker at the path of etcd's database (`docs/internals/decisions/0013-place-of-the-database.md`)
 //!     initial-restore/          the directory waits for `--initial-restore`; the files of a running restore
-//!     member.old-TIME/          the files from before a restore into snap and wal, or from before both were emptied
+//!     member.before-TIME/       the files from before a restore into snap and wal, or from before both were emptied
 //!     member.removed/           the files of a removed member, after a start with `--auto-membership`
 //!     member.replaced/          the files of a member with a damaged log, until it has a new id
 //!     member.restoring/         an unfinished restore; no member starts on it
@@ -70,6 +70,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use snapshot::directory::is_database;
+use snapshot::marker::is_marker_file;
 use tracing::warn;
 
 pub use format::{Cause, Fence, Format};
@@ -162,6 +163,13 @@ impl DataDir {
         let wal = wal_dir.to_owned();
         let mut dir = DataDir { member, wal, wal_lock: None, founding, restored, emptied: None, _lock };
         dir.emptied = Emptied::find(&dir);
+        let has_no_data = dir.emptied.is_some() || dir.founding.is_none() && !holds_files(&snap.join(STATE))?;
+        ensure!(
+            !(has_no_data && is_marker_file(&snap.join("db"))),
+            "{} is only a marker and no backup, and there is no data beside it: restore a file from `etcdctl snapshot save`, \
+             or delete the marker to start without data",
+            snap.join("db").display()
+        );
         if dir.emptied.is_some() {
             dir.founding = None;
             return Ok(dir);

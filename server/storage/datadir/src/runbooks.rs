@@ -2,7 +2,7 @@
 //! (`docs/internals/decisions/0034-snap-and-wal.md`).
 //!
 //! Invariants
-//!  1. The member's old files move to `member.old-TIME`. None is deleted, and none is mixed with a restore.
+//!  1. The member's old files move to `member.before-TIME`. None is deleted, and none is mixed with a restore.
 //!  2. A database that was already converted here never replaces the data that was made from it.
 
 use std::fs::{self, File};
@@ -17,8 +17,8 @@ use tracing::warn;
 
 use crate::taking_over::files;
 use crate::{
-    DataDir, Founding, IDENTITY_FILE, Places, Repairs, aside, disks, identity_copy, lock, make_dir, steps,
-    sync_parent, write,
+    COVERED_FILE, DataDir, Founding, IDENTITY_FILE, Places, Repairs, aside, disks, identity_copy, lock,
+    make_dir, steps, sync_parent, write,
 };
 
 /// The checksum of the restored database from which the state was made, in `snap`.
@@ -38,12 +38,15 @@ pub struct Emptied {
 impl Emptied {
     pub(crate) fn find(dir: &DataDir) -> Option<Self> {
         let (places, former) = (dir.places(), dir.founding.clone()?);
+        // A repair gives the member a new id. It needs the record of the members, which also shows that a log is lost.
+        let is_repaired =
+            Repairs::open(places.clone(), 0).is_requested() && places.member.join(COVERED_FILE).exists();
         // Only in format 6 does `snap` have a file from the first start on.
         let is_emptied = dir.format().is_newest()
             && !places.snap().join(identity_copy::FILE).exists()
             && !has_data(&places)
             && !is_database(&places.snap().join("db")).unwrap_or(true)
-            && !Repairs::open(places.clone(), 0).is_requested();
+            && !is_repaired;
         is_emptied.then(|| Self { former, may_be_unmounted: !disks::were_together(&places.member) })
     }
 }
@@ -52,11 +55,6 @@ impl DataDir {
     /// The member that had this directory, if it was emptied. The directory then has no [founding](DataDir::founding).
     pub fn emptied(&self) -> Option<&Emptied> {
         self.emptied.as_ref()
-    }
-
-    /// The file that the operator removes to let an emptied member start as a new one.
-    pub fn identity_file(&self) -> PathBuf {
-        self.member.join(IDENTITY_FILE)
     }
 
     /// Moves the records of an emptied member aside.
@@ -74,6 +72,8 @@ impl DataDir {
     /// If the member runs, the restore is not whole and new, or the disk fails.
     pub fn make_way_for_restore(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
         let places = Places::of(data_dir, wal_dir);
+        // Otherwise the rest of the old files would move to a second folder.
+        aside::finish_interrupted(&places)?;
         let (snap, db) = (places.snap(), places.snap().join("db"));
         let has_member =
             places.member.join(IDENTITY_FILE).exists() || snap.join(identity_copy::FILE).exists();
@@ -124,7 +124,7 @@ fn checksum(path: &Path) -> io::Result<String> {
 /// Returns the folder of the old files.
 fn move_aside(places: &Places) -> anyhow::Result<String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-    let mut names = (now..).map(|second| format!("member.old-{second}"));
+    let mut names = (now..).map(|second| format!("member.before-{second}"));
     let name = names.find(|name| !aside::folder(&places.member, name).exists()).context("no name is free")?;
     Ok(aside::move_all(places, &name)?.display().to_string())
 }

@@ -170,7 +170,15 @@ impl Stored<'_> {
             Err(error) => return refuse(error.into(), false),
         };
         let end = LogEnd::read(&places.member, member_id).filter(|_| !mutants::breaks(Rule::NoticeLoss));
-        match judge(&mut log, end.as_ref(), applied) {
+        // With `snap`, the record of the end may be gone too. The record of the members lies outside, and proves a log.
+        let has_had_log =
+            || Covered::read(&places.member, member_id).is_some() && !mutants::breaks(Rule::NoticeLoss);
+        let judged = if !log.exists() && has_had_log() {
+            Err(Lack::Log)
+        } else {
+            judge(&mut log, end.as_ref(), applied)
+        };
+        match judged {
             Err(lack) if accepts == Accepts::LostEnd && lack.may_be_forced() => {
                 let applied_index = applied.index.max(log.state().last.map_or(0, |last| last.index + 1));
                 warn!(%lack, applied_index, "--force-new-cluster accepts a loss: all writes after this entry are gone");
@@ -197,10 +205,19 @@ impl Stored<'_> {
     /// Lets the member vote with its log alone. `error` says why its state is unusable.
     fn without_state(&self, options: state::Options, error: anyhow::Error) -> anyhow::Result<Usable> {
         let is_damage = self.accepts == Accepts::Damage && self.places.has_files_of_state();
+        let covered = Covered::read(&self.places.member, self.member_id);
         if !is_damage && self.accepts != Accepts::MissingFiles {
-            return Err(error);
+            let may_repair =
+                self.accepts == Accepts::Damage && covered.is_some_and(|covered| covered.nodes().len() > 1);
+            let command = self.places.repair_command();
+            return Err(match may_repair {
+                true => anyhow!(
+                    "{error:#}; first check that its disk is mounted; if the state is lost, `{command}` allows one repair"
+                ),
+                false => error,
+            });
         }
-        let Some(covered) = Covered::read(&self.places.member, self.member_id) else {
+        let Some(covered) = covered else {
             return Err(self.needs_new_id(error, LogId::default()));
         };
         if covered.nodes().len() < 2 {

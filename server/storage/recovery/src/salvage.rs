@@ -10,7 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use datadir::beside::DATABASE;
 use datadir::{Format, Places};
 use mutants::Rule;
@@ -59,7 +59,7 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
             losses.extend(cause.map(|cause| format!("any writes after revision {revision}: {cause:#}")));
             if follows_loss && state.applied() > applied {
                 losses.push(format!(
-                    "certainty about the writes after revision {before}: they were applied again without the lost parts"
+                    "perhaps the results of the writes after revision {before}: they were applied again without the lost parts"
                 ));
             }
         }
@@ -69,11 +69,10 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
             "any writes after revision {before}: the state has lost its position, so the log cannot follow it"
         )),
     }
-    ensure!(
-        state.applied().index > 0,
-        "nothing is left; lost: {}",
-        losses.first().map_or("there is no data", String::as_str)
-    );
+    if state.applied().index == 0 {
+        let cause = losses.first().map(|loss| format!("; lost: {loss}"));
+        bail!("nothing is left{}", cause.as_deref().unwrap_or(": the directory has no data"));
+    }
     let keys = reader.image(&|| true, |image| {
         let rows = Salvaged::new(image);
         write(&rows, out, Syncing::AtTheEnd)
@@ -173,6 +172,11 @@ fn replay(places: &Places, state: &mut State, end: Option<&LogEnd>, applied: Log
     ensure!(
         has_all || !log.is_torn(),
         "the last record of the log is invalid: a crash has interrupted it, or it is damaged"
+    );
+    // Each release with format 6 writes the record.
+    ensure!(
+        end.is_some() || !Format::of(&places.member).is_newest(),
+        "the record of the log's end is damaged or lost, so the log may have been longer"
     );
     Ok(())
 }

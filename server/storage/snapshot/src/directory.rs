@@ -323,6 +323,8 @@ fn decode<M: Message + Default>(message: &'static str, data: &[u8]) -> Result<M,
 /// When the file cannot be read.
 pub fn is_database(path: &Path) -> io::Result<bool> {
     match fs::metadata(path) {
+        // No database is as short as the marker. So a bad sector in the marker does no harm.
+        Ok(metadata) if metadata.len() == crate::marker::TEXT.len() as u64 => Ok(false),
         Ok(metadata) if metadata.is_file() => {
             let mut head = Vec::new();
             File::open(path)?.take(20).read_to_end(&mut head)?;

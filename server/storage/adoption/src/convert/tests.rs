@@ -251,6 +251,35 @@ fn an_adopted_directory_keeps_the_files_of_etcd() {
     }
 }
 
+/// Regression: after a kill, the rest of the old files moved to a second folder.
+#[test]
+fn the_files_from_before_a_restore_stay_together_after_a_kill() {
+    for changes in 0.. {
+        let dir = restored_dir(false, &Rows);
+        dir.take_over().unwrap();
+        dir.check();
+        let other = dir_of(false, &Rows, vec![member(9, "b")]);
+        fs::remove_file(dir.data.join("member/snap/db")).unwrap();
+        fs::copy(other.data.join("member/snap/db"), dir.data.join("member/snap/db")).unwrap();
+        fs::copy(other.wal.join(FIRST), dir.wal.join(FIRST)).unwrap();
+        let make_way = || DataDir::make_way_for_restore(&dir.data, &dir.wal);
+        let killed = killed_after(changes, || drop(make_way()));
+        // The name of the folder has the second of the move.
+        for moving in fs::read_dir(&dir.data)
+            .unwrap()
+            .flatten()
+            .filter(|entry| entry.path().extension() == Some("moving".as_ref()))
+        {
+            fs::rename(moving.path(), dir.data.join("member.before-1.moving")).unwrap();
+        }
+        make_way().unwrap();
+        assert_eq!(fs::read_dir(&dir.data).unwrap().count(), 2, "killed after {changes} changes");
+        if !killed {
+            break;
+        }
+    }
+}
+
 /// Before the kill, the member had begun to convert its directory itself.
 #[test]
 fn a_member_that_joins_gives_up_its_data_and_keeps_the_files_of_etcd() {

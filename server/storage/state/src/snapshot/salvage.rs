@@ -62,9 +62,7 @@ pub enum Loss {
     #[error("the alarms, if there were any")]
     Alarms,
     /// The list of the table files.
-    #[error(
-        "certainty that the state is whole: its manifest is damaged, so a lost table file would go unnoticed"
-    )]
+    #[error("perhaps a table file: the manifest is damaged, so its loss would go unnoticed")]
     Manifest,
     /// Rows of users or roles.
     #[error("all users and roles: authentication is off in the snapshot")]
