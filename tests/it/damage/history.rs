@@ -49,6 +49,18 @@ pub fn content_of(file: &Path) -> Result<Content> {
     Ok(content)
 }
 
+/// The revision of the last record of a key in a snapshot file, which may be its deletion. 0 if there is none.
+pub fn last_change(file: &Path, key: &[u8]) -> Result<i64> {
+    let mut last = 0;
+    for row in Database::open(file)?.bucket(b"key")?.context("key")?.rows() {
+        let (revision, record) = row?;
+        if KeyValue::decode(record)?.key == key {
+            last = i64::from_be_bytes(*revision.first_chunk().context("a revision")?);
+        }
+    }
+    Ok(last)
+}
+
 /// A member, and all that it has acknowledged.
 pub struct History {
     pub member: Member,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tests::{Options, Program, files};
 
 use super::harm::{Case, Harm, all_cases};
-use super::history::{History, Item, content_of, differences};
+use super::history::{History, Item, content_of, differences, last_change};
 use super::tables;
 
 /// How the member has ended.
@@ -97,8 +97,12 @@ impl Trial {
         let wrong = differences(&self.history.content, &salvaged);
         for item in &wrong {
             let changed = self.history.changed.get(*item).copied().unwrap_or(i64::MAX);
+            // A write that was refused may succeed when it is applied again without the lost parts.
+            let replayed = if let Item::Key(key) = item { last_change(&file, key)? } else { 0 };
+            let is_replayed =
+                |loss: &str| loss.starts_with("perhaps the results") && covers(loss, item, replayed);
             ensure!(
-                losses.iter().any(|loss| covers(loss, item, changed)),
+                losses.iter().any(|loss| covers(loss, item, changed) || is_replayed(loss)),
                 "{UNREPORTED}: {item:?} at {changed}\n{report}"
             );
         }

@@ -123,7 +123,8 @@ fn begin(
         let rebuilt = Remains::by_tables(&stored, scratch)?;
         let hides_tables = remains.as_ref().is_some_and(|remains| !remains.lists_all_tables());
         let is_better = applied(&rebuilt) > applied(&remains);
-        if remains.is_none() || lacks_entries && hides_tables && is_better {
+        // The older state has lost entries or rows here, which the newer table files have.
+        if remains.is_none() || hides_tables && is_better {
             remains = rebuilt;
         } else if let Some((remains, rebuilt)) = remains.as_mut().zip(rebuilt) {
             remains.add_records_of(rebuilt);
