@@ -12,7 +12,7 @@ const ORDER: [&str; 11] = [
     "net::descriptors net::forwarding net::timed net::tls net::dial net::listen net::http net",
     "raft::types raft::status raft::transport raft::storage raft::replication raft::consensus raft::election \
      raft::requests raft::grpc raft::etcd raft::member raft",
-    "watch",
+    "watch::settings watch::changes watch::queue watch::table watch::hub watch",
     "node::insight node::lessor node::quota::size node::auth \
      node+node::insight::report+node::lessor::keep_alive+node::auth::access",
     "jobs::compactor jobs::integrity jobs::expiry jobs::archiver jobs",
@@ -91,7 +91,7 @@ fn upward<'a>(path: &str, code: &'a str) -> Vec<&'static str> {
     }
     // `pub(in crate::raft)` uses nothing.
     used.iter()
-        .filter(|item| *item != "raft" || !path.starts_with("raft/"))
+        .filter(|item| !path.starts_with(&format!("{item}/")))
         .map(|item| place(item))
         .filter(|(other, _)| *other > own)
         .map(|(_, name)| name)
@@ -127,6 +127,35 @@ fn modules_use_only_modules_below_them() {
                 "{path} uses {upward:?}: move the code down, or the module up in ORDER"
             );
         }
+    }
+}
+
+/// The modules beside its own that a file of `watch` uses, such as `sweep` for `table/sweeps.rs`.
+fn siblings(code: &str) -> Vec<&str> {
+    let names = code.split("super::").skip(1).filter_map(|rest| rest.split_once("::"));
+    names.map(|(name, _)| name).filter(|name| name.chars().all(|c| c.is_lowercase() || c == '_')).collect()
+}
+
+/// Removes the modules that use none of the others, until only circles and their users are left.
+fn circles<'a>(mut uses: Vec<(&'a str, Vec<&'a str>)>) -> Vec<&'a str> {
+    loop {
+        let left: Vec<&str> = uses.iter().map(|(name, _)| *name).collect();
+        uses.retain(|(_, used)| used.iter().any(|name| left.contains(name)));
+        if uses.len() == left.len() {
+            return left;
+        }
+    }
+}
+
+#[test]
+fn the_modules_of_watch_form_no_circle() {
+    let watch = server().join("src/watch");
+    for dir in entries(&watch).filter(|path| path.is_dir() && !path.ends_with("tests")).chain([watch.clone()])
+    {
+        let files = sources(&dir);
+        let modules = files.iter().filter(|(path, _)| !path.contains('/'));
+        let uses = modules.map(|(path, code)| (path.trim_end_matches(".rs"), siblings(code)));
+        assert_eq!(circles(uses.collect()), [""; 0], "in {}", dir.display());
     }
 }
 
@@ -223,6 +252,9 @@ fn the_checks_notice_faults() {
         ["raft::etcd", "raft"]
     );
     assert_eq!(upward("raft/election.rs", "super::grpc::Grpc; super::status::Shared"), ["raft::grpc"]);
+    assert_eq!(upward("watch/queue/item.rs", "crate::watch::table::Table"), ["watch::table"]);
+    let uses = vec![("a", siblings("use super::b::B; use super::Table;")), ("b", vec!["a"]), ("c", vec![])];
+    assert_eq!(circles(uses), ["a", "b"]);
     assert_eq!(impure("lease.rs", "std::time::Instant::now()"), ["Instant"]);
     let workspace = "\nstate = { path = \"server/storage/state\" }\ntests = { path = \"tests\" }";
     let manifest =

@@ -264,3 +264,33 @@ async fn a_read_makes_the_watches_of_its_connection_report_their_progress() -> R
     }
     Ok(())
 }
+
+/// Regression: the header had the revision of the last event. A program that reads until an event has it stopped early.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_from_the_past_gets_etcds_responses() -> Result<()> {
+    let member = Member::start_with(Options::new(program())).await?;
+    let client = member.connect().await?;
+    for _ in 0..25 {
+        futures::future::try_join_all((0..100).map(|_| client.put("small", vec![7; 1000]))).await?;
+    }
+    for _ in 0..5 {
+        client.put("large", vec![7; 1_000_000]).await?;
+    }
+    let now = client.put("other", "").await?.revision;
+    let mut cases = vec![("small", vec![(1000, now), (1000, now), (500, now)])];
+    if program().is_ours() {
+        // etcd sends a message that clients refuse for its size.
+        cases.push(("large", vec![(4, now - 2), (1, now)]));
+    }
+    for (key, expected) in cases {
+        let mut stream =
+            Stream::open(&client, WatchCreateRequest { start_revision: 1, ..watch(key) }).await?;
+        ensure!(stream.next().await?.created);
+        for (events, revision) in expected {
+            let response = stream.next().await?;
+            let got = (response.events.len(), response.header.context("a header")?.revision);
+            ensure!(got == (events, revision), "{key}: {got:?} instead of {events} events at {revision}");
+        }
+    }
+    Ok(())
+}

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::WatchResponse;
 use server::node::Node;
-use server::watch::{Batch, Create, Item, Stream};
+use server::watch::{Create, Item, Postponed, Stream};
 use state::KeyRange;
 
 use crate::net::Id;
@@ -21,22 +21,28 @@ use crate::oracle::Oracle;
 /// The received items, with the number of their stream; `None` at the end of a stream.
 type Arrived = Arc<Mutex<Vec<(u64, Option<Item>)>>>;
 
-/// Reads a batch revision by revision, as the gRPC stream does for a slow client. `None` if the store cannot
+/// Reads a postponed response revision by revision, as the gRPC stream does for a slow client. `None` if the store cannot
 /// be read: the member then ends.
-async fn read(stream: &Stream, id: i64, revision: i64, mut batch: Batch, pause: Duration) -> Option<Item> {
-    let (first, mut events) = (batch.unread().unwrap_or(revision), BytesMut::new());
-    while !batch.is_read() {
+async fn read(
+    stream: &Stream,
+    id: i64,
+    revision: i64,
+    mut response: Postponed,
+    pause: Duration,
+) -> Option<Item> {
+    let (first, mut events) = (response.unread().unwrap_or(revision), BytesMut::new());
+    while !response.is_read() {
         let enough = events.len() + 1;
-        if let Some(compact_revision) = batch.read(&*stream.store(), &mut events, enough).ok()? {
-            stream.compacted(&batch);
+        if let Some(compact_revision) = response.read(&*stream.store(), &mut events, enough).ok()? {
+            stream.compacted(&response);
             return Some(Item::Compacted { id, compact_revision });
         }
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
     }
-    stream.sent(&batch);
-    let (count, events) = (batch.events(), events.freeze());
+    stream.sent(&response);
+    let (count, events) = (response.events(), events.freeze());
     Some(Item::Events { id, revision, first, separate: false, fragment: true, count, events })
 }
 
@@ -81,8 +87,9 @@ impl Watcher {
             no_put: false,
             no_delete: false,
             prev_kv: self.prev_kv,
-            // Half of the watchers get long histories in batches.
+            // Half of the watchers get long histories in postponed responses.
             fragment: self.name % 2 == 1,
+            small_responses: false,
         };
         let (number, pause, arrived) = (self.stream, self.pause, self.arrived.clone());
         async move {
@@ -90,8 +97,8 @@ impl Watcher {
             stream.create(&create);
             loop {
                 let item = match std::future::poll_fn(|context| stream.poll_next(context)).await {
-                    Some(Item::Batch { id, revision, batch }) => {
-                        read(&stream, id, revision, *batch, pause).await
+                    Some(Item::Postponed { id, revision, response }) => {
+                        read(&stream, id, revision, *response, pause).await
                     }
                     item => item,
                 };
@@ -137,8 +144,11 @@ impl Watcher {
                     self.next = compact_revision;
                     self.detach();
                 }
-                Some(Item::Batch { .. }) => unreachable!("it was read when it came"),
+                Some(Item::Postponed { .. }) => unreachable!("it was read when it came"),
                 Some(Item::Events { events, revision, .. }) => self.take(oracle, &events, revision),
+                Some(Item::History { parts, revision, .. }) => {
+                    self.take(oracle, &parts.concat().into(), revision)
+                }
                 Some(Item::Progress { revision, .. }) => {
                     let missing = oracle.model.changes(&self.range, self.next).next();
                     if let Some(missing) = missing.filter(|change| change.revision <= revision) {

@@ -118,6 +118,7 @@ mod tests {
             no_delete: false,
             prev_kv: false,
             fragment: false,
+            small_responses: true,
         });
         let lease = |index, id| entry(index, Op::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 }));
         let log = vec![lease(1, 7), put(2), put(3)];

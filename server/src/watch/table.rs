@@ -1,74 +1,73 @@
 //! All watchers and streams of a member, under one mutex.
 //!
 //! A watcher has a position: it has all changes of its range below this revision, and none from there on. The state of
-//! a watcher says which part of the program moves the position:
-//!
-//! ```text
-//!             start ≤ now                 reached the head
-//!   create ──────────────► catching up ─────────────────► synced ◄── create (start 0 or > now)
-//!                            ▲      │ queue full             │ queue full
-//!               queue has    │      ▼                        ▼
-//!                 space      └─── lagging ◄──────────────────┘
-//! ```
-//!
-//! A watcher that accepts fragments also waits while its client takes a [`Batch`](super::batch::Batch). Then it catches
-//! up again. A watcher in its stream's own sweep does not lag when the queue is full: the sweep pauses.
+//! a watcher says which part of the program moves the position. [`crate::watch`] has a picture of the states.
 //!
 //! Invariants
-//! 1. `dispatched` is the last revision that was offered to the synced watchers. A synced watcher has all changes of
+//! 1. `dispatched` is the last revision that was delivered to the synced watchers. A synced watcher has all changes of
 //!    its range up to this revision, or starts later.
 //! 2. When a watcher becomes synced, its position is above `dispatched`. It skips the changes below its position that
-//!    the dispatcher still offers. So it misses nothing and gets nothing twice, even if the dispatcher is far behind
+//!    the dispatcher still delivers. So it misses nothing and gets nothing twice, even if the dispatcher is far behind
 //!    the store.
 //! 3. All responses about a watch are queued under the mutex. So they have the right order: created before events,
 //!    events before the progress that covers them.
 
-mod offer;
+pub mod asking;
+mod delivery;
+mod draft;
+mod history;
+pub mod listeners;
+mod open_stream;
 mod progress;
 mod stalled;
+pub mod sweep;
 mod sweeps;
+pub mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::sync::Arc;
 
 use mutants::Mutant;
 use parking_lot::{Mutex, MutexGuard};
+use slotmap::SlotMap;
 use state::{Fault, KeyRange};
 
+use super::changes::Changes;
+use super::changes::budget::Budget;
+use super::changes::matcher::{Form, Matcher, WatcherKey};
+use super::changes::store::View;
+use super::queue::item::Item;
+use super::queue::{self, Queue};
 use crate::observe::metrics::METRICS;
-
-use super::batch::UnfinishedBatches;
-use super::listeners::Listening;
-use super::matcher::{Form, Matcher, Seat};
-use super::queue::{self, Item, Queue};
-use super::request::Origin;
-use super::slab::{Key, Slab};
-use super::slice::Slice;
-use super::store::View;
-use super::watcher::{Create, State, Stream, Watcher};
-use offer::Offer;
+use delivery::Delivery;
+use listeners::{Listening, Origin, StreamKey};
+use open_stream::OpenStream;
+use sweep::Cursor;
+use watcher::{Create, State, Watcher};
 
 /// The watch id in responses about all watches of a stream, and about refused watches.
-pub(super) const NO_WATCH: i64 = -1;
+pub const NO_WATCH: i64 = -1;
 
 /// The watchers and streams.
-pub(super) struct Table {
-    watchers: Slab<Watcher>,
-    streams: Slab<Stream>,
+pub struct Table {
+    watchers: SlotMap<WatcherKey, Watcher>,
+    streams: SlotMap<StreamKey, OpenStream>,
     synced: Matcher,
     /// The watchers that catch up and do not belong to a sweep yet, by position.
-    waiting: BTreeMap<i64, Vec<Key>>,
+    waiting: BTreeMap<i64, Vec<WatcherKey>>,
     /// The streams whose own sweeps are due for a step, in turn.
-    own_sweeps: VecDeque<Key>,
-    /// The unfinished batches of watchers that belong to a sweep.
-    unfinished: UnfinishedBatches,
+    own_sweeps: VecDeque<StreamKey>,
+    budget: Arc<Budget>,
+    /// The number of events that were queued while the mutex was held.
+    queued_events: u64,
     dispatched: i64,
     /// Streams whose progress requests wait for the dispatcher, by the revision that they need.
-    progress_requests: BTreeMap<i64, Vec<Key>>,
+    progress_requests: BTreeMap<i64, Vec<StreamKey>>,
     /// Likewise, watchers that report their progress after a read.
-    prompts: BTreeSet<(i64, Key)>,
+    prompts: BTreeSet<(i64, WatcherKey)>,
     /// Streams whose readers must be woken, because their queues have new responses.
-    to_wake: Vec<Key>,
+    to_wake: Vec<StreamKey>,
     slow: usize,
     /// The counts that are included in the metrics.
     reported: Counts,
@@ -88,14 +87,15 @@ pub struct Counts {
 }
 
 impl Table {
-    pub(super) fn new(dispatched: i64, published: Arc<Mutex<Counts>>) -> Self {
+    pub fn new(dispatched: i64, budget: Arc<Budget>, published: Arc<Mutex<Counts>>) -> Self {
         Self {
-            watchers: Slab::new(),
-            streams: Slab::new(),
+            watchers: SlotMap::with_key(),
+            streams: SlotMap::with_key(),
             synced: Matcher::new(),
             waiting: BTreeMap::new(),
             own_sweeps: VecDeque::new(),
-            unfinished: UnfinishedBatches::default(),
+            budget,
+            queued_events: 0,
             dispatched,
             progress_requests: BTreeMap::new(),
             prompts: BTreeSet::new(),
@@ -106,7 +106,7 @@ impl Table {
         }
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub fn counts(&self) -> Counts {
         Counts { streams: self.streams.len(), watchers: self.watchers.len(), slow: self.slow }
     }
 
@@ -125,25 +125,25 @@ impl Table {
         *self.published.lock() = counts;
     }
 
-    pub(super) fn dispatched(&self) -> i64 {
+    pub fn dispatched(&self) -> i64 {
         self.dispatched
     }
 
     /// The synced watchers whose ranges contain a key: all of them, or at least `max`.
-    pub(super) fn synced_watchers_of(&self, key: &[u8], max: usize) -> impl Iterator<Item = &Watcher> {
+    pub fn synced_watchers_of(&self, key: &[u8], max: usize) -> impl Iterator<Item = &Watcher> {
         self.synced.watchers_of(key, max).filter_map(|watcher| self.watchers.get(watcher))
     }
 
     // Requests of a stream.
 
-    pub(super) fn open(&mut self, queue: Arc<Queue>) -> Key {
-        let key = self.streams.insert(Stream::new(queue));
+    pub fn open(&mut self, queue: Arc<Queue>) -> StreamKey {
+        let key = self.streams.insert(OpenStream::new(queue));
         self.update_metrics();
         key
     }
 
     /// Removes up to `max` watchers of a stream, then the stream. True when the stream is removed.
-    pub(super) fn close(&mut self, stream: Key, max: usize) -> bool {
+    pub fn close(&mut self, stream: StreamKey, max: usize) -> bool {
         let Some(open) = self.streams.get(stream) else { return true };
         let ids: Vec<i64> = open.ids.keys().copied().take(max).collect();
         let last = ids.len() == open.ids.len();
@@ -160,13 +160,7 @@ impl Table {
     /// Creates a watch or refuses it. True if the watch has to catch up.
     ///
     /// The watch begins at the store's revision `asked_at`, unless later changes are dispatched already.
-    pub(super) fn create(
-        &mut self,
-        stream: Key,
-        origin: &Arc<Origin>,
-        create: Create,
-        asked_at: i64,
-    ) -> bool {
+    pub fn create(&mut self, stream: StreamKey, origin: &Arc<Origin>, create: Create, asked_at: i64) -> bool {
         let now = asked_at.max(self.dispatched);
         let Some(open) = self.streams.get_mut(stream) else { return false };
         let empty = match &create.range {
@@ -199,7 +193,8 @@ impl Table {
             range: create.range,
             form: Form { no_put: create.no_put, no_delete: create.no_delete, prev_kv: create.prev_kv },
             fragment: create.fragment,
-            was_synced: false,
+            live_from: create.small_responses.then_some(0),
+            lacked_memory: false,
             quiet: true,
             listening: None,
             next: if start == 0 { now + 1 } else { start },
@@ -207,19 +202,19 @@ impl Table {
             counted: false,
             state: State::CatchingUp,
         };
-        let (next, floor) = (watcher.next, watcher.floor);
+        let next = watcher.next;
         let key = self.watchers.insert(watcher);
-        let open = self.streams.get_mut(stream).expect("looked up above");
+        let open = &mut self.streams[stream];
         open.ids.insert(id, key);
         open.unsynced += 1;
         self.slow += 1;
         if create.progress_notify {
             open.notified.push(key);
-            let watcher = self.watchers.get_mut(key).expect("inserted above");
+            let watcher = &mut self.watchers[key];
             watcher.listening = Some(Listening::new(origin, key, &watcher.range, next - 1));
         }
         if synced {
-            self.sync(key, next, floor);
+            self.sync(key);
         } else {
             self.waiting.entry(next).or_default().push(key);
         }
@@ -228,7 +223,7 @@ impl Table {
     }
 
     /// Ends a watch because its client cancels it. There is no response if the watch does not exist.
-    pub(super) fn cancel(&mut self, stream: Key, id: i64, now: i64) {
+    pub fn cancel(&mut self, stream: StreamKey, id: i64, now: i64) {
         if self.remove(stream, id).is_some()
             && let Some(open) = self.streams.get(stream)
         {
@@ -237,148 +232,141 @@ impl Table {
         self.update_metrics();
     }
 
-    fn remove(&mut self, stream: Key, id: i64) -> Option<Watcher> {
+    fn remove(&mut self, stream: StreamKey, id: i64) -> Option<Watcher> {
         let open = self.streams.get_mut(stream)?;
         let key = open.ids.remove(&id)?;
         let mut watcher = self.watchers.remove(key).expect("each id of a stream has a watcher");
         open.remove_floor(&mut watcher);
-        self.unfinished.take(key);
         if let State::Synced(seat) = watcher.state {
-            self.leave(seat);
+            if let Some(moved) = self.synced.leave(seat) {
+                self.watchers[moved].state = State::Synced(seat);
+            }
         } else {
             open.unsynced -= 1;
             self.slow -= 1;
         }
-        let open = self.streams.get_mut(stream).expect("looked up above");
+        let open = &mut self.streams[stream];
         // At most about half of the entries in these lists may belong to removed watchers.
         if open.notified.len() > 2 * open.ids.len() + 16 {
-            open.notified.retain(|key| self.watchers.get(*key).is_some());
+            open.notified.retain(|key| self.watchers.contains_key(*key));
         }
         if open.lagging.len() > 2 * open.ids.len() + 16 {
-            open.lagging.retain(|key| self.watchers.get(*key).is_some());
+            open.lagging.retain(|key| self.watchers.contains_key(*key));
         }
         Some(watcher)
     }
 
     // The dispatcher.
 
-    /// Offers the changes up to `last` to the synced watchers. Returns the number of queued events.
-    pub(super) fn dispatch(&mut self, slice: &mut Slice, last: i64, view: &dyn View) -> Result<u64, Fault> {
+    /// Delivers the changes up to `last` to the synced watchers.
+    pub fn dispatch(&mut self, changes: &mut Changes, last: i64, view: &dyn View) -> Result<(), Fault> {
         if last <= self.dispatched {
-            return Ok(0);
+            return Ok(());
         }
-        let mut synced = std::mem::replace(&mut self.synced, Matcher::new());
-        for at in 0..slice.len() {
-            let change = slice.change(at);
+        let mut synced = mem::replace(&mut self.synced, Matcher::new());
+        for at in 0..changes.len() {
+            let change = changes.change(at);
             if change.revision > self.dispatched {
                 synced.add_change(&change.key, at);
             }
         }
         let position = self.dispatched + 1;
-        let result = self.offer(&mut synced, Offer { slice, position, swept: None, view, events: 0 });
-        synced.reset();
+        let mut delivery = Delivery { changes, watchers: &mut synced, view, position, sweep: None };
+        let result = self.deliver(&mut delivery, &mut Cursor::default());
         self.synced = synced;
+        result?;
         self.dispatched = last;
         self.answer_progress();
-        result
+        Ok(())
     }
 
     /// The changes up to `last` will not be dispatched. The synced watchers read them from the store.
-    pub(super) fn skip(&mut self, last: i64) {
+    ///
+    /// If the store was replaced, the watchers would catch up in etcd too. So they get etcd's responses again.
+    pub fn skip(&mut self, last: i64, is_replaced: bool) {
         if last <= self.dispatched {
             return;
         }
         while let Some(watchers) = self.synced.take_some() {
             for key in watchers {
-                let watcher =
-                    self.watchers.get_mut(key).expect("a watcher leaves its seat before it is removed");
+                let watcher = &mut self.watchers[key];
                 watcher.next = watcher.next.max(self.dispatched + 1);
-                watcher.state = State::CatchingUp;
-                self.streams.get_mut(watcher.stream).expect("a stream with watchers exists").unsynced += 1;
+                watcher.live_from.take_if(|from| is_replaced && *from > 0);
+                let open = &mut self.streams[watcher.stream];
+                open.remove_floor(watcher);
+                open.unsynced += 1;
                 self.slow += 1;
-                self.waiting.entry(watcher.next).or_default().push(key);
+                self.wait_for_sweep(key);
             }
         }
         self.dispatched = last;
         // Watchers that start after `last` have nothing to read.
         let later = self.waiting.split_off(&(last + 1));
         for key in later.into_values().flatten() {
-            if let Some(watcher) = self.watchers.get(key) {
-                let (next, floor) = (watcher.next, watcher.floor);
-                self.sync(key, next, floor);
+            if self.has(key) {
+                self.sync(key);
             }
         }
         self.answer_progress();
     }
 
-    // Batches.
+    // Postponed responses.
 
     /// True if the watcher exists. False if its client has cancelled it.
-    pub(super) fn has(&self, key: Key) -> bool {
-        self.watchers.get(key).is_some()
+    pub fn has(&self, key: WatcherKey) -> bool {
+        self.watchers.contains_key(key)
     }
 
-    /// The client of a watcher learned that the rest of its batch is compacted.
-    pub(super) fn compacted(&mut self, key: Key) {
+    /// The client of a watcher learned that the rest of its postponed response is compacted.
+    pub fn compacted(&mut self, key: WatcherKey) {
         if let Some(watcher) = self.watchers.get_mut(key) {
             watcher.state = State::Compacted;
         }
     }
 
     /// Wakes the queues that got responses, after it has released the mutex.
-    pub(super) fn unlock_and_wake(mut table: MutexGuard<'_, Self>) {
+    pub fn unlock_and_wake(mut table: MutexGuard<'_, Self>) {
         let mut to_wake = Vec::new();
-        table.take_queues_to_wake(&mut to_wake);
+        for stream in mem::take(&mut table.to_wake) {
+            if let Some(open) = table.streams.get_mut(stream) {
+                open.to_be_woken = false;
+                to_wake.push(open.queue.clone());
+            }
+        }
+        table.update_metrics();
+        METRICS.storage.events.inc_by(mem::take(&mut table.queued_events));
         drop(table);
         queue::wake(&mut to_wake);
     }
 
-    /// Adds the queues that got responses since the last call to `queues`.
-    pub(super) fn take_queues_to_wake(&mut self, queues: &mut Vec<Arc<Queue>>) {
-        for stream in self.to_wake.drain(..) {
-            if let Some(open) = self.streams.get_mut(stream) {
-                open.to_be_woken = false;
-                queues.push(open.queue.clone());
-            }
-        }
-        self.update_metrics();
+    /// The number of events that were queued since the mutex was taken.
+    pub fn queued_events(&self) -> u64 {
+        self.queued_events
     }
 
     /// The queues of all streams.
-    pub(super) fn queues(&mut self) -> Vec<Arc<Queue>> {
+    pub fn queues(&mut self) -> Vec<Arc<Queue>> {
         self.streams.values_mut().map(|open| open.queue.clone()).collect()
     }
 
     /// Makes a watcher synced.
-    fn sync(&mut self, key: Key, next: i64, floor: i64) {
-        debug_assert!(next > self.dispatched, "a synced watcher needs no history");
-        let watcher = self.watchers.get_mut(key).expect("the caller checked that the watcher exists");
-        let open = self.streams.get_mut(watcher.stream).expect("a stream with watchers exists");
-        open.remove_floor(watcher);
-        watcher.next = next;
-        watcher.floor = floor;
-        watcher.was_synced = true;
+    fn sync(&mut self, key: WatcherKey) {
+        let watcher = &mut self.watchers[key];
+        debug_assert!(watcher.next > self.dispatched, "a synced watcher needs no history");
+        debug_assert!(!watcher.counted, "only the floor of a synced watcher is counted");
+        let open = &mut self.streams[watcher.stream];
+        watcher.live_from.get_or_insert(watcher.next);
         watcher.state = State::Synced(self.synced.join(&watcher.range, key));
-        watcher.counted = floor > self.dispatched;
+        watcher.counted = watcher.floor > self.dispatched;
         if watcher.counted {
-            *open.floors.entry(floor).or_default() += 1;
+            *open.floors.entry(watcher.floor).or_default() += 1;
         }
         open.unsynced -= 1;
         self.slow -= 1;
     }
 
-    fn leave(&mut self, seat: Seat) {
-        if let Some(moved) = self.synced.leave(seat) {
-            self.update_seat(moved, seat);
-        }
-    }
-
-    fn update_seat(&mut self, moved: Key, seat: Seat) {
-        self.watchers.get_mut(moved).expect("a watcher leaves its seat before it is removed").state =
-            State::Synced(seat);
-    }
-
-    fn wake_later(&mut self, stream: Key) {
+    /// Lets [`Table::unlock_and_wake`] wake this stream.
+    fn wake_later(&mut self, stream: StreamKey) {
         if let Some(open) = self.streams.get_mut(stream)
             && !open.to_be_woken
         {

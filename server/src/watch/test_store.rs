@@ -10,7 +10,7 @@ use prost::Message;
 use proto::mvccpb::{Event, KeyValue, event::EventType};
 use state::{Block, Fault, Revision};
 
-use super::store::{Record, Store, View};
+use super::changes::store::{Record, Store, View};
 
 /// Keeps every record in a map. A compaction at once deletes all records that it may delete.
 #[derive(Default)]

@@ -212,6 +212,7 @@ fn changes_of(range: KeyRange, from: i64, only_deletes: bool) -> Create {
         no_delete: false,
         prev_kv: false,
         fragment: false,
+        small_responses: true,
     }
 }
 
@@ -223,15 +224,16 @@ pub async fn next_events(connection: &Connection, stream: &mut Stream) -> Result
     loop {
         match poll_fn(|context| stream.poll_next(context)).await {
             Some(Item::Events { events, .. }) => return Ok(events),
-            Some(Item::Batch { mut batch, .. }) => {
-                let _memory = connection.take_for_response(batch.read_bytes(usize::MAX)).await;
+            Some(Item::History { parts, .. }) => return Ok(parts.concat().into()),
+            Some(Item::Postponed { mut response, .. }) => {
+                let _memory = connection.take_for_response(response.read_bytes(usize::MAX)).await;
                 let (store, mut events) = (stream.store(), BytesMut::new());
-                let read = move || (batch.read(&*store, &mut events, usize::MAX), batch, events);
-                let (compacted, batch, events) = connection.blocking(read).await;
+                let read = move || (response.read(&*store, &mut events, usize::MAX), response, events);
+                let (compacted, response, events) = connection.blocking(read).await;
                 if compacted.map_err(read_failure)?.is_some() {
                     return Err(Refusal::Compacted.into());
                 }
-                stream.sent(&batch);
+                stream.sent(&response);
                 return Ok(events.freeze());
             }
             Some(Item::Unreadable) => return Err(Refusal::Corrupt.into()),
@@ -332,7 +334,7 @@ mod tests {
         member.end().await;
     }
 
-    /// An ignored batch would stop the watch, and the client would never get its turn.
+    /// An ignored postponed response would stop the watch, and the client would never get its turn.
     #[tokio::test]
     async fn events_arrive_while_the_queues_are_overdrawn() {
         let store = TestStore::new();

@@ -6,10 +6,12 @@
 //! takes responses from the queue, encodes them, and sends many waiting
 //! responses in one piece.
 
+mod compacted;
 mod encoding;
 mod fragments;
 mod requests;
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -20,6 +22,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::time::Interval;
 use tonic::Status;
 
+use self::compacted::Compacted;
 use self::encoding::Headers;
 use self::fragments::{Fragments, Reading};
 use self::requests::{Checked, Memory, create, requests};
@@ -59,7 +62,7 @@ struct Responses<R> {
     stream: watch::Stream,
     connection: Arc<Connection>,
     memory: Memory,
-    /// The memory of `big`, `rest` and `later`.
+    /// The memory of `big`, `parts`, `rest` and `later`.
     unsent: Permit,
     headers: Headers,
     ticker: Interval,
@@ -68,6 +71,9 @@ struct Responses<R> {
     piece: BytesMut,
     /// Events that are too large to be copied. They are sent after `piece`.
     big: Option<Bytes>,
+    /// The further events of the message that has begun.
+    parts: VecDeque<Bytes>,
+    compacted: Compacted,
     /// The unsent rest of a response that may be sent in fragments.
     rest: Option<Fragments>,
     /// Reads more events of such a response.
@@ -97,6 +103,8 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
             fragment_bytes,
             piece: BytesMut::new(),
             big: None,
+            parts: VecDeque::new(),
+            compacted: Compacted::default(),
             rest: None,
             reading: None,
             later: None,
@@ -143,6 +151,10 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
     /// Fills a piece if there is anything to send. `None`: the stream has ended.
     fn fill(&mut self, context: &mut Context<'_>) -> Poll<Option<()>> {
         while self.piece.len() < PIECE_BYTES && self.big.is_none() && self.end.is_none() {
+            if let Some(part) = self.parts.pop_front() {
+                self.put_events(part);
+                continue;
+            }
             if let Some(reading) = &mut self.reading {
                 // A read takes turns and memory. It must not keep them while the client leaves a piece unread.
                 if !self.piece.is_empty() {
@@ -160,8 +172,16 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
                 self.put_item(later);
                 continue;
             }
+            if let Poll::Ready(item) = self.compacted.poll_due(context) {
+                self.put_item(item);
+                continue;
+            }
             match self.stream.poll_next(context) {
-                Poll::Ready(Some(item)) => self.put_item(item),
+                Poll::Ready(Some(item)) => {
+                    if let Some(item) = self.compacted.pass(item) {
+                        self.put_item(item);
+                    }
+                }
                 Poll::Ready(None) if self.piece.is_empty() => return Poll::Ready(None),
                 Poll::Pending if self.piece.is_empty() => return Poll::Pending,
                 Poll::Ready(None) | Poll::Pending => break,
@@ -174,7 +194,8 @@ impl<R: Stream<Item = Result<Checked, Status>>> Responses<R> {
     fn book_unsent(&mut self) {
         let later = if let Some(Item::Events { events, .. }) = &self.later { Some(events) } else { None };
         let events = self.big.iter().chain(self.rest.as_ref().map(|rest| &rest.events)).chain(later);
-        self.unsent.resize(events.map(Bytes::len).filter(|len| *len > SHORT_BYTES).sum());
+        let parts: usize = self.parts.iter().map(Bytes::len).sum();
+        self.unsent.resize(events.map(Bytes::len).chain([parts]).filter(|len| *len > SHORT_BYTES).sum());
     }
 }
 
@@ -187,14 +208,22 @@ impl<R: Stream<Item = Result<Checked, Status>>> Stream for Responses<R> {
             this.book_unsent();
             return Poll::Ready(Some(Ok(big)));
         }
-        if let Err(status) = this.read(context) {
+        // An invalid request must not end the stream in the middle of a message.
+        if this.parts.is_empty()
+            && let Err(status) = this.read(context)
+        {
             return Poll::Ready(Some(Err(status)));
         }
         while this.ticker.poll_tick(context).is_ready() {
             this.stream.tick();
         }
         let filled = this.fill(context);
+        // A large part may follow another one directly.
+        let big = this.big.take_if(|_| this.piece.is_empty());
         this.book_unsent();
+        if let Some(big) = big {
+            return Poll::Ready(Some(Ok(big)));
+        }
         match filled {
             Poll::Ready(Some(())) if this.piece.is_empty() => {
                 let end = this.end.take().expect("only an error leaves the piece empty");

@@ -1,14 +1,16 @@
 //! Tells clients the revision up to which they have all events: on request, regularly, and after their reads.
 
+use super::listeners::StreamKey;
+use super::watcher::{State, Watcher};
 use super::{NO_WATCH, Table};
-use crate::watch::queue::{Item, Queue};
-use crate::watch::slab::Key;
-use crate::watch::watcher::{State, Watcher};
+use crate::watch::changes::matcher::WatcherKey;
+use crate::watch::queue::Queue;
+use crate::watch::queue::item::Item;
 
 impl Table {
     /// Reports the progress of all watches of a stream together. There is no response unless all of them are synced and
     /// started.
-    pub(in crate::watch) fn ask_progress(&mut self, stream: Key, now: i64) {
+    pub fn ask_progress(&mut self, stream: StreamKey, now: i64) {
         let Some(open) = self.streams.get_mut(stream) else { return };
         let started = open.floors.last_key_value().is_none_or(|(floor, _)| *floor <= now);
         if open.ids.is_empty() || open.unsynced > 0 || !started {
@@ -23,7 +25,7 @@ impl Table {
     }
 
     /// Reports the progress of each watch with `progress_notify` that had no events since the last tick.
-    pub(in crate::watch) fn tick(&mut self, stream: Key) {
+    pub fn tick(&mut self, stream: StreamKey) {
         let Self { watchers, streams, dispatched, .. } = self;
         let Some(open) = streams.get_mut(stream) else { return };
         open.notified.retain(|key| {
@@ -37,7 +39,7 @@ impl Table {
     }
 
     /// Reports the progress of a watch once this revision is dispatched, unless an event tells its client as much.
-    pub(in crate::watch) fn prompt(&mut self, key: Key, revision: i64) {
+    pub fn prompt(&mut self, key: WatcherKey, revision: i64) {
         let Some(listening) = self.watchers.get_mut(key).and_then(|watcher| watcher.listening.as_mut())
         else {
             return;
@@ -50,7 +52,7 @@ impl Table {
     }
 
     /// Answers the progress requests whose revisions are dispatched now.
-    pub(super) fn answer_progress(&mut self) {
+    pub fn answer_progress(&mut self) {
         while let Some(&(revision, key)) = self.prompts.first()
             && revision <= self.dispatched
         {
@@ -65,7 +67,7 @@ impl Table {
         }
     }
 
-    fn answer_prompt(&mut self, key: Key) {
+    fn answer_prompt(&mut self, key: WatcherKey) {
         let Some(watcher) = self.watchers.get_mut(key) else { return };
         let listening = watcher.listening.as_mut().expect("only a listener is prompted");
         let awaited = listening.awaited.expect("set with the prompt");
@@ -77,16 +79,12 @@ impl Table {
         }
         if listening.told < awaited.min(self.dispatched) {
             let stream = watcher.stream;
-            report(
-                watcher,
-                &self.streams.get(stream).expect("a stream with watchers exists").queue,
-                self.dispatched,
-            );
+            report(watcher, &self.streams[stream].queue, self.dispatched);
             self.wake_later(stream);
         }
     }
 
-    fn answer_progress_of(&mut self, streams: Vec<Key>) {
+    fn answer_progress_of(&mut self, streams: Vec<StreamKey>) {
         for stream in streams {
             let Some(open) = self.streams.get_mut(stream) else { continue };
             let Some((times, revision)) = open.progress_requests else { continue };

@@ -2,11 +2,17 @@
 
 use std::mem;
 
+use state::Fault;
+
 use super::Table;
-use crate::watch::queue::Item;
-use crate::watch::slab::Key;
-use crate::watch::sweep::{Gap, OwnSweep, Sweep};
-use crate::watch::watcher::{State, Sweeping};
+use super::delivery::{Delivery, SweepState};
+use super::listeners::StreamKey;
+use super::open_stream::Sweeping;
+use super::sweep::{Gap, OwnSweep, Step, Sweep};
+use super::watcher::State;
+use crate::watch::changes::matcher::WatcherKey;
+use crate::watch::changes::store::View;
+use crate::watch::queue::item::Item;
 
 /// A stream with more lagging watchers than this gets a sweep of its own. In shared sweeps, each of them may read the
 /// history separately.
@@ -17,22 +23,22 @@ const OWN_SWEEPS_DUE_MAX: usize = if cfg!(test) { 2 } else { 4 };
 
 impl Table {
     /// True if a sweep could begin or continue.
-    pub(in crate::watch) fn needs_sweep(&self) -> bool {
+    pub fn needs_sweep(&self) -> bool {
         !self.waiting.is_empty() || !self.own_sweeps.is_empty()
     }
 
     /// The lowest and the highest position of the waiting watchers.
-    pub(in crate::watch) fn waiting(&self) -> Option<(i64, i64)> {
+    pub fn waiting(&self) -> Option<(i64, i64)> {
         Some((*self.waiting.first_key_value()?.0, *self.waiting.last_key_value()?.0))
     }
 
     /// The lowest position of a waiting watcher from `position` on.
-    pub(in crate::watch) fn waiting_from(&self, position: i64) -> Option<i64> {
+    pub fn waiting_from(&self, position: i64) -> Option<i64> {
         self.waiting.range(position..).next().map(|(position, _)| *position)
     }
 
     /// Moves the watchers that wait within the next `revisions` of a shared sweep to this sweep.
-    pub(in crate::watch) fn add_waiting(&mut self, sweep: &mut Sweep, revisions: i64) {
+    pub fn add_waiting(&mut self, sweep: &mut Sweep, revisions: i64) {
         let reached = self.waiting.range(sweep.position..sweep.position + revisions);
         let positions: Vec<i64> = reached.map(|(position, _)| *position).collect();
         for key in positions.iter().flat_map(|position| self.waiting.remove(position)).flatten() {
@@ -42,10 +48,34 @@ impl Table {
         }
     }
 
+    /// Delivers the changes of a step to the watchers of its sweep. Returns the step if the sweep pauses at a full queue.
+    pub fn deliver_step(
+        &mut self,
+        sweep: &mut Sweep,
+        mut step: Step,
+        view: &dyn View,
+        pauses: bool,
+    ) -> Result<Option<Step>, Fault> {
+        sweep.head = view.revision();
+        let state = SweepState { drafts: &mut sweep.drafts, is_last_step: step.end > sweep.head, pauses };
+        let mut delivery = Delivery {
+            changes: &mut step.changes,
+            watchers: &mut sweep.watchers,
+            view,
+            position: sweep.position,
+            sweep: Some(state),
+        };
+        if !self.deliver(&mut delivery, &mut step.cursor)? {
+            return Ok(Some(step));
+        }
+        sweep.position = step.end;
+        Ok(None)
+    }
+
     /// Lets the lagging watchers of a stream catch up. True if there is new work for a sweep.
-    pub(in crate::watch) fn resume(&mut self, stream: Key) -> bool {
+    pub fn resume(&mut self, stream: StreamKey) -> bool {
         let Some(open) = self.streams.get_mut(stream) else { return false };
-        let may_begin = self.own_sweeps.len() < OWN_SWEEPS_DUE_MAX && open.queue.may_reserve();
+        let may_begin = self.own_sweeps.len() < OWN_SWEEPS_DUE_MAX && self.budget.may_reserve();
         if !matches!(open.sweeping, Sweeping::No) || may_begin && open.lagging.len() > SHARING_WATCHERS_MAX {
             let (sweeping, is_new) = match mem::replace(&mut open.sweeping, Sweeping::No) {
                 Sweeping::No => (Sweeping::Due(None), true),
@@ -61,7 +91,7 @@ impl Table {
     }
 
     /// Lets a watcher wait for a shared sweep. False if the watcher does not exist any more.
-    pub(in crate::watch) fn wait_for_sweep(&mut self, key: Key) -> bool {
+    pub fn wait_for_sweep(&mut self, key: WatcherKey) -> bool {
         let Some(watcher) = self.watchers.get_mut(key) else { return false };
         watcher.state = State::CatchingUp;
         self.waiting.entry(watcher.next).or_default().push(key);
@@ -69,7 +99,7 @@ impl Table {
     }
 
     /// The next own sweep of a stream that is due for a step. The caller must return it after the step.
-    pub(in crate::watch) fn take_own_sweep(&mut self) -> Option<Box<OwnSweep>> {
+    pub fn take_own_sweep(&mut self) -> Option<Box<OwnSweep>> {
         loop {
             let stream = self.own_sweeps.pop_front()?;
             let Some(open) = self.streams.get_mut(stream) else { continue };
@@ -88,17 +118,17 @@ impl Table {
                 watcher.state = State::CatchingUp;
                 sweep.add(key, watcher);
             }
-            return Some(Box::new(OwnSweep { stream, sweep, rest: None, events: 0 }));
+            return Some(Box::new(OwnSweep { stream, sweep, paused: None, events: 0 }));
         }
     }
 
     /// Takes back a stream's own sweep after a step: it pauses, continues or ends.
-    pub(in crate::watch) fn return_own_sweep(&mut self, mut own: Box<OwnSweep>) {
+    pub fn return_own_sweep(&mut self, mut own: Box<OwnSweep>) {
         let stream = own.stream;
         let Some(open) = self.streams.get_mut(stream) else { return };
-        if let Some(rest) = &mut own.rest {
-            let bytes = || rest.found.slice.memory() + own.sweep.watchers.memory_of_changes();
-            rest.memory.get_or_insert_with(|| open.queue.reserve(bytes()));
+        if let Some(step) = &mut own.paused {
+            let bytes = || step.changes.memory() + own.sweep.watchers.memory_of_changes();
+            step.memory.get_or_insert_with(|| self.budget.reserve(bytes()));
             open.sweeping = Sweeping::Paused(own);
             return;
         }
@@ -116,32 +146,32 @@ impl Table {
     }
 
     /// Lets all watchers of a sweep lag.
-    pub(super) fn dissolve(&mut self, sweep: &mut Sweep) {
+    pub fn dissolve(&mut self, sweep: &mut Sweep) {
         sweep.watchers.reset();
         while let Some(watchers) = sweep.watchers.take_some() {
             for key in watchers {
-                if self.has(key) {
-                    self.lag(key, sweep.position);
-                }
+                let Some(watcher) = self.watchers.get_mut(key) else { continue };
+                sweep.release(key, watcher);
+                let next = watcher.next;
+                self.lag(key, next);
             }
         }
     }
 
     /// Ends a sweep. Its watchers end if they need revisions in the gap, and wait for another sweep otherwise.
-    pub(in crate::watch) fn end_sweep(&mut self, sweep: &mut Sweep, gap: Gap) {
+    pub fn end_sweep(&mut self, sweep: &mut Sweep, gap: Gap) {
         sweep.watchers.reset();
         while let Some(watchers) = sweep.watchers.take_some() {
             for key in watchers {
                 let Some(watcher) = self.watchers.get_mut(key) else { continue };
-                let position = self.unfinished.take(key).map_or(sweep.position, |batch| batch.first());
-                watcher.next = watcher.next.max(position);
+                sweep.release(key, watcher);
                 if watcher.next >= gap.end {
                     self.wait_for_sweep(key);
                     continue;
                 }
                 watcher.state = State::Compacted;
                 let (stream, id) = (watcher.stream, watcher.id);
-                let open = self.streams.get(stream).expect("a stream with watchers exists");
+                let open = &self.streams[stream];
                 let compacted = Item::Compacted { id, compact_revision: gap.end };
                 open.queue.push(if gap.is_damage { Item::Unreadable } else { compacted });
                 self.wake_later(stream);
@@ -149,25 +179,33 @@ impl Table {
         }
     }
 
-    /// Makes about `max` watchers of a sweep synced, if the sweep has read everything up to `dispatched`. Watchers with
-    /// an unfinished batch get it first, when everything up to the sweep's head is read. Returns the number of queued
-    /// events.
-    pub(in crate::watch) fn join(&mut self, sweep: &mut Sweep, max: usize) -> u64 {
+    /// If a sweep has read everything up to the store's revision, queues the drafts of about `max` watchers, and makes these
+    /// watchers synced.
+    pub fn join(&mut self, sweep: &mut Sweep, max: usize) {
         let Sweep { position, head, .. } = *sweep;
-        let (mut joined, mut events) = (0, 0);
-        let reached = position > self.dispatched && (position > head || self.unfinished.is_empty());
-        while joined < max && reached {
-            let Some(watchers) = sweep.watchers.take_some() else { break };
+        // The dispatcher may have passed that revision since. Then the watchers must read on, but their drafts do not wait.
+        let may_sync = position > self.dispatched;
+        if position <= head || !may_sync && sweep.drafts.is_empty() {
+            return;
+        }
+        let mut joined = 0;
+        while joined < max || !may_sync {
+            let Some(watchers) = sweep.watchers.take_some() else { return sweep.drafts.clear() };
             joined += watchers.len();
             for key in watchers {
-                let Some(watcher) = self.watchers.get(key) else { continue };
-                let (next, floor) = (watcher.next.max(position), watcher.floor.max(head));
-                match self.unfinished.take(key) {
-                    Some(batch) => events += self.queue_batch(key, batch, next, head),
-                    None => self.sync(key, next, floor),
+                let draft = sweep.drafts.remove(&key);
+                let Some(watcher) = self.watchers.get_mut(key) else { continue };
+                watcher.next = watcher.next.max(position);
+                watcher.floor = watcher.floor.max(head);
+                if let Some(draft) = draft {
+                    self.finish_draft(key, draft, head);
+                }
+                match self.watchers[key].state {
+                    State::Sending => {}
+                    _ if may_sync => self.sync(key),
+                    _ => drop(self.wait_for_sweep(key)),
                 }
             }
         }
-        events
     }
 }

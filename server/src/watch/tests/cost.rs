@@ -109,9 +109,9 @@ fn many_streams_with_several_watches_share_their_reads() {
     assert!(reads < 7 * KEYS, "{reads} records were read");
 }
 
-/// Regression: the batch of each watch read the whole revision.
+/// Regression: the postponed response of each watch read the whole revision.
 #[test]
-fn a_batch_reads_only_its_own_part_of_a_revision() {
+fn a_postponed_response_reads_only_its_own_part_of_a_revision() {
     let mut bench = Bench::new(Options::default());
     bench.apply(&of_all_keys(Some(10)));
     bench.apply(&put("other", ""));
@@ -121,9 +121,9 @@ fn a_batch_reads_only_its_own_part_of_a_revision() {
     assert!(reads < 3 * KEYS, "{reads} records were read");
 }
 
-/// Regression: a batch read the previous records of a whole revision for its first fragment.
+/// Regression: a postponed response read the previous records of a whole revision for its first fragment.
 #[test]
-fn a_batch_reads_no_more_than_the_next_fragment() {
+fn a_postponed_response_reads_no_more_than_the_next_fragment() {
     let mut bench = Bench::new(Options::default());
     bench.apply(&of_all_keys(Some(1000)));
     bench.apply(&of_all_keys(None));
@@ -132,9 +132,9 @@ fn a_batch_reads_no_more_than_the_next_fragment() {
     client.create(Create { fragment: true, prev_kv: true, ..watch(all(), 3) });
     take_all(&bench, &mut client);
     bench.catch_up();
-    let Some(Item::Batch { mut batch, .. }) = client.next() else { panic!("the deletes") };
+    let Some(Item::Postponed { response: mut postponed, .. }) = client.next() else { panic!("the deletes") };
     let mut events = BytesMut::new();
-    batch.read(&*client.stream.store(), &mut events, 2000).unwrap();
+    postponed.read(&*client.stream.store(), &mut events, 2000).unwrap();
     assert_eq!(WatchResponse::decode(events).unwrap().events.len(), 2);
 }
 
@@ -183,7 +183,7 @@ fn a_stream_never_waits_for_the_table() {
 
     // The table is free, but neither a later request nor a later change overtakes the waiting requests.
     client.stream.ask_progress();
-    shared.publish(bench.store.apply(&put("k", "v")).into_iter().collect());
+    direct::publish(&shared, bench.store.apply(&put("k", "v")).into_iter().collect());
     assert_eq!(client.next(), None);
     bench.dispatcher.step().unwrap();
     let items: Vec<Item> = std::iter::from_fn(|| client.next()).collect();
@@ -216,7 +216,7 @@ fn a_stream_is_woken_when_it_may_read_requests_again() {
         let mut bench = Bench::new(Options::default());
         let mut client = Client::new(&bench.shared);
         let locked = bench.shared.table.lock();
-        (0..queue::DEFERRED_MAX).for_each(|_| client.stream.cancel(7));
+        (0..crate::watch::queue::DEFERRED_MAX).for_each(|_| client.stream.cancel(7));
         drop(locked);
         assert!(!client.stream.has_space());
         let woken = Arc::new(Woken(AtomicBool::new(false)));
@@ -235,18 +235,18 @@ async fn a_paused_sweep_counts_as_memory_until_its_client_has_stalled() {
     let mut client = watch_prefixes(&bench, &watch(all(), 0));
     bench.apply(&of_all_keys(Some(200)));
     bench.dispatcher.step().unwrap();
-    assert!(!bench.shared.queued.is_full());
+    assert!(!bench.shared.budget.is_full());
     take_all(&bench, &mut client);
     bench.catch_up();
-    assert!(bench.shared.queued.is_full());
+    assert!(bench.shared.budget.is_full());
     tokio::time::advance(http2::STALL_MAX).await;
-    bench.shared.sent(0);
-    assert!(!bench.shared.queued.is_full());
+    bench.shared.finish_delivery(bench.shared.table.lock());
+    assert!(!bench.shared.budget.is_full());
 }
 
 /// Regression: each stream that read nothing kept its own copy of a long response, also far beyond the limit.
 #[test]
-fn overdrawn_queues_get_long_responses_only_as_batches() {
+fn overdrawn_queues_get_long_responses_only_postponed() {
     for start_revision in [0, 2] {
         let mut bench = Bench::new(Options { queues_bytes_max: 10_000, ..Options::default() });
         let changes = of_all_keys(Some(1000));
@@ -268,7 +268,7 @@ fn overdrawn_queues_get_long_responses_only_as_batches() {
         let mut made = 0;
         for client in &mut clients {
             let item = client.next().expect("each watch has a response");
-            made += usize::from(matches!(item, Item::Events { .. }));
+            made += usize::from(!matches!(item, Item::Postponed { .. }));
             client.check(&bench.store, item);
             assert_eq!(events(client), KEYS_PER_WATCH);
         }

@@ -1,8 +1,8 @@
 //! Progress after a read.
 
+use super::random::create;
 use super::*;
-use crate::watch::asking::PATIENCE;
-use crate::watch::{EndOnDrop, Hub};
+use crate::watch::table::asking::PATIENCE;
 
 /// Like [`Hub::prompt`], without the wait for a request.
 pub(super) fn prompt(shared: &Shared, listeners: &Listeners, key: &[u8], revision: i64) {
@@ -14,7 +14,7 @@ pub(super) fn prompt(shared: &Shared, listeners: &Listeners, key: &[u8], revisio
 async fn a_report_waits_only_for_a_request_that_is_due() {
     let store = TestStore::new();
     let shared = Arc::new(Shared::new(Arc::new(Source(store.clone())), Options::default()));
-    let hub = Hub { shared: shared.clone(), _end: Arc::new(EndOnDrop(shared.clone())) };
+    let hub = Hub::without_threads(shared.clone());
     let (mut client, mut dispatcher) = (Client::new(&shared), Dispatcher::new(shared.clone()));
     let (range, any) = (KeyRange::parse("a/".into(), "a0".into()), create(&mut StdRng::seed_from_u64(0), 1));
     client.create(Create { range, start_revision: 0, progress_notify: true, ..any });
@@ -31,7 +31,7 @@ async fn a_report_waits_only_for_a_request_that_is_due() {
     ];
     for (revision, (pause, asks, expected)) in (2..).zip(reads) {
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        shared.publish(Vec::from_iter(store.apply(&[("b".into(), Some("v".into()))])));
+        direct::publish(&shared, Vec::from_iter(store.apply(&[("b".into(), Some("v".into()))])));
         dispatcher.step().unwrap();
         hub.prompt(&client.listeners, b"a", revision);
         let at_once = std::iter::from_fn(|| client.next()).count();
@@ -59,7 +59,7 @@ fn progress_waits_for_the_events_before_it() {
     prompt(&shared, &client.listeners, b"a", 4);
     for (revision, block) in (2..).zip(blocks) {
         assert!(client.next().is_none());
-        shared.publish(block);
+        direct::publish(&shared, block);
         dispatcher.step().unwrap();
         match client.next() {
             Some(Item::Events { .. }) => assert_eq!(revision, 2),

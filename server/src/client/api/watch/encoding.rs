@@ -15,13 +15,12 @@ use crate::client::api::status::ANSWER_BYTES_MAX;
 use crate::node::{Failure, Invalid, Node, read_failure};
 use crate::watch::{Item, first_revision};
 
-/// The size of fragments of a [`crate::watch::Batch`], in bytes. It is smaller than etcd's, because each stream keeps a fragment in
-/// memory, even if its client is slow.
-const BATCH_FRAGMENT_BYTES: usize = 256 << 10;
 /// Events with more bytes than this are not copied into a piece, but sent after it.
-pub(super) const COPY_BYTES_MAX: usize = 8 << 10;
+pub(super) const COPY_BYTES_MAX: usize = if cfg!(test) { 1000 } else { 8 << 10 };
 /// The largest response, in bytes. A larger one ends the stream, as in etcd.
-const RESPONSE_BYTES_MAX: u64 = if cfg!(test) { 4 << 20 } else { ANSWER_BYTES_MAX };
+const MESSAGE_BYTES_MAX: u64 = if cfg!(test) { 4 << 20 } else { ANSWER_BYTES_MAX };
+/// The usual bytes of a message before its events.
+const HEAD_BYTES: usize = PREFIX_LEN + 48;
 /// The watch id of a response that belongs to no watch.
 const NO_WATCH: i64 = -1;
 
@@ -56,11 +55,7 @@ impl Headers {
 impl<R> Responses<R> {
     /// Adds the next fragment of a response, or starts to read its events.
     pub(super) fn put_fragment(&mut self, mut rest: Fragments) {
-        let limit = match &rest.batch {
-            Some(batch) if batch.is_separate() => 1,
-            Some(_) => self.fragment_bytes.min(BATCH_FRAGMENT_BYTES),
-            None => self.fragment_bytes,
-        };
+        let limit = rest.limit(self.fragment_bytes);
         if rest.needs_events(limit) {
             self.reading =
                 Some(Box::pin(rest.read(Arc::clone(&self.connection), self.stream.store(), limit)));
@@ -75,8 +70,8 @@ impl<R> Responses<R> {
         }
         if !rest.is_sent() {
             self.rest = Some(rest);
-        } else if let Some(batch) = rest.batch {
-            self.stream.sent(&batch);
+        } else if let Some(postponed) = rest.postponed {
+            self.stream.sent(&postponed);
         }
     }
 
@@ -86,8 +81,8 @@ impl<R> Responses<R> {
         match read {
             Ok((rest, None)) => self.rest = Some(rest),
             Ok((rest, Some(compact_revision))) => {
-                if let Some(batch) = &rest.batch {
-                    self.stream.compacted(batch);
+                if let Some(postponed) = &rest.postponed {
+                    self.stream.compacted(postponed);
                 }
                 self.put_item(Item::Compacted { id: rest.response.watch_id, compact_revision });
             }
@@ -133,25 +128,32 @@ impl<R> Responses<R> {
             Item::Events { id, mut revision, first, separate, fragment, count, mut events } => {
                 if separate
                     && count > 1
-                    && let (own, len) = first_revision(&events)
-                    && len < events.len()
+                    && let own = first_revision(&events)
+                    && own.len < events.len()
                 {
-                    let events = events.split_off(len);
+                    let events = events.split_off(own.len);
                     self.later =
                         Some(Item::Events { id, revision, first, separate, fragment, count, events });
-                    revision = own;
+                    revision = own.last;
                 }
                 let response = pb::WatchResponse { header: header(revision), watch_id: id, ..none };
                 if fragment {
-                    self.rest = Some(Fragments { response, events, batch: None });
+                    self.rest = Some(Fragments { response, events, postponed: None });
                     return;
                 }
                 (response, events)
             }
-            Item::Batch { batch, .. } if !self.stream.wants(&batch) => return,
-            Item::Batch { id, revision, batch } => {
+            Item::History { id, revision, parts, .. } => {
                 let response = pb::WatchResponse { header: header(revision), watch_id: id, ..none };
-                self.rest = Some(Fragments { response, events: Bytes::new(), batch: Some(batch) });
+                if self.put_head(&response, parts.iter().map(Bytes::len).sum()) {
+                    self.parts = parts.into();
+                }
+                return;
+            }
+            Item::Postponed { response, .. } if !self.stream.wants(&response) => return,
+            Item::Postponed { id, revision, response: postponed } => {
+                let response = pb::WatchResponse { header: header(revision), watch_id: id, ..none };
+                self.rest = Some(Fragments { response, events: Bytes::new(), postponed: Some(postponed) });
                 return;
             }
         };
@@ -160,20 +162,31 @@ impl<R> Responses<R> {
 
     /// Adds a response. Its last field, `events`, is already encoded.
     fn put(&mut self, response: &pb::WatchResponse, events: Bytes) {
-        let len = response.encoded_len();
-        let size = (len + events.len()) as u64;
-        if size > RESPONSE_BYTES_MAX {
-            self.end = Some(Invalid::AnswerTooLong(size).into());
-            return;
-        }
         let copied = if events.len() > COPY_BYTES_MAX { 0 } else { events.len() };
-        self.piece.reserve(PREFIX_LEN + len + copied);
-        put_prefix(&mut self.piece, len + events.len());
-        response.encode(&mut self.piece).expect("a growing buffer takes every message");
-        if copied == events.len() {
-            self.piece.put_slice(&events);
-        } else {
+        self.piece.reserve(HEAD_BYTES + copied);
+        if self.put_head(response, events.len()) {
+            self.put_events(events);
+        }
+    }
+
+    /// Adds the beginning of a response whose events have this many bytes. False if it is too long: the stream then ends.
+    fn put_head(&mut self, response: &pb::WatchResponse, events_len: usize) -> bool {
+        let len = response.encoded_len() + events_len;
+        if len as u64 > MESSAGE_BYTES_MAX {
+            self.end = Some(Invalid::AnswerTooLong(len as u64).into());
+            return false;
+        }
+        put_prefix(&mut self.piece, len);
+        response.encode_raw(&mut self.piece);
+        true
+    }
+
+    /// Adds events of the response that has begun.
+    pub(super) fn put_events(&mut self, events: Bytes) {
+        if events.len() > COPY_BYTES_MAX {
             self.big = Some(events);
+        } else {
+            self.piece.put_slice(&events);
         }
     }
 }

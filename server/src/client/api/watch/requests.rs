@@ -120,6 +120,7 @@ pub fn create(request: &pb::WatchCreateRequest) -> Create {
         no_delete: filtered(FilterType::Nodelete),
         prev_kv: request.prev_kv,
         fragment: request.fragment,
+        small_responses: false,
     }
 }
 

@@ -11,7 +11,7 @@ use super::encoding::COPY_BYTES_MAX;
 use super::*;
 use crate::client::api::message::PREFIX_LEN;
 use crate::watch::test_store::{Source, TestStore};
-use crate::watch::{Hub, Options};
+use crate::watch::{Hub, Options, RESPONSE_BYTES_MAX};
 
 type Requests = UnboundedReceiverStream<Result<Checked, Status>>;
 
@@ -215,8 +215,7 @@ async fn fragments_of_a_long_history_are_one_response() {
         [(2, true), (2, true), (2, true), (1, false), (2, true), (2, true), (2, true), (1, false), (2, false)]
     {
         let response = client.next().await;
-        let last = [8, 15, 17].into_iter().find(|last| *last >= next).unwrap();
-        assert_eq!((response.header, response.fragment), (header(last), fragment));
+        assert_eq!((response.header, response.fragment), (header(17), fragment));
         let revisions: Vec<i64> =
             response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
         assert_eq!(revisions, (next..next + events).collect::<Vec<_>>());
@@ -228,18 +227,27 @@ async fn fragments_of_a_long_history_are_one_response() {
 
 /// A client without fragments must get each revision in one response, however the events were read.
 #[tokio::test]
-async fn postponed_events_come_in_whole_revisions() {
-    let mut client = Client::with(500, Options { queues_bytes_max: 0, ..Options::default() });
-    for _ in 0..4 {
-        client.apply(&[("a", Some(300)), ("b", Some(300)), ("c", Some(0))]);
-    }
-    client.create(pb::WatchCreateRequest { start_revision: 2, ..of_all() });
-    assert!(client.next().await.created);
-    for revision in 2..6 {
-        let response = client.next().await;
-        let revisions = response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision);
-        assert_eq!((response.fragment, revisions.collect()), (false, vec![revision; 3]));
-        assert_eq!(response.header, header(revision), "later events are still owed");
+async fn a_long_history_comes_in_whole_revisions_with_and_without_memory() {
+    for queues_bytes_max in [0, usize::MAX] {
+        let mut client = Client::with(500, Options { queues_bytes_max, ..Options::default() });
+        for _ in 0..5 {
+            client.apply(&[
+                ("a", Some(RESPONSE_BYTES_MAX / 5)),
+                ("b", Some(RESPONSE_BYTES_MAX / 5)),
+                ("c", Some(0)),
+            ]);
+        }
+        client.apply(&[("z", Some(0))]);
+        let (key, range_end) = ("a".into(), "d".into());
+        client.create(pb::WatchCreateRequest { key, range_end, start_revision: 2, ..Default::default() });
+        assert!(client.next().await.created);
+        for (expected, in_header) in [(&[2, 2, 2, 3, 3, 3][..], 3), (&[4, 4, 4, 5, 5, 5], 5), (&[6, 6, 6], 7)]
+        {
+            let response = client.next().await;
+            let revisions = response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision);
+            assert_eq!((response.fragment, revisions.collect()), (false, expected.to_vec()));
+            assert_eq!(response.header, header(in_header));
+        }
     }
 }
 
@@ -282,4 +290,17 @@ async fn a_watch_that_is_up_to_date_gets_a_response_for_each_revision() {
             assert_eq!((response.header, revisions.collect()), (header(revision), vec![revision; 2]));
         }
     }
+}
+
+/// Regression: clients that repeat a compacted watch without a pause turned 35 times as fast as with etcd.
+#[tokio::test(start_paused = true)]
+async fn a_compacted_watch_waits_for_its_end_as_in_etcd() {
+    let mut client = Client::new(1 << 20);
+    (0..5).for_each(|_| client.apply(&[("k", Some(1))]));
+    client.store.compact(4);
+    let began = tokio::time::Instant::now();
+    client.create(pb::WatchCreateRequest { start_revision: 3, ..of_all() });
+    assert!(client.next().await.created);
+    assert!(client.next().await.canceled);
+    assert!(began.elapsed() >= compacted::DELAY, "on the test's own clock");
 }

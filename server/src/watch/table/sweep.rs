@@ -6,92 +6,110 @@
 //! With many watchers on one stream, this would read the history once for each queue of responses. So such a stream gets
 //! a sweep of its own. It pauses while the queue is full, and keeps the changes that it has read but not queued.
 
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use state::{Fault, Revision};
 
-use super::matcher::{Cursor, Matcher};
-use super::queue::Reserved;
-use super::slab::Key;
-use super::slice::{Slice, key_of};
-use super::store::{Record, View};
+use super::draft::Draft;
+use super::listeners::StreamKey;
 use super::watcher::Watcher;
-use super::{Options, previous};
+use crate::watch::changes::budget::Reserved;
+use crate::watch::changes::encoding::key_of;
+use crate::watch::changes::matcher::{Matcher, WatcherKey};
+use crate::watch::changes::store::{Record, View};
+use crate::watch::changes::{Changes, previous};
+use crate::watch::settings::{Options, RESPONSE_REVISIONS_MAX};
 
 // These limits are small in tests, so that short histories take many steps.
 
 /// Revisions that one step reads at most. A shared sweep takes over the watchers that wait within this distance.
-pub(super) const REVISIONS_PER_STEP: i64 = if cfg!(test) { 13 } else { 10_000 };
-/// A step ends early after this many records read, or after this many revisions (etcd's limit) or bytes found.
+pub const REVISIONS_PER_STEP: i64 = if cfg!(test) { 13 } else { 10_000 };
+/// A step ends early after this many records read, after this many bytes found, or after the revisions of a response.
 const RECORDS_PER_STEP_MAX: usize = if cfg!(test) { 10 } else { 20_000 };
-pub(super) const REVISIONS_PER_RESPONSE_MAX: usize = if cfg!(test) { 7 } else { 1000 };
-const BYTES_PER_RESPONSE_MAX: usize = if cfg!(test) { 1500 } else { 256 << 10 };
+const FOUND_BYTES_MAX: usize = if cfg!(test) { 1500 } else { 256 << 10 };
 /// It also ends after this many bytes read, because the other sweeps wait meanwhile.
 const BYTES_PER_STEP_MAX: usize = if cfg!(test) { 4000 } else { 4 << 20 };
 
 /// The watchers of a sweep, and their position in the history.
-pub(super) struct Sweep {
-    /// All revisions below it were offered to the watchers.
-    pub(super) position: i64,
-    /// The newest revision that the headers of responses have shown so far.
-    pub(super) head: i64,
-    pub(super) watchers: Matcher,
-    /// True if a watcher has joined whose responses need previous records at once. A batch reads its own later.
+pub struct Sweep {
+    /// All revisions below it were delivered to the watchers.
+    pub position: i64,
+    /// The store's revision at the last step.
+    pub head: i64,
+    pub watchers: Matcher,
+    /// The drafts of its watchers. Some of these may be cancelled.
+    pub drafts: HashMap<WatcherKey, Draft>,
+    /// True if a watcher has joined whose responses need previous records at once. A postponed response reads its own.
     needs_previous: bool,
 }
 
-/// The result of one step of a sweep.
-pub(super) struct Found {
-    pub(super) slice: Slice,
+/// One step of a sweep: the changes that it has read, and the next watcher that gets them.
+pub struct Step {
+    pub changes: Changes,
     /// All revisions below it were read.
-    pub(super) position: i64,
+    pub end: i64,
+    pub cursor: Cursor,
+    /// Counts the changes while their sweep pauses.
+    pub memory: Option<Reserved>,
+}
+
+/// A watcher among those of all matched ranges.
+#[derive(Default)]
+pub struct Cursor {
+    pub matched: usize,
+    /// How many watchers of this range have their changes, and stay in the matcher.
+    pub served: usize,
 }
 
 /// The sweep of one stream.
-pub(super) struct OwnSweep {
-    pub(super) stream: Key,
-    pub(super) sweep: Sweep,
+pub struct OwnSweep {
+    pub stream: StreamKey,
+    pub sweep: Sweep,
     /// Set if the queue was full before all changes of the last step were queued.
-    pub(super) rest: Option<Rest>,
+    pub paused: Option<Step>,
     /// The number of events that it has queued.
-    pub(super) events: u64,
-}
-
-/// Changes that some watchers of a stream have not got yet.
-pub(super) struct Rest {
-    pub(super) found: Found,
-    /// The next watcher that gets them.
-    pub(super) cursor: Cursor,
-    /// Counts their memory like that of queued responses.
-    pub(super) memory: Option<Reserved>,
+    pub events: u64,
 }
 
 /// The revisions that no sweep can read.
 #[derive(Clone, Copy)]
-pub(super) struct Gap {
+pub struct Gap {
     /// The first revision after them.
-    pub(super) end: i64,
+    pub end: i64,
     /// False: they are compacted.
-    pub(super) is_damage: bool,
+    pub is_damage: bool,
 }
 
 impl Sweep {
     /// A sweep without watchers.
-    pub(super) fn new(position: i64) -> Self {
-        Self { position, head: position, watchers: Matcher::new(), needs_previous: false }
+    pub fn new(position: i64) -> Self {
+        Self {
+            position,
+            head: position,
+            watchers: Matcher::new(),
+            drafts: HashMap::new(),
+            needs_previous: false,
+        }
     }
 
-    pub(super) fn add(&mut self, key: Key, watcher: &Watcher) {
+    pub fn add(&mut self, key: WatcherKey, watcher: &Watcher) {
         self.watchers.join(&watcher.range, key);
-        self.needs_previous |= watcher.form.prev_kv && !watcher.fragment;
+        self.needs_previous |= watcher.form.prev_kv && (watcher.is_live() || !watcher.drafts_positions());
+    }
+
+    /// A watcher leaves the sweep before its draft is complete. Lets it continue at the first revision that is not queued.
+    pub fn release(&mut self, key: WatcherKey, watcher: &mut Watcher) {
+        let drafted = self.drafts.remove(&key).and_then(|draft| draft.first());
+        watcher.next = drafted.unwrap_or(watcher.next.max(self.position));
     }
 
     /// Reads the next part of the history, up to the limits of a step. None if the current position is compacted.
-    pub(super) fn read(&mut self, view: &dyn View, options: &Options) -> Result<Option<Found>, Fault> {
+    pub fn read(&mut self, view: &dyn View, options: &Options) -> Result<Option<Step>, Fault> {
         if view.compacted() > self.position {
             return Ok(None);
         }
-        let mut slice = Slice::default();
+        let mut changes = Changes::default();
         let mut end = (self.position + REVISIONS_PER_STEP).min(view.revision() + 1).max(self.position);
         let (mut records, mut bytes) = (0, 0);
         let (mut current, mut last_found, mut revisions) = (0, 0, 0);
@@ -103,7 +121,7 @@ impl Sweep {
                 return ControlFlow::Break(());
             }
             if revision != current {
-                let full = slice.bytes() >= BYTES_PER_RESPONSE_MAX || revisions >= REVISIONS_PER_RESPONSE_MAX;
+                let full = changes.bytes() >= FOUND_BYTES_MAX || revisions >= RESPONSE_REVISIONS_MAX;
                 if full || records >= RECORDS_PER_STEP_MAX || bytes >= BYTES_PER_STEP_MAX {
                     end = revision;
                     return ControlFlow::Break(());
@@ -119,19 +137,19 @@ impl Sweep {
                     return ControlFlow::Break(());
                 }
             };
-            if watchers.add_change(&key, slice.len()) {
+            if watchers.add_change(&key, changes.len()) {
                 revisions += usize::from(revision != last_found);
                 last_found = revision;
-                slice.push_record(key, record);
+                changes.push_record(key, record);
             }
             ControlFlow::Continue(())
         };
         view.scan(Revision { main: self.position, sub: 0 }, &mut visit)?;
         fault.map_or(Ok(()), Err)?;
         if self.needs_previous {
-            let changes = slice.lacking_previous().take(previous::CHANGES_MAX).collect();
-            previous::read(changes, view, options.previous_bytes_max())?;
+            let lacking = changes.lacking_previous().take(previous::CHANGES_MAX).collect();
+            previous::read(lacking, view, options.previous_bytes_max())?;
         }
-        Ok(Some(Found { slice, position: end }))
+        Ok(Some(Step { changes, end, cursor: Cursor::default(), memory: None }))
     }
 }

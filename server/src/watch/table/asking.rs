@@ -12,11 +12,11 @@ use tokio::time::Instant;
 /// A little less than kube-apiserver's pause between two requests, because its timer starts before the request arrives.
 const PAUSE: Duration = Duration::from_millis(90);
 /// How long a report waits for an expected request. With a longer round trip, the report is only this much later.
-pub(super) const PATIENCE: Duration = Duration::from_millis(10);
+pub const PATIENCE: Duration = Duration::from_millis(10);
 
 /// The progress requests of one stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asking {
+pub enum Asking {
     /// There was no request yet.
     Never,
     /// The last request came at this time.
@@ -27,12 +27,12 @@ pub(super) enum Asking {
 
 impl Asking {
     /// True if the report after a read should wait for a request.
-    pub(super) fn is_expected(self, read: Instant) -> bool {
+    pub fn is_expected(self, read: Instant) -> bool {
         matches!(self, Self::Asked(at) if read >= at + PAUSE)
     }
 
     /// The wait after a read has ended. True if no request came, so the report is still due.
-    pub(super) fn missed(&mut self, read: Instant) -> bool {
+    pub fn missed(&mut self, read: Instant) -> bool {
         let has_asked = matches!(*self, Self::Asked(at) if at >= read);
         if !has_asked {
             *self = Self::Silent;

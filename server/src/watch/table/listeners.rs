@@ -4,30 +4,53 @@
 //! watch only every 100 ms. From 1.38 on, it also waits for the revision of a transaction that has conflicted.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use state::KeyRange;
 
-use super::index::{Index, Slot};
-use super::request::Origin;
-use super::slab::Key;
+use super::asking::Asking;
+use crate::watch::changes::index::{Index, Slot};
+use crate::watch::changes::matcher::WatcherKey;
+use crate::watch::queue::Queue;
+
+slotmap::new_key_type! {
+    /// Names a stream. The key of a removed stream never finds a later one.
+    pub struct StreamKey;
+}
+
+/// The part of a stream that is used without the table's mutex.
+pub struct Origin {
+    pub queue: Arc<Queue>,
+    /// The listeners of the stream's connection.
+    pub listeners: Arc<Listeners>,
+    pub asking: Mutex<Asking>,
+    /// Set when the first request is served.
+    pub key: OnceLock<StreamKey>,
+}
+
+impl Origin {
+    pub fn new(queue: Queue, listeners: Arc<Listeners>) -> Arc<Self> {
+        let asking = Mutex::new(Asking::Never);
+        Arc::new(Self { queue: Arc::new(queue), listeners, asking, key: OnceLock::new() })
+    }
+}
 
 /// A read concerns at most this many watches, so that it stays cheap. The others report when they are asked.
 const PROMPTED_MAX: usize = 16;
 
 /// These watches by their ranges, each with its stream.
-pub struct Listeners(Mutex<Index<BTreeMap<Key, Arc<Origin>>>>);
+pub struct Listeners(Mutex<Index<BTreeMap<WatcherKey, Arc<Origin>>>>);
 
 /// Keeps a watcher among the [`Listeners`].
-pub(super) struct Listening {
+pub struct Listening {
     listeners: Arc<Listeners>,
     slot: Slot,
-    watcher: Key,
+    watcher: WatcherKey,
     /// The client knows that it has all events up to this revision.
-    pub(super) told: i64,
+    pub told: i64,
     /// The latest revision that a read waits for.
-    pub(super) awaited: Option<i64>,
+    pub awaited: Option<i64>,
 }
 
 impl Default for Listeners {
@@ -42,7 +65,7 @@ impl Listeners {
 
     /// The watches of a key, and those of the folder with its name: kube-apiserver reads `/registry/pods` and watches
     /// `/registry/pods/`.
-    pub(super) fn of(&self, key: &[u8]) -> Vec<(Key, Arc<Origin>)> {
+    pub(in crate::watch) fn of(&self, key: &[u8]) -> Vec<(WatcherKey, Arc<Origin>)> {
         let (index, mut slots) = (self.0.lock(), Vec::new());
         if index.any().is_some() {
             index.find_containing(key, PROMPTED_MAX, &mut slots);
@@ -56,7 +79,7 @@ impl Listeners {
 }
 
 impl Listening {
-    pub(super) fn new(origin: &Arc<Origin>, watcher: Key, range: &KeyRange, told: i64) -> Box<Self> {
+    pub fn new(origin: &Arc<Origin>, watcher: WatcherKey, range: &KeyRange, told: i64) -> Box<Self> {
         let mut index = origin.listeners.0.lock();
         let slot = index.entry(range);
         index.get_mut(slot).insert(watcher, Arc::clone(origin));
@@ -64,7 +87,7 @@ impl Listening {
     }
 
     /// The watcher has a new key, and its client knows only an earlier revision.
-    pub(super) fn rewind(&mut self, watcher: Key, told: i64) {
+    pub fn rewind(&mut self, watcher: WatcherKey, told: i64) {
         let mut index = self.listeners.0.lock();
         let watchers = index.get_mut(self.slot);
         let origin = watchers.remove(&self.watcher);

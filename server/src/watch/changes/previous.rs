@@ -1,4 +1,4 @@
-//! Reads the records for `prev_kv` before their changes are offered, without the table's mutex.
+//! Reads the records for `prev_kv` before their changes are delivered, without the table's mutex.
 //!
 //! A previous record may be old, and then it is on disk. One thread that waits for each record in turn cannot keep up with
 //! the writes. So further threads help as soon as a read has waited.
@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use state::Fault;
 
-use super::slice::Change;
+use super::Change;
 use super::store::View;
 use crate::base::threads;
 
 /// The most changes whose previous records are read together.
-pub(super) const CHANGES_MAX: usize = 2048;
+pub const CHANGES_MAX: usize = 2048;
 /// A longer read has probably waited for the disk. A wrong guess only costs the start of some threads.
 const CACHED_READ_MAX: Duration = Duration::from_micros(200);
 /// The most threads that help.
@@ -24,7 +24,7 @@ const CHANGES_PER_HELPER: usize = 4;
 
 /// Reads the previous records of the first changes, until the records have about `bytes_max` bytes. The other changes read
 /// theirs when they are encoded.
-pub(super) fn read(changes: Vec<&mut Change>, view: &dyn View, bytes_max: usize) -> Result<(), Fault> {
+pub fn read(changes: Vec<&mut Change>, view: &dyn View, bytes_max: usize) -> Result<(), Fault> {
     let (unread, bytes) = (Mutex::new(changes.into_iter()), AtomicUsize::new(0));
     let read_next = || {
         let next = unread.lock().next().filter(|_| bytes.load(Ordering::Relaxed) < bytes_max);

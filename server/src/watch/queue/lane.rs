@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, Id};
 
 /// The lane of one runtime. A runtime with several threads may have one for each thread.
 #[derive(Default)]
-pub(super) struct Lane(Mutex<Inner>);
+pub struct Lane(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -30,7 +30,7 @@ thread_local! {
 
 impl Lane {
     /// The lane of the current runtime. None outside of a runtime.
-    pub(super) fn current() -> Option<Arc<Self>> {
+    pub fn current() -> Option<Arc<Self>> {
         let runtime = Handle::try_current().ok()?;
         CURRENT.with_borrow_mut(|current| {
             if let Some((id, lane)) = current
@@ -47,7 +47,7 @@ impl Lane {
     }
 
     /// Gives wakers to the lane, and wakes the lane once.
-    pub(super) fn wake(&self, wakers: &mut Vec<Waker>) {
+    pub fn wake(&self, wakers: &mut Vec<Waker>) {
         let mut inner = self.0.lock();
         if inner.ended {
             wakers.clear();

@@ -5,14 +5,15 @@ use std::task::{Context, Poll};
 
 use tokio::time::Instant;
 
-use super::Shared;
-use super::asking::Asking;
-use super::batch::Batch;
-use super::listeners::Listeners;
-use super::queue::{Item, Popped, Queue};
-use super::request::{Origin, Request};
-use super::store::Store;
-use super::watcher::Create;
+use super::request::Request;
+use super::shared::Shared;
+use crate::watch::changes::store::Store;
+use crate::watch::queue::item::Item;
+use crate::watch::queue::postponed::Postponed;
+use crate::watch::queue::{Popped, Queue};
+use crate::watch::table::asking::Asking;
+use crate::watch::table::listeners::{Listeners, Origin};
+use crate::watch::table::watcher::Create;
 
 /// An open watch stream. Dropping it ends its watches.
 pub struct Stream {
@@ -21,9 +22,9 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(shared: Arc<Shared>, listeners: Arc<Listeners>) -> Self {
+    pub(in crate::watch) fn new(shared: Arc<Shared>, listeners: Arc<Listeners>) -> Self {
         let origin =
-            Origin::new(Queue::new(shared.options.queue_bytes_max, shared.queued.clone()), listeners);
+            Origin::new(Queue::new(shared.options.queue_bytes_max, shared.budget.clone()), listeners);
         let stream = Self { shared, origin };
         stream.send(Request::Open);
         stream
@@ -62,30 +63,30 @@ impl Stream {
         self.origin.queue.accepts_requests()
     }
 
-    /// The store from which the events of a batch are read.
+    /// The store from which the events of a postponed response are read.
     pub fn store(&self) -> Arc<dyn Store> {
         self.shared.store.clone()
     }
 
-    /// False if the client is known to have cancelled the watch of a batch. Otherwise the batch is sent before the
+    /// False if the client is known to have cancelled the watch of a postponed response. Otherwise that one is sent before the
     /// response to the cancellation.
-    pub fn wants(&self, batch: &Batch) -> bool {
-        self.shared.table.try_lock().is_none_or(|table| table.has(batch.watcher()))
+    pub fn wants(&self, response: &Postponed) -> bool {
+        self.shared.table.try_lock().is_none_or(|table| table.has(response.watcher()))
     }
 
-    /// The client has taken a part of a batch.
+    /// The client has taken a part of a postponed response.
     pub fn part_sent(&self) {
         self.origin.queue.part_taken();
     }
 
-    /// The client gets the last events of a batch. Its watch continues.
-    pub fn sent(&self, batch: &Batch) {
-        self.send(Request::Sent(batch.watcher()));
+    /// The client gets the last events of a postponed response. Its watch continues.
+    pub fn sent(&self, response: &Postponed) {
+        self.send(Request::Sent(response.watcher()));
     }
 
-    /// The client learns that the rest of a batch is compacted. Its watch ends.
-    pub fn compacted(&self, batch: &Batch) {
-        self.send(Request::Compacted(batch.watcher()));
+    /// The client learns that the rest of a postponed response is compacted. Its watch ends.
+    pub fn compacted(&self, response: &Postponed) {
+        self.send(Request::Compacted(response.watcher()));
     }
 
     /// The next response. None when the stream has ended.
@@ -107,7 +108,7 @@ impl Stream {
     }
 
     fn send(&self, request: Request) {
-        request.send(&self.origin, &self.shared);
+        self.shared.request(&self.origin, request);
     }
 }
 

@@ -11,16 +11,14 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use parking_lot::MutexGuard;
 use state::Fault;
 
-use super::Shared;
-use super::matcher::Cursor;
-use super::store::View;
-use super::sweep::{Gap, REVISIONS_PER_STEP, Rest, Sweep};
-use super::table::Table;
+use super::shared::Shared;
 use crate::base::shutdown::fatal;
 use crate::base::threads;
+use crate::watch::changes::store::View;
+use crate::watch::table::Table;
+use crate::watch::table::sweep::{Gap, REVISIONS_PER_STEP, Step, Sweep};
 
 /// About how many watchers become synced in one step, because the mutex is held meanwhile.
 const JOINS_PER_STEP: usize = if cfg!(test) { 2 } else { 4096 };
@@ -33,7 +31,7 @@ const SHORTCUT_FACTOR: i64 = 4;
 const SHORTCUT_FROM: i64 = 16;
 
 /// The worker behind the thread `watch-catchup`.
-pub(super) struct CatchUp {
+pub struct CatchUp {
     shared: Arc<Shared>,
     sweeps: Vec<SharedSweep>,
     turn: usize,
@@ -54,12 +52,12 @@ enum Start {
 }
 
 impl CatchUp {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub fn new(shared: Arc<Shared>) -> Self {
         Self { shared, sweeps: Vec::new(), turn: 0 }
     }
 
     /// Runs until the hub ends.
-    pub(super) async fn run(mut self) {
+    pub async fn run(mut self) {
         while self.wait().await {
             threads::simulated_delay().await;
             if let Err(fault) = self.step() {
@@ -77,7 +75,7 @@ impl CatchUp {
     }
 
     /// Does one step of a shared sweep, and one of a stream's own sweep. False if no watcher can catch up.
-    pub(super) fn step(&mut self) -> Result<bool, Fault> {
+    pub fn step(&mut self) -> Result<bool, Fault> {
         Ok(self.step_shared()? | self.step_own()?)
     }
 
@@ -90,17 +88,10 @@ impl CatchUp {
         let sweep = &mut self.sweeps[self.turn].sweep;
         // Created after `add_waiting`, so that it shows all revisions that the watchers' clients have seen in headers.
         let view = self.shared.store.view();
-        let (found, damage) = unless_damaged(sweep.read(&*view, &self.shared.options), &*view)?;
-        let mut events = 0;
+        let read = sweep.read(&*view, &self.shared.options);
         let mut table = self.shared.table.lock();
-        let gap = damage.unwrap_or(Gap { end: self.shared.store.view().compacted(), is_damage: false });
-        if gap.end > sweep.position {
-            table.end_sweep(sweep, gap);
-        } else if let Some(found) = found {
-            events = table.offer_history(sweep, found, &*view)?;
-        }
-        events += table.join(sweep, JOINS_PER_STEP);
-        self.finish_step(table, events);
+        advance(&self.shared, &mut table, sweep, read, &*view, false)?;
+        self.shared.finish_delivery(table);
         self.sweeps.retain(|shared| shared.sweep.watchers.len() > 0);
         Ok(true)
     }
@@ -108,35 +99,16 @@ impl CatchUp {
     fn step_own(&self) -> Result<bool, Fault> {
         let Some(mut own) = self.shared.table.lock().take_own_sweep() else { return Ok(false) };
         let view = self.shared.store.view();
-        let new = |found| Rest { found, cursor: Cursor::default(), memory: None };
-        let (rest, damage) = match own.rest.take() {
-            None => unless_damaged(
-                own.sweep.read(&*view, &self.shared.options).map(|found| found.map(new)),
-                &*view,
-            )?,
-            rest => (rest, None),
+        let read = match own.paused.take() {
+            None => own.sweep.read(&*view, &self.shared.options),
+            paused => Ok(paused),
         };
-        let mut events = 0;
         let mut table = self.shared.table.lock();
-        // Also ends a sweep that has its changes already: their previous records may be gone.
-        let gap = damage.unwrap_or(Gap { end: self.shared.store.view().compacted(), is_damage: false });
-        if gap.end > own.sweep.position {
-            table.end_sweep(&mut own.sweep, gap);
-        } else if let Some(rest) = rest {
-            events = table.offer_until_full(&mut own, rest, &*view)?;
-        }
-        if own.rest.is_none() {
-            events += table.join(&mut own.sweep, JOINS_PER_STEP);
-        }
+        own.paused = advance(&self.shared, &mut table, &mut own.sweep, read, &*view, true)?;
+        own.events += table.queued_events();
         table.return_own_sweep(own);
-        self.finish_step(table, events);
+        self.shared.finish_delivery(table);
         Ok(true)
-    }
-
-    /// Unlocks the table, and wakes the streams that have got responses.
-    fn finish_step(&self, table: MutexGuard<'_, Table>, events: u64) {
-        Table::unlock_and_wake(table);
-        self.shared.sent(events);
     }
 
     /// Moves waiting watchers to the nearest sweeps that are about to reach them. Starts sweeps for the remaining ones.
@@ -162,17 +134,32 @@ impl CatchUp {
     }
 }
 
-/// The result of a read. At a damaged block, all revisions of the view count as a gap.
-fn unless_damaged<T>(
-    read: Result<Option<T>, Fault>,
+/// Delivers the step that a sweep has read, or ends the sweep. Returns the step if the sweep pauses at a full queue.
+fn advance(
+    shared: &Shared,
+    table: &mut Table,
+    sweep: &mut Sweep,
+    read: Result<Option<Step>, Fault>,
     view: &dyn View,
-) -> Result<(Option<T>, Option<Gap>), Fault> {
-    match read {
-        Err(fault) if fault.is_bad_block() => {
-            Ok((None, Some(Gap { end: view.revision() + 1, is_damage: true })))
-        }
-        read => Ok((read?, None)),
+    pauses: bool,
+) -> Result<Option<Step>, Fault> {
+    let (step, gap) = match read {
+        Err(fault) if fault.is_bad_block() => (None, Gap { end: view.revision() + 1, is_damage: true }),
+        // A compaction since the read also ends the sweep: the previous records of its changes may be gone.
+        read => (read?, Gap { end: shared.store.view().compacted(), is_damage: false }),
+    };
+    if gap.end > sweep.position {
+        table.end_sweep(sweep, gap);
+        return Ok(None);
     }
+    let paused = match step {
+        Some(step) => table.deliver_step(sweep, step, view, pauses)?,
+        None => None,
+    };
+    if paused.is_none() {
+        table.join(sweep, JOINS_PER_STEP);
+    }
+    Ok(paused)
 }
 
 impl SharedSweep {

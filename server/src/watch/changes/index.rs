@@ -11,12 +11,12 @@ use bytes::Bytes;
 use state::KeyRange;
 
 /// The number of a range in an [`Index`]. It is used again after the range is removed.
-pub(super) type Slot = u32;
+pub type Slot = u32;
 
 const NONE: Slot = Slot::MAX;
 
 /// A map from key ranges to values. It finds all ranges that contain a key.
-pub(super) struct Index<T> {
+pub struct Index<T> {
     nodes: Vec<Node<T>>,
     free: Vec<Slot>,
     singles: HashMap<Bytes, Slot>,
@@ -37,7 +37,7 @@ struct Node<T> {
 }
 
 impl<T: Default> Index<T> {
-    pub(super) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             nodes: Vec::new(),
             free: Vec::new(),
@@ -50,20 +50,20 @@ impl<T: Default> Index<T> {
 
     /// The number of ranges.
     #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.nodes.len() - self.free.len()
     }
 
-    pub(super) fn get(&self, slot: Slot) -> &T {
+    pub fn get(&self, slot: Slot) -> &T {
         &self.nodes[slot as usize].value
     }
 
-    pub(super) fn get_mut(&mut self, slot: Slot) -> &mut T {
+    pub fn get_mut(&mut self, slot: Slot) -> &mut T {
         &mut self.nodes[slot as usize].value
     }
 
     /// The slot of a range. A new range is added with a default value.
-    pub(super) fn entry(&mut self, range: &KeyRange) -> Slot {
+    pub fn entry(&mut self, range: &KeyRange) -> Slot {
         if let KeyRange::Single(key) = range {
             if let Some(slot) = self.singles.get(&key[..]) {
                 return *slot;
@@ -90,7 +90,7 @@ impl<T: Default> Index<T> {
     }
 
     /// Removes a range and returns its value.
-    pub(super) fn remove(&mut self, slot: Slot) -> T {
+    pub fn remove(&mut self, slot: Slot) -> T {
         let range = self.node(slot).range.clone();
         match &range {
             KeyRange::Single(key) => {
@@ -106,7 +106,7 @@ impl<T: Default> Index<T> {
     }
 
     /// Adds the slots of all ranges that contain `key` to `found`, until it has about `max` slots.
-    pub(super) fn find_containing(&self, key: &[u8], max: usize, found: &mut Vec<Slot>) {
+    pub fn find_containing(&self, key: &[u8], max: usize, found: &mut Vec<Slot>) {
         if let Some(slot) = self.singles.get(key) {
             found.push(*slot);
         }
@@ -114,7 +114,7 @@ impl<T: Default> Index<T> {
     }
 
     /// Any used slot.
-    pub(super) fn any(&self) -> Option<Slot> {
+    pub fn any(&self) -> Option<Slot> {
         [self.root, self.newest_single].into_iter().find(|slot| *slot != NONE)
     }
 

@@ -6,24 +6,32 @@
 
 use state::{Block, Event, Fault};
 
-use super::Shared;
-use super::slice::Slice;
-use super::table::Table;
-use crate::observe::metrics::METRICS;
+use super::shared::Shared;
+use crate::base::shutdown::fatal;
+use crate::watch::changes::Changes;
+use crate::watch::table::Table;
 
 /// The most bytes in the records of the changes that are sent directly.
 const BYTES_MAX: usize = 64 << 10;
 /// The most events: one for each change and each of its watchers.
-pub(super) const EVENTS_MAX: usize = 128;
+pub const EVENTS_MAX: usize = 128;
 
-/// Offers the blocks to the watchers and takes them, if this is quick. Otherwise `blocks` stays as it is.
-pub(super) fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(), Fault> {
+/// Delivers the blocks, or leaves them to the dispatcher.
+pub fn publish(shared: &Shared, mut blocks: Vec<Block>) {
+    if let Err(fault) = try_dispatch(shared, &mut blocks) {
+        fatal(&fault);
+    }
+    shared.inbox.put(blocks, shared.options.inbox_bytes_max);
+}
+
+/// Delivers the blocks to the watchers and takes them, if this is quick. Otherwise `blocks` stays as it is.
+fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(), Fault> {
     let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(()) };
     let (first, last) = (first.revision, last.revision);
     let changes = || blocks.iter().flat_map(|block| &block.events);
     let is_small = changes().nth(EVENTS_MAX).is_none()
         && changes().map(|change| change.kv.len()).sum::<usize>() <= BYTES_MAX;
-    if !is_small || shared.queued.is_full() || shared.inbox.has_unserved_requests() {
+    if !is_small || shared.budget.is_full() || shared.inbox.has_unserved_requests() {
         return Ok(());
     }
     let Some(mut table) = shared.table.try_lock() else { return Ok(()) };
@@ -44,10 +52,9 @@ pub(super) fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(
             }
         }
     }
-    let mut slice = Slice::default();
-    blocks.drain(..).for_each(|block| slice.push_block(block));
-    let sent = table.dispatch(&mut slice, last, &*view)?;
+    let mut changes = Changes::default();
+    blocks.drain(..).for_each(|block| changes.push_block(block));
+    table.dispatch(&mut changes, last, &*view)?;
     Table::unlock_and_wake(table);
-    METRICS.storage.events.inc_by(sent);
     Ok(())
 }

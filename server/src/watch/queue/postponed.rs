@@ -1,0 +1,236 @@
+//! Responses whose events are read only when the client takes them. Until then, only their positions need memory.
+//!
+//! A response is postponed if the budget has no memory for its events, or if it can have any size because its client accepts
+//! fragments.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use bytes::BytesMut;
+use state::{Fault, Revision};
+
+use crate::watch::changes::Changes;
+use crate::watch::changes::encoding::key_of;
+use crate::watch::changes::matcher::WatcherKey;
+use crate::watch::changes::store::{Record, Store, View};
+use crate::watch::settings::RESPONSE_REVISIONS_MAX;
+
+/// The usual size of the events of one read, in bytes.
+const READ_BYTES: usize = if cfg!(test) { 300 } else { 256 << 10 };
+
+/// How the events of a postponed response are divided into messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Division {
+    /// The client joins the messages again.
+    Fragments,
+    /// Each revision is a response of its own.
+    EachRevision,
+    /// A live watcher gets small responses.
+    Small,
+    /// A response ends only before it would exceed the size that clients accept.
+    Long,
+}
+
+/// A response whose events are read when the client takes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Postponed {
+    watcher: WatcherKey,
+    prev_kv: bool,
+    division: Division,
+    /// The records that still have to be read.
+    spans: VecDeque<Span>,
+    /// The revision of the last record that was read.
+    last_read: i64,
+    revisions: usize,
+    events: u32,
+    event_bytes: usize,
+}
+
+/// Records of one revision that follow each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Span {
+    first: Revision,
+    last_sub: i64,
+}
+
+impl Span {
+    fn contains(self, record: Revision) -> bool {
+        record.main == self.first.main && (self.first.sub..=self.last_sub).contains(&record.sub)
+    }
+}
+
+impl Postponed {
+    pub(in crate::watch) fn new(
+        watcher: WatcherKey,
+        prev_kv: bool,
+        division: Division,
+        positions: Positions,
+    ) -> Self {
+        let Positions { spans, events, event_bytes, counted: revisions, .. } = positions;
+        Self { watcher, prev_kv, division, spans, last_read: 0, revisions, events, event_bytes }
+    }
+
+    pub(in crate::watch) fn watcher(&self) -> WatcherKey {
+        self.watcher
+    }
+
+    /// The number of events when the sweep read the history.
+    pub fn events(&self) -> u32 {
+        self.events
+    }
+
+    /// The memory of the positions, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.spans.capacity() * size_of::<Span>()
+    }
+
+    pub(super) fn usual_read_bytes(&self) -> usize {
+        self.event_bytes.min(READ_BYTES)
+    }
+
+    /// How the events are divided into messages.
+    pub fn division(&self) -> Division {
+        self.division
+    }
+
+    /// The revision of the first event that is not read yet.
+    pub fn unread(&self) -> Option<i64> {
+        self.spans.front().map(|span| span.first.main)
+    }
+
+    /// True if the events have previous records, whose size is unknown until they are read.
+    pub fn has_previous(&self) -> bool {
+        self.prev_kv
+    }
+
+    /// An estimate of the memory for one [`Postponed::read`] with this limit, in bytes.
+    pub fn read_bytes(&self, limit: usize) -> usize {
+        let bytes = self.event_bytes.min(limit).max(self.event_bytes / self.revisions.max(1));
+        if self.prev_kv { limit.max(2 * bytes) } else { bytes }
+    }
+
+    /// True if all events have been read.
+    pub fn is_read(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// Appends events until `events` has this many bytes or all are read. Without fragments, it also completes the
+    /// last revision. Returns the compact revision if some of the events may be compacted.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn read(
+        &mut self,
+        store: &dyn Store,
+        events: &mut BytesMut,
+        bytes: usize,
+    ) -> Result<Option<i64>, Fault> {
+        let Some(first) = self.unread() else { return Ok(None) };
+        let view = store.view();
+        while self.spans.front().is_some_and(|span| self.goes_on(events, bytes, span.first)) {
+            self.scan(&*view, events, bytes)?;
+        }
+        // Checked after the read, because a compaction also deletes records that older views show.
+        let compacted = store.view().compacted();
+        Ok((compacted > first).then_some(compacted))
+    }
+
+    /// True if a read that has these events must also take the record at `next`.
+    fn goes_on(&self, events: &[u8], bytes: usize, next: Revision) -> bool {
+        events.len() < bytes || self.division != Division::Fragments && next.main == self.last_read
+    }
+
+    /// Appends the events of the next span, and of further spans that follow it in the store without a gap. Stops when
+    /// `events` has this many bytes.
+    fn scan(&mut self, view: &dyn View, events: &mut BytesMut, bytes: usize) -> Result<(), Fault> {
+        let Some(mut span) = self.spans.pop_front() else { return Ok(()) };
+        let from = span.first;
+        let mut changes = Changes::default();
+        let mut result = Ok(());
+        let mut visit = |record: Record| {
+            if !span.contains(record.revision) {
+                let Some(next) = self.spans.front().filter(|next| next.contains(record.revision)) else {
+                    return ControlFlow::Break(());
+                };
+                span = *next;
+                self.spans.pop_front();
+            }
+            if !self.goes_on(events, bytes, record.revision) {
+                self.spans.push_front(Span { first: record.revision, ..span });
+                return ControlFlow::Break(());
+            }
+            self.last_read = record.revision.main;
+            changes.clear();
+            result = key_of(&record.kv).and_then(|key| {
+                changes.push_record(key, record);
+                changes.encoded(0, self.prev_kv, view).map(|event| events.extend_from_slice(event))
+            });
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        view.scan(from, &mut visit)?;
+        result
+    }
+}
+
+/// The records that were found for a response so far.
+#[derive(Default)]
+pub struct Positions {
+    /// The number of revisions with changes in the watcher's range. As in etcd, revisions count even if the filters of
+    /// the watcher remove all their changes.
+    counted: usize,
+    /// The last counted revision.
+    last: i64,
+    /// The changes that the watcher wants.
+    spans: VecDeque<Span>,
+    events: u32,
+    event_bytes: usize,
+}
+
+impl Positions {
+    /// The first revision with changes that the watcher wants.
+    pub fn first(&self) -> Option<i64> {
+        self.spans.front().map(|span| span.first.main)
+    }
+
+    /// The last revision with changes in the watcher's range.
+    pub fn last(&self) -> i64 {
+        self.last
+    }
+
+    /// The memory of the positions, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.spans.len() * size_of::<Span>()
+    }
+
+    /// Adds changes: the position of each one, and its bytes if the watcher wants it. When the response has all its
+    /// revisions, returns the first revision of the next one.
+    pub fn add(&mut self, changes: impl Iterator<Item = (Revision, Option<usize>)>) -> Option<i64> {
+        for (revision, wanted) in changes {
+            if revision.main > self.last {
+                if self.counted >= RESPONSE_REVISIONS_MAX {
+                    if !self.spans.is_empty() {
+                        return Some(revision.main);
+                    }
+                    self.counted = 0;
+                }
+                self.counted += 1;
+                self.last = revision.main;
+            }
+            let Some(bytes) = wanted else { continue };
+            self.events += 1;
+            self.event_bytes += bytes;
+            match self.spans.back_mut() {
+                Some(span) if span.contains(Revision { sub: revision.sub - 1, ..revision }) => {
+                    span.last_sub += 1
+                }
+                _ => self.spans.push_back(Span { first: revision, last_sub: revision.sub }),
+            }
+        }
+        None
+    }
+
+    /// The number of changes that the watcher wants.
+    pub fn events(&self) -> u32 {
+        self.events
+    }
+}

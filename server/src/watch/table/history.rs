@@ -1,0 +1,164 @@
+//! Gives etcd's responses to a watcher that is not live: up to 1,000 revisions each, with the store's revision in the header.
+//!
+//! A step of a sweep finds fewer events than such a response has. So the sweep keeps a draft for the watcher. A draft begins
+//! only if the queue has space, and is then always queued: dropping it would read its events again.
+
+use bytes::Bytes;
+use state::Fault;
+
+use super::Table;
+use super::delivery::{Delivery, Outcome};
+use super::draft::{Content, Draft, Events};
+use super::watcher::State;
+use crate::watch::changes::matcher::WatcherKey;
+use crate::watch::queue::item::Item;
+use crate::watch::queue::postponed::Positions;
+
+/// While the budget is overdrawn, a draft with more bytes of positions ends early. They are those of 40 revisions.
+const OVERDRAWN_POSITIONS_BYTES_MAX: usize = 1 << 10;
+
+impl Table {
+    /// Delivers the changes of a sweep to a watcher that is not live.
+    pub(super) fn deliver_history(
+        &mut self,
+        key: WatcherKey,
+        matched: usize,
+        delivery: &mut Delivery<'_>,
+    ) -> Result<Outcome, Fault> {
+        let sweep = delivery.sweep.as_mut().expect("a synced watcher is live");
+        let mut draft = sweep.drafts.remove(&key);
+        if draft.is_none() {
+            if !self.streams[self.watchers[key].stream].queue.accepts_events() {
+                return Ok(self.at_full_queue(key, matched, delivery));
+            }
+            if sweep.is_last_step && self.has_one_body(key, matched, delivery)? {
+                return self.queue_events(key, matched, delivery);
+            }
+            self.watchers[key].lacked_memory |= !self.budget.may_reserve();
+        }
+        let outcome = match self.watchers[key].drafts_positions() {
+            true => Ok(self.draft_positions(key, matched, delivery, &mut draft)),
+            false => self.draft_events(key, matched, delivery, &mut draft),
+        };
+        if let (Some(draft), Some(sweep)) = (draft, &mut delivery.sweep) {
+            sweep.drafts.insert(key, draft);
+        }
+        outcome
+    }
+
+    /// Queues the last response of a watcher whose sweep has read everything up to `head`.
+    pub(super) fn finish_draft(&mut self, key: WatcherKey, draft: Draft, head: i64) {
+        match draft.content {
+            Content::Events(events) => self.queue_history(key, events, head),
+            Content::Positions(positions) if positions.first().is_none() => {}
+            Content::Positions(positions) => self.queue_postponed(key, positions, head + 1, head),
+        }
+    }
+
+    /// True if all changes for the watcher can be queued as one small response.
+    fn has_one_body(
+        &self,
+        key: WatcherKey,
+        matched: usize,
+        delivery: &mut Delivery<'_>,
+    ) -> Result<bool, Fault> {
+        if self.lacks_memory(key, matched, delivery) {
+            return Ok(false);
+        }
+        let wanted = self.watchers[key].wanted(matched);
+        let body = delivery.watchers.body(wanted, delivery.changes, delivery.view, None)?;
+        Ok(body.is_none_or(|body| !body.more))
+    }
+
+    fn draft_events(
+        &mut self,
+        key: WatcherKey,
+        matched: usize,
+        delivery: &mut Delivery<'_>,
+        draft: &mut Option<Draft>,
+    ) -> Result<Outcome, Fault> {
+        loop {
+            if !self.budget.may_reserve() {
+                self.restart_without_memory(key, draft.take(), delivery.position);
+                return Ok(Outcome::Left);
+            }
+            let wanted = self.watchers[key].wanted(matched);
+            let body = delivery.watchers.body(wanted, delivery.changes, delivery.view, Some(&self.budget))?;
+            let Some(mut body) = body else { return Ok(Outcome::Served) };
+            loop {
+                let (mut events, mut memory) = match draft.take() {
+                    Some(Draft { content: Content::Events(events), memory }) => (events, memory),
+                    Some(_) => unreachable!("a draft keeps its kind"),
+                    None => (Events::default(), self.budget.reserve(size_of::<Draft>())),
+                };
+                events.take_from(&mut body);
+                if body.events.is_empty() {
+                    memory.grow(size_of::<Bytes>());
+                    *draft = Some(Draft { content: Content::Events(events), memory });
+                    break;
+                }
+                let revision =
+                    if events.has_all_revisions() { delivery.view.revision() } else { body.first - 1 };
+                self.watchers[key].next = body.first;
+                self.queue_history(key, events, revision);
+                if !self.streams[self.watchers[key].stream].queue.accepts_events() {
+                    return Ok(Outcome::QueueFull);
+                }
+            }
+            self.watchers[key].next = body.last + 1;
+            if !body.more {
+                return Ok(Outcome::Served);
+            }
+        }
+    }
+
+    /// Drops the events of a draft. Another sweep collects their positions.
+    fn restart_without_memory(&mut self, key: WatcherKey, draft: Option<Draft>, position: i64) {
+        let watcher = &mut self.watchers[key];
+        watcher.next = draft.and_then(|draft| draft.first()).unwrap_or(watcher.next.max(position));
+        watcher.lacked_memory = true;
+        self.wait_for_sweep(key);
+    }
+
+    fn draft_positions(
+        &mut self,
+        key: WatcherKey,
+        matched: usize,
+        delivery: &Delivery<'_>,
+        draft: &mut Option<Draft>,
+    ) -> Outcome {
+        let (mut positions, mut memory) = match draft.take() {
+            Some(Draft { content: Content::Positions(positions), memory }) => (positions, memory),
+            Some(_) => unreachable!("a draft keeps its kind"),
+            None => (Positions::default(), self.budget.reserve(size_of::<Draft>())),
+        };
+        let before = positions.bytes();
+        let wanted = self.watchers[key].wanted(matched);
+        if let Some(next) = positions.add(delivery.watchers.positions(wanted, delivery.changes)) {
+            self.queue_postponed(key, positions, next, delivery.view.revision());
+            return Outcome::Left;
+        }
+        if self.budget.is_overdrawn() && positions.bytes() > OVERDRAWN_POSITIONS_BYTES_MAX {
+            let last = positions.last();
+            self.queue_postponed(key, positions, last + 1, last);
+            return Outcome::Left;
+        }
+        memory.grow(positions.bytes() - before);
+        *draft = Some(Draft { content: Content::Positions(positions), memory });
+        Outcome::Served
+    }
+
+    fn queue_history(&mut self, key: WatcherKey, Events { parts, first, count, .. }: Events, revision: i64) {
+        let watcher = &mut self.watchers[key];
+        debug_assert!(watcher.state == State::CatchingUp, "only a watcher in a sweep has a draft");
+        watcher.floor = watcher.floor.max(revision);
+        self.streams[watcher.stream].queue.push(Item::History {
+            id: watcher.id,
+            revision,
+            first,
+            count,
+            parts,
+        });
+        self.count_queued(key, count);
+    }
+}

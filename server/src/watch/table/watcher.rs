@@ -1,0 +1,116 @@
+//! The state of a watch, as the table stores it.
+
+use state::KeyRange;
+
+use super::listeners::{Listening, StreamKey};
+use crate::watch::changes::matcher::{Form, Seat, Wanted};
+use crate::watch::queue::postponed::Division;
+
+/// A watcher that has fallen behind by up to this many events still gets a response for each revision. etcd queues as many
+/// responses before it joins revisions (etcd 3.7: `chanBufLen`).
+const SEPARATE_EVENTS_MAX: u32 = 128;
+
+/// A client's request to create a watch.
+#[derive(Debug, Clone)]
+pub struct Create {
+    /// The watched keys.
+    pub range: KeyRange,
+    /// The first revision that the client wants. 0 for all changes from now on.
+    pub start_revision: i64,
+    /// The id that the client wants. 0 for the next free id of the stream.
+    pub watch_id: i64,
+    /// Report the progress regularly while there are no events.
+    pub progress_notify: bool,
+    /// Send no puts.
+    pub no_put: bool,
+    /// Send no deletes.
+    pub no_delete: bool,
+    /// Send the previous record with each change.
+    pub prev_kv: bool,
+    /// Big responses may be sent in fragments.
+    pub fragment: bool,
+    /// The history comes in small responses, too. For the member's own watches, which need not get etcd's responses.
+    pub small_responses: bool,
+}
+
+/// One watch.
+pub struct Watcher {
+    pub stream: StreamKey,
+    pub id: i64,
+    pub range: KeyRange,
+    pub form: Form,
+    pub fragment: bool,
+    /// Set if the watcher is live: the revision from which it has been up to date.
+    pub live_from: Option<i64>,
+    /// The budget had no memory for its draft. So its next response is postponed.
+    pub lacked_memory: bool,
+    /// No events were queued since the last tick.
+    pub quiet: bool,
+    /// Set if the watch has `progress_notify`.
+    pub listening: Option<Box<Listening>>,
+    /// All changes below this revision are queued, or in its draft. If the watcher is synced, also all changes up to
+    /// `Table::dispatched`.
+    pub next: i64,
+    /// Progress is only reported from this revision on.
+    pub floor: i64,
+    /// `OpenStream::floors` contains the floor of this watcher.
+    pub counted: bool,
+    pub state: State,
+}
+
+impl Watcher {
+    /// True if each revision among this many events must be a response of its own.
+    pub fn separates(&self, events: u32) -> bool {
+        matches!(self.state, State::Synced(_)) || self.is_live() && events <= SEPARATE_EVENTS_MAX
+    }
+
+    pub fn is_live(&self) -> bool {
+        self.live_from.is_some()
+    }
+
+    /// The events that the watcher needs of a matched range.
+    pub fn wanted(&self, matched: usize) -> Wanted {
+        Wanted { matched, form: self.form, next: self.next }
+    }
+
+    /// True if a draft for this watcher collects positions, and no events. With fragments, a response has any size. With a
+    /// filter, its events do not tell how many revisions count.
+    pub fn drafts_positions(&self) -> bool {
+        self.fragment || self.form.has_filter() || self.lacked_memory
+    }
+
+    /// How a postponed response with this many events is sent.
+    pub fn division(&self, events: u32) -> Division {
+        if self.fragment {
+            Division::Fragments
+        } else if self.separates(events) {
+            Division::EachRevision
+        } else if self.is_live() {
+            Division::Small
+        } else {
+            Division::Long
+        }
+    }
+
+    /// Records that an event or a progress response with this revision is queued.
+    pub fn mark_told(&mut self, revision: i64) {
+        if let Some(listening) = &mut self.listening {
+            listening.told = revision;
+        }
+    }
+}
+
+/// Which part of the program moves a watcher's position.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    /// The dispatcher gives it each new change.
+    Synced(Seat),
+    /// It is in `Table::waiting`, or belongs to a sweep.
+    CatchingUp,
+    /// It is in `OpenStream::lagging`, because the queue is full.
+    Lagging,
+    /// Its client has not taken its postponed response yet.
+    Sending,
+    /// It needs compacted revisions. It stays until its client cancels it.
+    Compacted,
+}

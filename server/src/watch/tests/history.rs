@@ -1,0 +1,114 @@
+//! The responses of a watch that begins in the past end where etcd's end. In tests, that is after 7 revisions.
+
+use super::*;
+
+/// The number of events and the header's revision of each response, for a client that reads when the hub has nothing to do.
+fn responses(bench: &mut Bench, client: &mut Client) -> Vec<(u32, i64)> {
+    let mut responses = Vec::new();
+    loop {
+        bench.dispatcher.step().unwrap();
+        bench.catch_up();
+        let Some(item) = client.next().and_then(|item| client.read(item)) else { return responses };
+        if let Item::Events { count, revision, .. } = item {
+            responses.push((count, revision));
+        }
+    }
+}
+
+fn of_k(start_revision: i64) -> Create {
+    watch(KeyRange::Single("k".into()), start_revision)
+}
+
+/// Regression: a program read the history until an event had the header's revision, and stopped after the first response.
+#[test]
+fn a_response_has_etcds_revisions_and_header() {
+    for variant in 0..32 {
+        let [fragment, prev_kv, no_delete, no_memory, full_queue] =
+            [1, 2, 4, 8, 16].map(|bit| variant & bit != 0);
+        let mut bench = Bench::new(Options {
+            queues_bytes_max: if no_memory { 1000 } else { usize::MAX },
+            queue_bytes_max: if full_queue { 1 } else { usize::MAX },
+            ..Options::default()
+        });
+        for _ in 0..17 {
+            bench.apply(&put("k", vec![1; 400]));
+            bench.apply(&put("other", vec![1; 2000]));
+        }
+        let mut client = Client::new(&bench.shared);
+        client.create(Create { fragment, prev_kv, no_delete, ..of_k(2) });
+        assert_eq!(responses(&mut bench, &mut client), [(7, 35), (7, 35), (3, 35)], "variant {variant}");
+        client.stream.ask_progress();
+        assert_eq!(client.next(), Some(Item::Progress { id: -1, revision: 35 }), "it has caught up");
+        assert_eq!(bench.shared.budget.used(), 0);
+    }
+}
+
+#[test]
+fn a_response_that_ends_for_its_size_has_a_header_before_the_next_event() {
+    let mut bench = Bench::new(Options::default());
+    for len in [3000, 3000, 3000, RESPONSE_BYTES_MAX, 10, 10] {
+        bench.apply(&put("k", vec![1; len]));
+        bench.apply(&put("other", ""));
+    }
+    let mut client = Client::new(&bench.shared);
+    client.create(of_k(2));
+    assert_eq!(responses(&mut bench, &mut client), [(2, 5), (1, 7), (1, 9), (2, 13)]);
+}
+
+#[test]
+fn revisions_count_before_the_filter() {
+    let mut bench = Bench::new(Options::default());
+    for _ in 0..7 {
+        bench.apply(&put("k", "v"));
+        bench.apply(&[("k".into(), None)]);
+    }
+    let mut client = Client::new(&bench.shared);
+    client.create(Create { no_put: true, ..of_k(2) });
+    assert_eq!(responses(&mut bench, &mut client), [(3, 15), (4, 15)]);
+}
+
+/// In etcd, only a new store makes such a watcher catch up.
+#[test]
+fn a_live_watcher_gets_etcds_responses_only_after_a_replacement() {
+    for is_replaced in [false, true] {
+        let mut bench = Bench::new(Options { inbox_bytes_max: 0, ..Options::default() });
+        let mut client = Client::new(&bench.shared);
+        client.create(of_k(0));
+        (0..10).for_each(|_| bench.apply(&put("k", "v")));
+        if is_replaced {
+            bench.shared.replaced();
+        }
+        assert_eq!(responses(&mut bench, &mut client), [(7, if is_replaced { 11 } else { 8 }), (3, 11)]);
+    }
+}
+
+#[test]
+fn watchers_of_one_range_share_the_reads_and_the_memory() {
+    let mut bench = Bench::new(Options::default());
+    (0..7).for_each(|_| bench.apply(&put("k", vec![1; 1000])));
+    let mut clients = [(); 20].map(|()| Client::new(&bench.shared));
+    clients.iter_mut().for_each(|client| client.create(of_k(2)));
+    bench.catch_up();
+    assert!(bench.store.0.lock().reads < 14);
+    assert!((7000..20_000).contains(&bench.shared.budget.used()), "{}", bench.shared.budget.used());
+    for client in &mut clients {
+        assert_eq!(responses(&mut bench, client), [(7, 8)]);
+    }
+}
+
+#[test]
+fn watchers_of_many_ranges_stay_within_the_budget() {
+    const BUDGET: usize = 100_000;
+    let mut bench = Bench::new(Options { queues_bytes_max: BUDGET, ..Options::default() });
+    (0..14).for_each(|_| bench.apply(&put("k", vec![1; 1000])));
+    let mut clients = [(); 100].map(|()| Client::new(&bench.shared));
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.create(watch(KeyRange::From(format!("a{number}").into()), 2));
+    }
+    while bench.catch_up.step().unwrap() {
+        assert!(bench.shared.budget.used() < 2 * BUDGET, "{}", bench.shared.budget.used());
+    }
+    for client in &mut clients {
+        assert_eq!(responses(&mut bench, client), [(7, 15), (7, 15)]);
+    }
+}
