@@ -211,12 +211,15 @@ async fn watches_beyond_the_memory_are_refused_until_one_ends() -> Result<()> {
     let create = request(RequestUnion::CreateRequest(create));
     let (sender, requests) = tokio::sync::mpsc::channel(1);
     let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
+    // The headers of the stream come with the response to its first request.
+    sender.send(create.clone()).await?;
     let mut responses = member.connect().await?.watch.watch(requests).await?.into_inner();
+    ensure!(responses.message().await?.is_some_and(|response| !response.canceled));
     let mut ask = async |request| {
         sender.send(request).await?;
         responses.message().await?.context("the stream has ended")
     };
-    for _ in 0..29 {
+    for _ in 1..29 {
         ensure!(!ask(create.clone()).await?.canceled, "one connection gets seven eighths of 32 MiB");
     }
     let refused = ask(create.clone()).await?;

@@ -190,7 +190,7 @@ async fn the_audit_log_says_what_a_call_was_about() -> Result<()> {
     client.kv.txn(root.request(pb::TxnRequest { compare, success, failure: Vec::new() })).await?;
     client.lease.lease_grant(root.request(pb::LeaseGrantRequest { id: 255, ttl: 60 })).await?;
     let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id: 255 });
-    ensure!(client.lease.lease_keep_alive(renewal).await?.into_inner().message().await.is_err());
+    ensure!(client.lease.lease_keep_alive(renewal).await.is_err());
     let line = async |method: &str| {
         eventually("the line", || async {
             let text = std::fs::read_to_string(&path)?;

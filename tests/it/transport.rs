@@ -2,6 +2,9 @@
 //!
 //! etcd has two HTTP/2 servers. Go's own one serves a port with TLS that also serves HTTP. grpc-go serves the others.
 
+mod calls;
+mod frames;
+
 use std::fmt::Write;
 use std::sync::Arc;
 

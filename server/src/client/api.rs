@@ -36,6 +36,7 @@ mod trace;
 mod turn;
 mod txn_size;
 pub mod watch;
+pub mod wire;
 mod write_response;
 
 use std::borrow::Cow;

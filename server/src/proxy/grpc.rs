@@ -26,7 +26,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use ::http::request::Parts;
-use ::http::{Request, Response};
+use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use datadir::url::Url;
 use futures::{Stream, StreamExt};
@@ -35,6 +35,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use server::client::api::body::{self, Body, Monitored, Pieces};
+use server::client::api::wire::{Dialect, Wire};
 use server::client::api::{Messages, RequestBody, framed};
 use server::client::serve::{Transport, is_grpc, serve_http};
 use server::config::flags::Flags as MemberFlags;
@@ -230,7 +231,8 @@ impl Proxy {
 
     async fn answer(&self, request: Request<RequestBody>, grpc: bool) -> Response<Body> {
         if grpc && is_grpc(&request) {
-            return self.call(request).await;
+            let wire = Wire::new(Dialect::GrpcGo, request.headers());
+            return wire.shape(self.call(request).await).await;
         }
         METRICS.network.proxy_watchers_coalescing.set(self.watches.shared.saved() as i64);
         http::answer(&request.map(drop), &self.upstream, &self.watches.namespace, &self.own_client)
@@ -303,14 +305,16 @@ impl Proxy {
         let caller = last_user.map(|_| Caller::new(&head.headers)).filter(Caller::has_token);
         let request = Request::from_parts(head, tonic::body::Body::new(Full::new(message)));
         let response = self.upstream.send(request).await?;
+        let max = self.response_bytes_max;
+        let mut response = response.map(|body| Body::other(Relayed::new(body, convert, max)));
+        response.headers_mut().remove("content-length");
+        // A member with TLS sends even an early error in trailers. This moves it into the headers.
+        let response = Wire::new(Dialect::GrpcGo, &HeaderMap::new()).shape(response).await;
         if let (Some(last_user), Some(caller)) = (last_user, caller)
             && !response.headers().contains_key("grpc-status")
         {
             *last_user.lock() = caller;
         }
-        let max = self.response_bytes_max;
-        let mut response = response.map(|body| Body::other(Relayed::new(body, convert, max)));
-        response.headers_mut().remove("content-length");
         Ok(response)
     }
 

@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 
 use super::message::{Counter, GRPC_ENCODING, GZIP, zipped};
 use super::slow::Sending;
+use super::wire::Dialect;
 use crate::node::Permit;
 use crate::node::admission::{Connection, SHORT_BYTES};
 use crate::observe::metrics::METRICS;
@@ -26,9 +27,9 @@ use crate::observe::metrics::grpc::Method as Series;
 /// The error of a body that breaks off.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(super) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+pub(super) const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The body of a gRPC request.
@@ -75,6 +76,8 @@ pub struct Body {
     memory: Option<Memory>,
     /// Measures how long it takes to send a long response.
     _sending: Option<Box<Sending>>,
+    /// Decides on the trailers after a single message.
+    dialect: Dialect,
 }
 
 struct Memory {
@@ -133,6 +136,12 @@ impl Body {
         self.memory.is_some() || matches!(self.kind, Kind::Other(_))
     }
 
+    /// Sets the trailers of a body that is one message. Returns false for any other body.
+    pub(super) fn end_message_with(&mut self, dialect: Dialect) -> bool {
+        self.dialect = dialect;
+        matches!(self.kind, Kind::Message(_))
+    }
+
     /// Keeps the value until the client has received the body, or has given up.
     pub(super) fn keep(&mut self, sending: Sending) {
         self._sending = Some(Box::new(sending));
@@ -141,7 +150,7 @@ impl Body {
 
 impl From<Kind> for Body {
     fn from(kind: Kind) -> Self {
-        Self { kind, memory: None, _sending: None }
+        Self { kind, memory: None, _sending: None, dialect: Dialect::GrpcGo }
     }
 }
 
@@ -163,7 +172,7 @@ impl http_body::Body for Body {
             }
             Kind::Trailers => {
                 self.kind = Kind::Empty;
-                Poll::Ready(Some(Ok(Frame::trailers(success()))))
+                Poll::Ready(Some(Ok(Frame::trailers(self.dialect.trailers(OK, None)))))
             }
             Kind::Other(body) => {
                 let polled = body.as_mut().poll_frame(context);

@@ -22,6 +22,7 @@ use tracing::{debug, warn};
 use super::Transport;
 use super::stalling::Stalling;
 use crate::base::shutdown::stopped;
+use crate::client::api::wire::{Dialect, Wire};
 use crate::client::api::{self, Body, Client, RequestBody};
 use crate::client::json;
 use crate::net::http::{self, HttpContext};
@@ -227,9 +228,13 @@ async fn answer(
 ) -> Response<Body> {
     if port.grpc && is_grpc(&request) {
         let method = request.method().clone();
+        let dialect = if encrypted && port.http.is_some() { Dialect::NetHttp } else { Dialect::GrpcGo };
+        let wire = Wire::new(dialect, request.headers());
         let response = service.call(request).await;
-        let is_plain_error = encrypted && port.http.is_some() && response.status() != StatusCode::OK;
-        return if is_plain_error { as_plain_error(&method, &response) } else { response };
+        if dialect == Dialect::NetHttp && response.status() != StatusCode::OK {
+            return as_plain_error(&method, &response);
+        }
+        return wire.shape(response).await;
     }
     match &port.http {
         Some(context) if context.serves_json && json::serves(request.uri()) => {

@@ -1,7 +1,6 @@
 //! Encodes the headers of responses.
 
 use bytes::{BufMut, BytesMut};
-use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::TABLE_BYTES;
@@ -14,9 +13,9 @@ const STATUSES: [u16; 7] = [200, 204, 206, 304, 400, 404, 500];
 
 /// Encodes the headers of one connection, in the order in which they are sent.
 ///
-/// Only two fields are added to the client's table. They are in almost every response of gRPC.
+/// Only a few fields are added to the client's table. They are in almost every response of gRPC.
 pub struct Encoder {
-    repeated: [(HeaderName, HeaderValue); 2],
+    repeated: [(HeaderName, HeaderValue); 6],
     /// Which repeated fields the table contains, the newest first.
     added: Vec<usize>,
     /// The size that the client allows for its table, in bytes.
@@ -27,9 +26,17 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn new() -> Self {
-        let grpc = (CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        let success = (HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"));
-        Self { repeated: [grpc, success], added: Vec::new(), max: TABLE_BYTES, is_resized: false }
+        let repeated = [
+            ("content-type", "application/grpc"),
+            ("grpc-status", "0"),
+            ("grpc-message", ""),
+            ("trailer", "Grpc-Status"),
+            ("trailer", "Grpc-Message"),
+            ("trailer", "Grpc-Status-Details-Bin"),
+        ];
+        let repeated =
+            repeated.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        Self { repeated, added: Vec::new(), max: TABLE_BYTES, is_resized: false }
     }
 
     /// The client has set a new limit for its table, in bytes.
@@ -114,7 +121,7 @@ mod tests {
     #[test]
     fn repeated_headers_need_one_byte() {
         let (mut encoder, mut decoder) = (Encoder::new(), Decoder::new());
-        let headers = HeaderMap::from_iter(encoder.repeated.clone());
+        let headers = HeaderMap::from_iter(encoder.repeated[..2].to_vec());
         let fields = ["Header(\"content-type\", \"application/grpc\")", "Header(\"grpc-status\", \"0\")"];
         for len in [46, 2, 2] {
             let mut bytes = BytesMut::new();
