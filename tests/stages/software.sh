@@ -1,13 +1,30 @@
 # shellcheck shell=bash
-# Patroni with PostgreSQL, Vault and a Kubernetes control plane, on three members that are killed in turn
+# Patroni with PostgreSQL, Vault and a Kubernetes control plane, on three members that are killed in turn; the Erlang client
 
-count() { count_tests tests/kube/software_test.go; }
+count() { echo $(($(count_tests tests/kube/software_test.go) + 1)); }
+
+# Debian has eetcd only as a part of RabbitMQ.
+use_eetcd() {
+    local folder=${tools_dir:?}/rabbitmq
+    type escript >/dev/null 2>&1 || apt-get install -qy --no-install-recommends erlang-base erlang-ssl erlang-inets || return
+    if ! [ -d "$folder/usr" ]; then
+        mkdir -p "$folder"
+        (cd "$folder" && apt-get -q download rabbitmq-server && dpkg -x rabbitmq-server_*.deb .) || return
+    fi
+    ERL_LIBS=$(echo "$folder"/usr/lib/rabbitmq/lib/*/plugins)
+    export ERL_LIBS
+}
 
 run() {
     local packages=(vault=2.0.1 kubernetes-server=1.34.3 postgresql=17 python=3.12 pip) software
     local python_packages=('patroni[etcd3]==4.1.5' psycopg2-binary)
     software=${tools_dir:?}/software-$(cksum <<<"${packages[*]} ${python_packages[*]}" | cut -d' ' -f1)
     tests/own-network true || skip software "cannot make a network namespace"
+    if use_eetcd; then
+        check "the Erlang client" tests/own-network tests/erlang/run
+    else
+        record skipped 0 "the Erlang client" "apt-get cannot install Erlang and RabbitMQ"
+    fi
     if ! [ -x "$software/bin/patroni" ]; then
         from_conda_forge "$software" "${packages[@]}" || skip software "micromamba cannot install ${packages[*]}"
         "$software/bin/python" -m pip install --quiet --root-user-action=ignore "${python_packages[@]}" ||
