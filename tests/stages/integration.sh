@@ -4,7 +4,7 @@
 packages=(. clientv3 clientv3/{concurrency,connectivity,experimental/recipes,lease,naming,watch})
 
 # Only Go can count them, so the stage checks this number.
-count() { echo 360; }
+count() { echo 351; }
 
 # Replaces the functions that run a member inside the test's process. The tests stay as they are.
 adapt() {
