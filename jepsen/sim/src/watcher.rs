@@ -30,7 +30,8 @@ async fn read(
     mut response: Postponed,
     pause: Duration,
 ) -> Option<Item> {
-    let (first, mut events) = (response.unread().unwrap_or(revision), BytesMut::new());
+    let first = response.unread().unwrap_or(revision);
+    let mut events = BytesMut::new();
     while !response.is_read() {
         let enough = events.len() + 1;
         if let Some(compact_revision) = response.read(&*stream.store(), &mut events, enough).ok()? {
@@ -42,7 +43,8 @@ async fn read(
         }
     }
     stream.sent(&response);
-    let (count, events) = (response.events(), events.freeze());
+    let count = response.events();
+    let events = events.freeze();
     Some(Item::Events { id, revision, first, separate: false, fragment: true, count, events })
 }
 

@@ -54,7 +54,8 @@ pub(super) async fn reconnect(
 /// Tries all other URLs of the peer again and again, because an attempt at the present one may hang. Returns when one of
 /// them has answered, and has become the URL for all connections.
 pub(super) async fn until_other_url_answers(peers: &Peers, link: &Link) {
-    let (present, timeouts) = (link.connections.url(), peers.timeouts());
+    let present = link.connections.url();
+    let timeouts = peers.timeouts();
     let answer = async |url: String| loop {
         sleep(timeouts.heartbeat).await;
         if let Ok(connection) = connect(peers, link, ConnectionKind::Control, url.clone()).await {

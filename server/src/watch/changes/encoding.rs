@@ -212,7 +212,8 @@ mod tests {
         let kv = |key: &str| -> Bytes {
             mvccpb::KeyValue { key: key.to_owned().into(), ..Default::default() }.encode_to_vec().into()
         };
-        let (a, b) = (encode(false, &kv("a"), None), encode(true, &kv(&"b".repeat(200)), None));
+        let a = encode(false, &kv("a"), None);
+        let b = encode(true, &kv(&"b".repeat(200)), None);
         let both: Bytes = [&a[..], &b[..]].concat().into();
         let (first, rest) = first_event(&both);
         assert_eq!((first, rest), (a, b));

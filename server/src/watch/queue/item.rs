@@ -55,7 +55,7 @@ pub enum Item {
         first: i64,
         /// If true, the stream sends one response for each revision.
         separate: bool,
-        /// Whether a big response may be sent in fragments.
+        /// True if the client accepts a large response in fragments.
         fragment: bool,
         /// The number of events.
         count: u32,

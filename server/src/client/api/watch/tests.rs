@@ -238,7 +238,8 @@ async fn a_long_history_comes_in_whole_revisions_with_and_without_memory() {
             ]);
         }
         client.apply(&[("z", Some(0))]);
-        let (key, range_end) = ("a".into(), "d".into());
+        let key = "a".into();
+        let range_end = "d".into();
         client.create(pb::WatchCreateRequest { key, range_end, start_revision: 2, ..Default::default() });
         assert!(client.next().await.created);
         for (expected, in_header) in [(&[2, 2, 2, 3, 3, 3][..], 3), (&[4, 4, 4, 5, 5, 5], 5), (&[6, 6, 6], 7)]
