@@ -62,6 +62,9 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     cluster[1].options_mut().program = released.clone();
     cluster[1].start_again().await?;
     serves_under(&mut cluster, 1, &load).await?;
+    // Member 2 has sent a state before, and still keeps its whole log for that.
+    cluster[2].terminate().await?;
+    cluster[2].start_again().await?;
     transfer_state(&mut cluster, 2, 1).await?;
     cluster[1].kill().await?;
     upgrade(&mut cluster, 1).await?;
@@ -138,7 +141,7 @@ async fn serves_under(cluster: &mut Cluster, leader: usize, load: &Load) -> Resu
     Ok(())
 }
 
-/// Keeps the member `to` down until it needs the whole state, and lets the member `from` send it. A member
+/// Keeps the member `to` down until it needs the whole state, and lets the member `from` send it. A process
 /// can do this only once: after a transfer, it keeps its whole log for 30 s.
 async fn transfer_state(cluster: &mut Cluster, from: usize, to: usize) -> Result<()> {
     let sent = |cluster: &Cluster| cluster[from].log().matches("sending database snapshot").count();
