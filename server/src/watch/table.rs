@@ -292,10 +292,7 @@ impl Table {
                 let watcher = &mut self.watchers[key];
                 watcher.next = watcher.next.max(self.dispatched + 1);
                 watcher.live_from.take_if(|from| is_replaced && *from > 0);
-                let open = &mut self.streams[watcher.stream];
-                open.remove_floor(watcher);
-                open.unsynced += 1;
-                self.slow += 1;
+                self.unsync(key, State::CatchingUp);
                 self.wait_for_sweep(key);
             }
         }
@@ -363,6 +360,18 @@ impl Table {
         }
         open.unsynced -= 1;
         self.slow -= 1;
+    }
+
+    /// Gives a watcher a state other than synced. The caller removes it from the matcher of the synced watchers.
+    fn unsync(&mut self, key: WatcherKey, state: State) {
+        let watcher = &mut self.watchers[key];
+        let open = &mut self.streams[watcher.stream];
+        open.remove_floor(watcher);
+        if matches!(watcher.state, State::Synced(_)) {
+            open.unsynced += 1;
+            self.slow += 1;
+        }
+        watcher.state = state;
     }
 
     /// Lets [`Table::unlock_and_wake`] wake this stream.

@@ -42,7 +42,7 @@ impl Form {
         self.no_put || self.no_delete
     }
 
-    fn wants(self, delete: bool) -> bool {
+    pub fn wants(self, delete: bool) -> bool {
         if delete { !self.no_delete } else { !self.no_put }
     }
 }

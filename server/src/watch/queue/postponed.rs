@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use bytes::BytesMut;
-use state::{Fault, Revision};
+use state::{Fault, KeyRange, Revision};
 
 use crate::watch::changes::Changes;
 use crate::watch::changes::encoding::key_of;
-use crate::watch::changes::matcher::WatcherKey;
+use crate::watch::changes::matcher::{Form, WatcherKey};
 use crate::watch::changes::store::{Record, Store, View};
 use crate::watch::settings::RESPONSE_REVISIONS_MAX;
 
@@ -35,7 +35,8 @@ pub enum Division {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Postponed {
     watcher: WatcherKey,
-    prev_kv: bool,
+    range: KeyRange,
+    form: Form,
     division: Division,
     /// The records that still have to be read.
     spans: VecDeque<Span>,
@@ -46,28 +47,30 @@ pub struct Postponed {
     event_bytes: usize,
 }
 
-/// Records of one revision that follow each other.
+/// Records that follow each other in the store. The watcher wants the first and the last one. It also wants all between
+/// them, unless [`Positions::join`] has made the span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Span {
     first: Revision,
-    last_sub: i64,
+    last: Revision,
 }
 
 impl Span {
     fn contains(self, record: Revision) -> bool {
-        record.main == self.first.main && (self.first.sub..=self.last_sub).contains(&record.sub)
+        (self.first..=self.last).contains(&record)
     }
 }
 
 impl Postponed {
     pub(in crate::watch) fn new(
         watcher: WatcherKey,
-        prev_kv: bool,
+        range: KeyRange,
+        form: Form,
         division: Division,
         positions: Positions,
     ) -> Self {
         let Positions { spans, events, event_bytes, counted: revisions, .. } = positions;
-        Self { watcher, prev_kv, division, spans, last_read: 0, revisions, events, event_bytes }
+        Self { watcher, range, form, division, spans, last_read: 0, revisions, events, event_bytes }
     }
 
     pub(in crate::watch) fn watcher(&self) -> WatcherKey {
@@ -100,13 +103,13 @@ impl Postponed {
 
     /// True if the events have previous records, whose size is unknown until they are read.
     pub fn has_previous(&self) -> bool {
-        self.prev_kv
+        self.form.prev_kv
     }
 
     /// An estimate of the memory for one [`Postponed::read`] with this limit, in bytes.
     pub fn read_bytes(&self, limit: usize) -> usize {
         let bytes = self.event_bytes.min(limit).max(self.event_bytes / self.revisions.max(1));
-        if self.prev_kv { limit.max(2 * bytes) } else { bytes }
+        if self.form.prev_kv { limit.max(2 * bytes) } else { bytes }
     }
 
     /// True if all events have been read.
@@ -155,16 +158,24 @@ impl Postponed {
                 span = *next;
                 self.spans.pop_front();
             }
+            let key = match key_of(&record.kv) {
+                Ok(key) => key,
+                Err(corrupt) => {
+                    result = Err(corrupt);
+                    return ControlFlow::Break(());
+                }
+            };
+            if !self.range.contains(&key) || !self.form.wants(record.tombstone) {
+                return ControlFlow::Continue(());
+            }
             if !self.goes_on(events, bytes, record.revision) {
                 self.spans.push_front(Span { first: record.revision, ..span });
                 return ControlFlow::Break(());
             }
             self.last_read = record.revision.main;
             changes.clear();
-            result = key_of(&record.kv).and_then(|key| {
-                changes.push_record(key, record);
-                changes.encoded(0, self.prev_kv, view).map(|event| events.extend_from_slice(event))
-            });
+            changes.push_record(key, record);
+            result = changes.encoded(0, self.form.prev_kv, view).map(|event| events.extend_from_slice(event));
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         view.scan(from, &mut visit)?;
@@ -219,14 +230,20 @@ impl Positions {
             let Some(bytes) = wanted else { continue };
             self.events += 1;
             self.event_bytes += bytes;
+            let before = Revision { sub: revision.sub - 1, ..revision };
             match self.spans.back_mut() {
-                Some(span) if span.contains(Revision { sub: revision.sub - 1, ..revision }) => {
-                    span.last_sub += 1
-                }
-                _ => self.spans.push_back(Span { first: revision, last_sub: revision.sub }),
+                Some(span) if span.last == before => span.last = revision,
+                _ => self.spans.push_back(Span { first: revision, last: revision }),
             }
         }
         None
+    }
+
+    /// Replaces all spans by one, to save memory. The response then also reads the other records between them, and skips them.
+    pub fn join(&mut self) {
+        if let (Some(front), Some(back)) = (self.spans.front(), self.spans.back()) {
+            self.spans = VecDeque::from([Span { first: front.first, last: back.last }]);
+        }
     }
 
     /// The number of changes that the watcher wants.

@@ -199,21 +199,16 @@ impl Table {
         next: i64,
         revision: i64,
     ) {
-        let watcher = &mut self.watchers[key];
-        let open = &mut self.streams[watcher.stream];
-        if matches!(watcher.state, State::Synced(_)) {
-            open.unsynced += 1;
-            self.slow += 1;
-        }
-        open.remove_floor(watcher);
         let count = positions.events();
+        let division = self.watchers[key].division(count);
+        self.unsync(key, State::Sending);
+        let watcher = &mut self.watchers[key];
         let response =
-            Box::new(Postponed::new(key, watcher.form.prev_kv, watcher.division(count), positions));
-        open.queue.push(Item::Postponed { id: watcher.id, revision, response });
+            Box::new(Postponed::new(key, watcher.range.clone(), watcher.form, division, positions));
+        self.streams[watcher.stream].queue.push(Item::Postponed { id: watcher.id, revision, response });
         watcher.next = next;
         watcher.floor = watcher.floor.max(revision);
         watcher.lacked_memory = false;
-        watcher.state = State::Sending;
         self.count_queued(key, count);
     }
 
@@ -228,15 +223,9 @@ impl Table {
 
     /// Lets a watcher wait until the queue of its stream has space. All changes below `position` were delivered to it.
     pub(super) fn lag(&mut self, key: WatcherKey, position: i64) {
+        self.unsync(key, State::Lagging);
         let watcher = &mut self.watchers[key];
-        let open = &mut self.streams[watcher.stream];
         watcher.next = watcher.next.max(position);
-        open.remove_floor(watcher);
-        if matches!(watcher.state, State::Synced(_)) {
-            open.unsynced += 1;
-            self.slow += 1;
-        }
-        watcher.state = State::Lagging;
-        open.lagging.push(key);
+        self.streams[watcher.stream].lagging.push(key);
     }
 }

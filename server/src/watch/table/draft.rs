@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::watcher::Watcher;
 use crate::watch::changes::budget::Reserved;
 use crate::watch::changes::encoding::{Prefix, first_revision, whole_revisions};
 use crate::watch::changes::matcher::Body;
@@ -31,8 +32,15 @@ pub struct Events {
 }
 
 impl Draft {
-    /// The revision of the first event. If the draft is dropped, its watcher must continue there.
-    pub fn first(&self) -> Option<i64> {
+    /// Drops the draft of a watcher, if it has one. The watcher continues at the draft's first event, or else at the `position`
+    /// of its sweep.
+    pub fn abandon(draft: Option<Self>, watcher: &mut Watcher, position: i64) {
+        let drafted = draft.and_then(|draft| draft.first());
+        watcher.next = drafted.unwrap_or(watcher.next.max(position));
+    }
+
+    /// The revision of the first event.
+    fn first(&self) -> Option<i64> {
         match &self.content {
             Content::Events(events) => Some(events.first),
             Content::Positions(positions) => positions.first(),

@@ -14,9 +14,6 @@ use crate::watch::changes::matcher::WatcherKey;
 use crate::watch::queue::item::Item;
 use crate::watch::queue::postponed::Positions;
 
-/// While the budget is overdrawn, a draft with more bytes of positions ends early. They are those of 40 revisions.
-const OVERDRAWN_POSITIONS_BYTES_MAX: usize = 1 << 10;
-
 impl Table {
     /// Delivers the changes of a sweep to a watcher that is not live.
     pub(super) fn deliver_history(
@@ -115,7 +112,7 @@ impl Table {
     /// Drops the events of a draft. Another sweep collects their positions.
     fn restart_without_memory(&mut self, key: WatcherKey, draft: Option<Draft>, position: i64) {
         let watcher = &mut self.watchers[key];
-        watcher.next = draft.and_then(|draft| draft.first()).unwrap_or(watcher.next.max(position));
+        Draft::abandon(draft, watcher, position);
         watcher.lacked_memory = true;
         self.wait_for_sweep(key);
     }
@@ -127,23 +124,21 @@ impl Table {
         delivery: &Delivery<'_>,
         draft: &mut Option<Draft>,
     ) -> Outcome {
-        let (mut positions, mut memory) = match draft.take() {
-            Some(Draft { content: Content::Positions(positions), memory }) => (positions, memory),
-            Some(_) => unreachable!("a draft keeps its kind"),
-            None => (Positions::default(), self.budget.reserve(size_of::<Draft>())),
+        let mut positions = match draft.take().map(|draft| draft.content) {
+            Some(Content::Positions(positions)) => positions,
+            Some(Content::Events(_)) => unreachable!("a draft keeps its kind"),
+            None => Positions::default(),
         };
-        let before = positions.bytes();
         let wanted = self.watchers[key].wanted(matched);
-        if let Some(next) = positions.add(delivery.watchers.positions(wanted, delivery.changes)) {
+        let rest = positions.add(delivery.watchers.positions(wanted, delivery.changes));
+        if self.budget.is_overdrawn() {
+            positions.join();
+        }
+        if let Some(next) = rest {
             self.queue_postponed(key, positions, next, delivery.view.revision());
             return Outcome::Left;
         }
-        if self.budget.is_overdrawn() && positions.bytes() > OVERDRAWN_POSITIONS_BYTES_MAX {
-            let last = positions.last();
-            self.queue_postponed(key, positions, last + 1, last);
-            return Outcome::Left;
-        }
-        memory.grow(positions.bytes() - before);
+        let memory = self.budget.reserve(size_of::<Draft>() + positions.bytes());
         *draft = Some(Draft { content: Content::Positions(positions), memory });
         Outcome::Served
     }

@@ -100,8 +100,7 @@ impl Sweep {
 
     /// A watcher leaves the sweep before its draft is complete. Lets it continue at the first revision that is not queued.
     pub fn release(&mut self, key: WatcherKey, watcher: &mut Watcher) {
-        let drafted = self.drafts.remove(&key).and_then(|draft| draft.first());
-        watcher.next = drafted.unwrap_or(watcher.next.max(self.position));
+        Draft::abandon(self.drafts.remove(&key), watcher, self.position);
     }
 
     /// Reads the next part of the history, up to the limits of a step. None if the current position is compacted.

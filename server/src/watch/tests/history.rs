@@ -112,3 +112,29 @@ fn watchers_of_many_ranges_stay_within_the_budget() {
         assert_eq!(responses(&mut bench, client), [(7, 15), (7, 15)]);
     }
 }
+
+/// Regression: with an overdrawn budget, a response ended early, so a program that reads until the header's revision stopped.
+#[test]
+fn a_response_has_all_its_revisions_while_the_budget_is_overdrawn() {
+    const BUDGET: usize = 100_000;
+    let mut bench = Bench::new(Options { queues_bytes_max: BUDGET, ..Options::default() });
+    // No two wanted records are neighbours: a delete and another key lie between them.
+    for round in 0..10 {
+        let changes = (0..20).flat_map(|number| {
+            let (put, delete) = (format!("k{}{number}", round % 2), format!("k{}{number}", (round + 1) % 2));
+            [
+                (put.into(), Some("v".into())),
+                (delete.into(), None),
+                (format!("other{number}").into(), Some("v".into())),
+            ]
+        });
+        bench.apply(&Vec::from_iter(changes));
+    }
+    let _others = bench.shared.budget.reserve(2 * BUDGET);
+    let mut client = Client::new(&bench.shared);
+    client.create(Create { no_delete: true, ..watch(KeyRange::with_prefix(b"k"), 2) });
+    bench.catch_up();
+    let used = bench.shared.budget.used() - 2 * BUDGET;
+    assert!(used < 1000, "140 positions need {used} bytes");
+    assert_eq!(responses(&mut bench, &mut client), [(140, 11), (60, 11)]);
+}
