@@ -58,7 +58,7 @@ pub(crate) use audit::Draft;
 pub use body::{Body, BoxError, RequestBody};
 pub(crate) use intake::{Intake, announced_len, skip_body};
 use interceptor::{Call, CallMetrics, Deadline};
-pub use message::{Counter, Messages, PREFIX_LEN, framed, put_prefix};
+pub use message::{Counter, Messages, PREFIX_LEN, framed, framed_len, put_prefix};
 use message::{GRPC_ENCODING, GZIP};
 use method::Method;
 

@@ -251,13 +251,7 @@ fn grpc(body: Body) -> Response<Body> {
     response
 }
 
-fn success() -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(GRPC_STATUS, OK);
-    trailers
-}
-
-/// The trailers, which tell the client the status of the call.
+/// The status of a call as fields. `Dialect::trailers` gives them the form of the port.
 pub fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(3);
     trailers.insert(GRPC_STATUS, HeaderValue::from(status.code() as i32));
@@ -312,7 +306,7 @@ impl<S: Stream<Item = Result<Bytes, Status>>> http_body::Body for Pieces<S> {
                 return Poll::Ready(Some(Ok(Frame::data(piece))));
             }
             Some(Err(status)) => trailers(&status),
-            None => success(),
+            None => trailers(&Status::ok("")),
         };
         self.stream = None;
         Poll::Ready(Some(Ok(Frame::trailers(last))))

@@ -45,6 +45,12 @@ pub fn put_prefix(bytes: &mut impl BufMut, len: usize) {
     bytes.put_u32(u32::try_from(len).expect("answers are bounded well below 4 GiB"));
 }
 
+/// The length of the first message in these bytes, with its prefix. None if the prefix is not complete.
+pub fn framed_len(bytes: &[u8]) -> Option<usize> {
+    let [_flag, len @ ..] = bytes.first_chunk::<PREFIX_LEN>()?;
+    Some(PREFIX_LEN + u32::from_be_bytes(*len) as usize)
+}
+
 /// Compresses a message with its prefix.
 pub fn zipped(message: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(vec![1; PREFIX_LEN], Compression::fast());

@@ -10,14 +10,14 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use http::header::{CONTENT_TYPE, TRAILER};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 
 use super::body::{Body, BoxError, GRPC, GRPC_MESSAGE, GRPC_STATUS};
-use super::message::PREFIX_LEN;
+use super::message::framed_len;
 
 /// The longest DATA frame that each client must accept, in bytes.
 const FRAME_BYTES: usize = 16 << 10;
@@ -127,8 +127,7 @@ impl Frames {
     /// Removes the next message, or the next bytes of a long one. None if more data is needed.
     fn cut(&mut self) -> Option<Bytes> {
         if self.owed == 0 {
-            let prefix = self.data.first_chunk::<PREFIX_LEN>()?;
-            let len = PREFIX_LEN + (&prefix[1..]).get_u32() as usize;
+            let len = framed_len(&self.data)?;
             if len <= FRAME_BYTES && self.data.len() < len {
                 return None;
             }
@@ -184,7 +183,7 @@ mod tests {
 
     use super::*;
     use crate::client::api::body::{Pieces, stream};
-    use crate::client::api::put_prefix;
+    use crate::client::api::{PREFIX_LEN, put_prefix};
 
     fn message(len: usize) -> Vec<u8> {
         let mut bytes = Vec::new();

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::{Body, Frame};
 use server::client::api::body::trailers;
-use server::client::api::{BoxError, Counter, PREFIX_LEN};
+use server::client::api::{BoxError, Counter, PREFIX_LEN, framed_len};
 use tonic::Status;
 
 /// Converts a message. The result has the gRPC prefix.
@@ -43,8 +43,7 @@ impl<B> Relayed<B> {
         let Some(convert) = &self.convert else { return Ok(data) };
         self.partial.extend_from_slice(&data);
         let mut converted = BytesMut::new();
-        while let Some(prefix) = self.partial.first_chunk::<PREFIX_LEN>() {
-            let whole = PREFIX_LEN + (&prefix[1..]).get_u32() as usize;
+        while let Some(whole) = framed_len(&self.partial) {
             if self.partial.len() < whole {
                 break;
             }
