@@ -88,10 +88,10 @@ async fn main() -> Result<()> {
         return Ok(());
     }
     if args.learner {
-        return benches::beside_etcd::learner::run(etcd, args.keys, args.value, args.pairs).await;
+        return benches::mixed::learner::run(etcd, args.keys, args.value, args.pairs).await;
     }
     if args.replace {
-        return benches::beside_etcd::replace::run(etcd, args.keys, args.value, args.pairs).await;
+        return benches::mixed::replace::run(etcd, args.keys, args.value, args.pairs).await;
     }
     if let Some(per_second) = args.logins {
         let storm = Storm { per_second, cost: args.bcrypt_cost, clients: 10 };

@@ -5,8 +5,8 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use tests::{Member, Program, files};
 
-use crate::beside_etcd::{loaded, until};
 use crate::comparison::{Comparison, OURS};
+use crate::mixed::{loaded, until};
 use crate::report::mib;
 
 const VALUE_BYTES: usize = 10_000;

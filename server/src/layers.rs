@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The floors of the server and their modules, from the lowest one. Each one uses only those before it. A module that is
+/// The layers of the server and their modules, from the lowest one. Each one uses only those before it. A module that is
 /// not listed has the place of its parent. Modules that `+` joins have one place.
 const ORDER: [&str; 11] = [
     "base::clock base::error base::simulation base::shutdown base::threads base",
@@ -16,7 +16,8 @@ const ORDER: [&str; 11] = [
     "node::insight node::lessor node::quota::size node::auth \
      node+node::insight::report+node::lessor::keep_alive+node::auth::access",
     "jobs::compactor jobs::integrity jobs::expiry jobs::archiver jobs",
-    "client::api client::ui client::json client::serve client",
+    "client::api::wire client::api::call client::api::responses client::api::services client::api \
+     client::ui client::json client::serve client",
     "process",
     "proxy",
 ];
@@ -70,7 +71,7 @@ fn code(text: &str) -> String {
 
 /// The place and the name of the listed module that contains an item such as `net::dial::Dialer`.
 fn place(item: &str) -> (usize, &'static str) {
-    let modules = ORDER.iter().flat_map(|floor| floor.split(' ')).enumerate();
+    let modules = ORDER.iter().flat_map(|layer| layer.split(' ')).enumerate();
     let modules = modules.flat_map(|(at, group)| group.split('+').map(move |module| (at, module)));
     let parents = modules.filter(|(_, module)| format!("{item}::").starts_with(&format!("{module}::")));
     parents.max_by_key(|(_, module)| module.len()).unwrap_or_else(|| panic!("`{item}` is not in ORDER"))
@@ -81,7 +82,7 @@ fn upward<'a>(path: &str, code: &'a str) -> Vec<&'static str> {
     let (own, _) = place(&path.trim_end_matches(".rs").replace('/', "::"));
     let item = |rest: &'a str| rest.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).next();
     let mut used: Vec<String> = code.split("crate::").skip(1).filter_map(item).map(str::to_owned).collect();
-    // A chain of `super` can reach another floor, or another folder of `raft`.
+    // A chain of `super` can reach another layer, or another folder of `raft`.
     let depth = path.split('/').count();
     for (supers, parent) in
         [(depth, ""), (depth - 1, "raft::")].into_iter().take(if path.starts_with("raft/") { 2 } else { 1 })
@@ -130,7 +131,7 @@ fn modules_use_only_modules_below_them() {
     }
 }
 
-/// The modules beside its own that a file of `watch` uses, such as `sweep` for `table/sweeps.rs`.
+/// The modules beside its own that a file uses, such as `sweep` for `table/sweeps.rs`.
 fn siblings(code: &str) -> Vec<&str> {
     let names = code.split("super::").skip(1).filter_map(|rest| rest.split_once("::"));
     names.map(|(name, _)| name).filter(|name| name.chars().all(|c| c.is_lowercase() || c == '_')).collect()
@@ -148,10 +149,11 @@ fn circles<'a>(mut uses: Vec<(&'a str, Vec<&'a str>)>) -> Vec<&'a str> {
 }
 
 #[test]
-fn the_modules_of_watch_form_no_circle() {
-    let watch = server().join("src/watch");
-    for dir in entries(&watch).filter(|path| path.is_dir() && !path.ends_with("tests")).chain([watch.clone()])
-    {
+fn the_modules_of_watch_and_the_api_form_no_circle() {
+    let roots = ["src/watch", "src/client/api"].map(|root| server().join(root));
+    let folders = roots.iter().flat_map(|root| entries(root));
+    let folders = folders.filter(|path| path.is_dir() && !path.ends_with("tests"));
+    for dir in folders.chain(roots.clone()) {
         let files = sources(&dir);
         let modules = files.iter().filter(|(path, _)| !path.contains('/'));
         let uses = modules.map(|(path, code)| (path.trim_end_matches(".rs"), siblings(code)));
@@ -225,7 +227,7 @@ fn raft_has_at_most_twelve_modules_side_by_side() {
 #[test]
 fn background_tasks_start_in_one_file() {
     for (path, code) in sources(&server().join("src")) {
-        let is_checked = ["process", "jobs", "client/ui"].iter().any(|floor| path.starts_with(floor));
+        let is_checked = ["process", "jobs", "client/ui"].iter().any(|layer| path.starts_with(layer));
         // This job waits for a disk in a task of its own, which ends with one reading.
         let starts = is_checked && path != "jobs/host.rs" && code.contains("tokio::spawn(");
         assert_eq!(starts, path == "process/tasks.rs", "{path}");

@@ -36,10 +36,10 @@
 //!   is still so in etcd, and here. The gateway only forwards TCP, so each client checks the member's certificate itself.
 //! - CVE-2020-15115 (GHSA-4993-m7g5-r9hh): passwords may be short. That is still so in etcd, and here.
 //! - GHSA-vjg6-93fv-qv64: the log gave a wrong reason for a failed login of a user without a password. Here, the log
-//!   line has the same error as the response (`api/auth.rs`).
+//!   line has the same error as the response (`api/services/auth.rs`).
 //! - CVE-2022-34038: a panic in the writer of the write-ahead log, which no client can cause. etcd disputes it.
 //! - CVE-2026-33186: in gRPC's Go library, a path without its first slash skipped rules about paths. Here, a table has
-//!   the handler and the right of each method (`api/method.rs`), so no path leads to one without the other.
+//!   the handler and the right of each method (`api/call/method.rs`), so no path leads to one without the other.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -2,6 +2,7 @@
 
 pub mod auto_membership;
 mod basics;
+mod bootstrap;
 pub mod catch_up;
 mod changes;
 mod data_check;
@@ -11,7 +12,6 @@ mod discovery;
 mod disk_hang;
 pub mod divergence;
 mod failover;
-mod founding;
 mod group_commit;
 mod leadership;
 mod leases;

@@ -12,9 +12,9 @@
 //! `server/docs/reference/differences.md` lists the deliberate differences.
 
 mod accounts;
-mod beside_etcd;
 mod boundaries;
 mod generate;
+mod mixed;
 mod same;
 mod side;
 mod step;

@@ -28,7 +28,7 @@ run() {
     for version in v3.5.36 v3.6.17; do
         REAL_ETCD_BIN=$(old_etcd $version)
         echo "---- mixed clusters with etcd $version"
-        programs | each --only beside_etcd:: rust
+        programs | each --only mixed:: rust
     done
     git cat-file -e "$older^{commit}" 2>/dev/null || skip "our server without authentication" "the history lacks $older"
     OLDER_ETCD_BIN=$(.ci/release $older)

@@ -26,10 +26,10 @@ use state::{Block, Entry, EntryBody, Fingerprint, LogId, Reply};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-use crate::beside_etcd;
 use crate::damage::Damage;
 use crate::disk::Unsynced;
 use crate::interpose;
+use crate::mixed;
 use crate::mutant::Mutant;
 use crate::net::{Id, Net};
 use crate::oracle::Oracle;
@@ -114,7 +114,7 @@ pub struct Host {
     /// Whether the disk of the log is set to fail during one of its next operations, or has failed.
     pub armed: bool,
     /// True: the member begins with etcd's protocol.
-    pub beside_etcd: bool,
+    pub mixed: bool,
     /// True from the damage of its state until it serves again.
     pub has_damaged_state: bool,
     dir: PathBuf,
@@ -153,7 +153,7 @@ impl Host {
             paused_until: 0,
             boots_at: Some(now),
             armed: false,
-            beside_etcd: false,
+            mixed: false,
             has_damaged_state: false,
             dir,
             run: 0,
@@ -213,7 +213,7 @@ impl Host {
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         let origin = runtime.block_on(async { tokio::time::Instant::now() });
         let mut parts = self.parts(common, founders, others);
-        if let Some((dir, rules)) = &parts.beside_etcd {
+        if let Some((dir, rules)) = &parts.mixed {
             let founders = std::mem::take(&mut parts.raft.initial_members);
             if self.run == 0 && !founders.is_empty() {
                 let (disk, observer) = (Arc::new(self.disk.clone()), Arc::new(raftlog::NoObserver));
@@ -330,8 +330,8 @@ impl Host {
         };
         let watches =
             watch::Options { queue_bytes_max: 4 << 10, inbox_bytes_max: 8 << 10, ..Default::default() };
-        let beside_etcd = self.beside_etcd.then(|| (dir.join("etcd"), beside_etcd::rules(timeouts)));
-        Parts { raft, beside_etcd, settings, state, places, disk, log, watches, observer }
+        let mixed = self.mixed.then(|| (dir.join("etcd"), mixed::rules(timeouts)));
+        Parts { raft, mixed, settings, state, places, disk, log, watches, observer }
     }
 
     /// Runs the process until the simulated time `now`. If the process has ended, gives the reason.

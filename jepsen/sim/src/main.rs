@@ -10,13 +10,13 @@
 //! Each seed runs in its own process. So a run leaves nothing behind for the
 //! next one, and a member that aborts ends only its own run.
 
-mod beside_etcd;
 mod client;
 mod damage;
 mod disk;
 mod host;
 mod interpose;
 mod members;
+mod mixed;
 mod model;
 mod mutant;
 mod net;
@@ -57,8 +57,8 @@ struct Options {
     #[arg(long, default_value_t = 0)]
     members: u64,
     /// The members begin with etcd's peer protocol, as during a move from etcd.
-    #[arg(long)]
-    beside_etcd: bool,
+    #[arg(long, alias = "beside-etcd")]
+    mixed: bool,
     /// Simulated seconds with faults, in each run.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -114,8 +114,8 @@ fn run_here(options: &Options) -> anyhow::Result<ExitCode> {
         0 => [3, 3, 3, 5, 1][(seed % 5) as usize],
         members => members,
     };
-    let Options { fault, mutant, beside_etcd, .. } = *options;
-    let wanted = Wanted { seed, members, faulty: options.seconds * SECOND, fault, mutant, beside_etcd };
+    let Options { fault, mutant, mixed, .. } = *options;
+    let wanted = Wanted { seed, members, faulty: options.seconds * SECOND, fault, mutant, mixed };
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }?;
     world::record_panics();
@@ -211,7 +211,7 @@ fn arguments(options: &Options, seed: u64) -> Vec<String> {
     ];
     let named = named.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?.get_name())));
     let numbers = [format!("--seeds={seed}"), format!("--members={members}"), format!("--seconds={seconds}")];
-    numbers.into_iter().chain(named).chain(options.beside_etcd.then(|| "--beside-etcd".to_owned())).collect()
+    numbers.into_iter().chain(named).chain(options.mixed.then(|| "--mixed".to_owned())).collect()
 }
 
 /// The command line that repeats a seed.

@@ -27,7 +27,7 @@ pub enum Mutant {
     UncommittedReadIndex,
     /// A leader without a quorum goes on sending heartbeats.
     LeadsWithoutQuorum,
-    /// Beside etcd, a leader appends a change of the members before the last one is in effect.
+    /// In a mixed cluster, a leader appends a change of the members before the last one is in effect.
     TwoChanges,
     /// A start takes a log that has lost its end for a whole one.
     LossUnnoticed,

@@ -12,8 +12,8 @@ use proto::command::{Command, command::Op};
 use proto::etcdserverpb::{self as pb, request_op::Request};
 use state::{Entry, EntryBody, Fingerprint, KeyRange, LogId, Reply, Response};
 
-use crate::beside_etcd;
 use crate::members::{self, List};
+use crate::mixed;
 use crate::model::{Model, Outcome};
 use crate::net::Id;
 use crate::time::{Nanos, SECOND, seconds};
@@ -157,7 +157,7 @@ impl Oracle {
                 self.violated(format!("m{id} applies entry {} after entry {before}", at.index));
             }
             self.members.entry(id).or_default().applied = at.index;
-            let unwrapped = Entry { log_id: at, body: beside_etcd::unwrapped(&entry.body) };
+            let unwrapped = Entry { log_id: at, body: mixed::unwrapped(&entry.body) };
             self.decide(id, &unwrapped, |expected| outcome(entry, reply, expected));
         }
         for (index, print) in prints {
@@ -184,7 +184,7 @@ impl Oracle {
                 }
             }
             let mut expected = self.model.apply(index, &entry.body);
-            expected.refused |= beside_etcd::change_members(&entry.body, &mut self.membership) == Some(false);
+            expected.refused |= mixed::change_members(&entry.body, &mut self.membership) == Some(false);
             let got = got(&expected);
             if got != expected {
                 self.violated(format!(
@@ -420,7 +420,7 @@ fn outcome(entry: &Entry, reply: &Reply, expected: &Outcome) -> Outcome {
         Ok(Response::Txn(txn)) => i64::from(txn.succeeded),
         Ok(Response::DeleteRange(deleted)) => deleted.deleted,
         // In a mixed cluster, only the proposer answers a transaction. The revision and the data judge the others.
-        Ok(Response::Done) if beside_etcd::is_of_another(&entry.body) => expected.detail,
+        Ok(Response::Done) if mixed::is_of_another(&entry.body) => expected.detail,
         _ => 0,
     };
     Outcome { revision: reply.revision, refused: reply.result.is_err(), detail }

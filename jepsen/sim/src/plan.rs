@@ -27,7 +27,7 @@ pub struct Wanted {
     /// The deliberate bug of the members, if any.
     pub mutant: Option<Mutant>,
     /// True: the members begin with etcd's peer protocol.
-    pub beside_etcd: bool,
+    pub mixed: bool,
 }
 
 /// The settings of a run.
@@ -198,7 +198,7 @@ impl Plan {
             let kinds = random.random_range(1..=2);
             faults = SLOW.sample(&mut random, kinds).map(|fault| (*fault, 1)).collect();
         }
-        if wanted.beside_etcd {
+        if wanted.mixed {
             let others: u32 = faults.iter().map(|(_, weight)| weight).sum();
             for (fault, chance, part) in
                 [(Fault::Messages, 0.8, 3), (Fault::Membership, 0.4, 3), (Fault::FinishAdoption, 0.3, 6)]

@@ -116,7 +116,7 @@ impl<'a> World<'a> {
         for id in &founders {
             let mut host = Host::new(*id, dir, seed ^ (id << 32), 0)?;
             host.slowness = plan.slowness;
-            host.beside_etcd = plan.wanted.beside_etcd;
+            host.mixed = plan.wanted.mixed;
             common.net.set_url(&host.url, *id);
             host.boots_at = Some(random.random_range(0..500) * MS);
             hosts.insert(*id, host);

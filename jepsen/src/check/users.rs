@@ -9,14 +9,14 @@
 //! A refused write must also change nothing. The checker `timeline` finds that, as for all refused requests.
 //! Serializable reads are not checked, because a member may answer them with old users and roles.
 
-mod rights;
+mod permissions;
 #[cfg(test)]
 mod tests;
 
 use super::Check;
 use super::linearizable::is_serializable_read;
 use crate::history::{AccessEnd, Action, History, Keys, Operation, Outcome, Request, Token, Txn};
-use rights::{Moment, Rights};
+use permissions::{Moment, Permissions};
 
 const DENIED: &str = "etcdserver: permission denied";
 const LOGIN_FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
@@ -31,7 +31,7 @@ enum Access {
 /// Runs all of these checks.
 pub fn check(history: &History) -> Check {
     let mut check = Check::new("users");
-    let rights = Rights::of(history);
+    let rights = Permissions::of(history);
     check.count("changes of users and roles", rights.changes());
     for (index, operation) in history.operations.iter().enumerate() {
         match (&operation.action, &operation.token) {
@@ -48,7 +48,13 @@ pub fn check(history: &History) -> Check {
     check
 }
 
-fn check_request(rights: &Rights<'_>, check: &mut Check, index: usize, operation: &Operation, token: &Token) {
+fn check_request(
+    rights: &Permissions<'_>,
+    check: &mut Check,
+    index: usize,
+    operation: &Operation,
+    token: &Token,
+) {
     let (user, moment) = (&token.user, Moment::of(operation));
     let needs = needs(&operation.action);
     match &operation.outcome {
@@ -90,7 +96,7 @@ fn check_request(rights: &Rights<'_>, check: &mut Check, index: usize, operation
 }
 
 fn check_login(
-    rights: &Rights<'_>,
+    rights: &Permissions<'_>,
     check: &mut Check,
     index: usize,
     operation: &Operation,

@@ -1,43 +1,19 @@
-//! The gRPC services for clients, one file each.
+//! The gRPC API for clients.
 //!
-//! [`Service::call`] calls the handler directly, without middleware and without
-//! a new task. The steps that all calls share are in `interceptor`.
+//! [`Service::call`] calls the handler directly, without middleware and without a new task. Each folder uses only those
+//! below it:
+//!
+//! ```text
+//!   services/    the handlers: kv, range, watch, lease, auth, …
+//!   responses/   large responses: their memory, their thread, their pieces
+//!   call/        the steps that all calls share: checks, the audit log, metrics, traces
+//!   wire/        messages, bodies, statuses, frames and trailers
+//! ```
 
-mod audit;
-mod auth;
-pub mod body;
-mod cluster;
-mod cost;
-pub(crate) mod deadline;
-mod election;
-mod health;
-mod insight;
-mod intake;
-mod interceptor;
-mod keep_alive;
-mod kv;
-mod lease;
-mod lock;
-mod long_answer;
-mod maintenance;
-mod message;
-mod method;
-mod parts;
-mod quota;
-mod range;
-mod range_stream;
-mod read_txn;
-mod short_read;
-mod slow;
-mod snapshot;
-pub mod status;
-mod timing;
-mod trace;
-mod turn;
-mod txn_size;
-pub mod watch;
-pub mod wire;
-mod write_response;
+mod call;
+mod responses;
+mod services;
+mod wire;
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -50,17 +26,26 @@ use bytes::Bytes;
 use futures::future::Either;
 use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
-use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
-pub(crate) use audit::Draft;
-pub use body::{Body, BoxError, RequestBody};
-pub(crate) use intake::{Intake, announced_len, skip_body};
-use interceptor::{Call, CallMetrics, Deadline};
-pub use message::{Counter, Messages, PREFIX_LEN, framed, framed_len, put_prefix};
-use message::{GRPC_ENCODING, GZIP};
-use method::Method;
+pub(crate) use call::audit::Draft;
+use call::interceptor::{Call, CallMetrics, Deadline};
+use call::method::Method;
+use call::trace;
+pub use services::watch;
+use services::{
+    auth, cluster, election, health, insight, keep_alive, kv, lease, lock, maintenance, quota, snapshot,
+};
+pub use wire::body::Body;
+pub(crate) use wire::deadline;
+pub use wire::dialect::Dialect;
+pub use wire::frames::Wire;
+pub use wire::message::{Counter, Messages, PREFIX_LEN, framed, framed_len, put_prefix};
+use wire::message::{GRPC_ENCODING, GZIP};
+pub(crate) use wire::request_body::{BodyReader, announced_len, skip_body};
+pub use wire::request_body::{BoxError, RequestBody};
+pub use wire::{body, status};
 
 use crate::node::admission::Connection;
 use crate::node::{Credentials, Failure, Invalid, Node};
@@ -128,12 +113,15 @@ impl Service {
     pub fn call(&self, request: Request<RequestBody>) -> impl Future<Output = Response<Body>> + Send {
         let server = request.extensions().get::<Client>().and_then(|client| client.server);
         match spans::Call::begin(request.uri().path(), request.headers(), server) {
-            None => Either::Left(self.answer(request)),
-            Some(call) => Either::Right(Box::pin(trace::traced(self, call, request))),
+            None => Either::Left(self.respond(request)),
+            Some(call) => {
+                let streams = Method::find(request.uri().path()).is_ok_and(Method::is_stream);
+                Either::Right(Box::pin(trace::traced(call, streams, self.respond(request))))
+            }
         }
     }
 
-    async fn answer(&self, request: Request<RequestBody>) -> Response<Body> {
+    async fn respond(&self, request: Request<RequestBody>) -> Response<Body> {
         let method = match request.method() {
             &http::Method::POST => Method::find(request.uri().path()),
             other => Err(Invalid::NotPost(other.to_string())),
@@ -234,7 +222,7 @@ impl Service {
         }
         let mut response = match self.has_audit_log() {
             true => Box::pin(audited(&node, call, message)).await?,
-            false => answer(call, message).await?,
+            false => call_handler(call, message).await?,
         };
         response.body_mut().book(node.connection());
         if parts.headers.get(GRPC_ENCODING).is_some_and(|encoding| encoding == GZIP) {
@@ -245,7 +233,7 @@ impl Service {
 }
 
 /// Answers a call with one request message.
-async fn answer(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure> {
+async fn call_handler(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure> {
     match call.method() {
         Method::Put => kv::put(&call, message).await,
         Method::Range => kv::range(&call, message).await,
@@ -257,7 +245,7 @@ async fn answer(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failur
 /// Answers a call, and adds it to the audit log.
 async fn audited(node: &Node, call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure> {
     let draft = Draft::new(node, call.method(), &message).await;
-    let answer = answer(call, message).await;
+    let answer = call_handler(call, message).await;
     let code = answer.as_ref().err().map_or(Code::Ok, |failure| status::code_and_text(failure).0);
     if let Some(mut draft) = draft {
         draft.write(code);
@@ -288,7 +276,7 @@ async fn rare(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure>
         Method::Defragment => call.unary(message, maintenance::defragment).await,
         Method::Hash => call.unary(message, maintenance::hash).await,
         Method::HashKv => call.unary(message, maintenance::hash_kv).await,
-        Method::Snapshot => snapshot::answer(&call, message).await,
+        Method::Snapshot => snapshot::send(&call, message).await,
         Method::MoveLeader => call.unary(message, maintenance::move_leader).await,
         Method::Downgrade => call.unary(message, maintenance::downgrade).await,
 
@@ -337,11 +325,6 @@ fn credentials(parts: &http::request::Parts) -> Credentials {
     let token = parts.headers.get("token").or_else(|| parts.headers.get(AUTHORIZATION)).cloned();
     let Client { common_name, address, .. } = parts.extensions.get::<Client>().cloned().unwrap_or_default();
     Credentials { token, common_name, address }
-}
-
-/// Decodes a request.
-fn decode<M: Message + Default>(message: Bytes) -> Result<M, Invalid> {
-    M::decode(message).map_err(|error| Invalid::Malformed(error.to_string()))
 }
 
 #[cfg(test)]

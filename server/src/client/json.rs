@@ -31,7 +31,7 @@ use proto::schema;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use crate::client::api::{self, Body, BoxError, Client, Intake, RequestBody, put_prefix, skip_body};
+use crate::client::api::{self, Body, BodyReader, BoxError, Client, RequestBody, put_prefix, skip_body};
 use crate::net::http::{paths, plain_error};
 use crate::node::Permit;
 use objects::Objects;
@@ -51,7 +51,7 @@ pub fn serves(uri: &Uri) -> bool {
 }
 
 /// Answers a request for which [`serves`] is true.
-pub async fn answer(request: Request<RequestBody>, service: &Arc<api::Service>) -> Response<Body> {
+pub async fn convert_call(request: Request<RequestBody>, service: &Arc<api::Service>) -> Response<Body> {
     if let Some(response) = redirect_or_refusal(&request, service) {
         let (parts, body) = request.into_parts();
         skip_body(&parts.headers, body).await;
@@ -119,7 +119,7 @@ async fn call(
     body: RequestBody,
     service: &api::Service,
 ) -> Result<Response<Body>, Status> {
-    let body = Intake::new(body, Some(Arc::clone(service.connection())));
+    let body = BodyReader::new(body, Some(Arc::clone(service.connection())));
     let objects = Objects::new(body, api::announced_len(&parts.headers), json_bytes_max(service));
     let (body, _memory) = match method.streams_requests {
         true => (messages(method, objects).await?, None),

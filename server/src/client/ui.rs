@@ -126,7 +126,7 @@ fn refusal(refused: Refused) -> Response<Full<Bytes>> {
 }
 
 impl Page for Ui {
-    fn answer<'a>(
+    fn render<'a>(
         &'a self,
         request: PageRequest<'a>,
     ) -> Pin<Box<dyn Future<Output = Response<Full<Bytes>>> + Send + 'a>> {

@@ -23,9 +23,9 @@
 mod duties;
 mod leader;
 mod ledger;
-mod moments;
 mod progress;
 mod resume;
+mod revision_times;
 mod upkeep;
 
 use std::time::Duration;
@@ -41,8 +41,8 @@ use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
 use self::leader::Archiver;
-use self::moments::Moments;
 use self::progress::Findings;
+use self::revision_times::RevisionTimes;
 use crate::base::shutdown::stopped;
 use crate::node::Node;
 use crate::observe::metrics::METRICS;
@@ -73,7 +73,7 @@ pub async fn run(
     finishing: oneshot::Receiver<()>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (moments, findings) = (Moments::default(), Findings::default());
+    let (moments, findings) = (RevisionTimes::default(), Findings::default());
     let archiving = async {
         let Some(settings) = &settings else { return std::future::pending().await };
         // The rehearsal and the uploads of the log are repeated anyway, and their failures must show soon.

@@ -62,7 +62,7 @@ pub trait Health: Send + Sync + 'static {
 /// The page for people, on the metrics port.
 pub trait Page: Send + Sync + 'static {
     /// The response to a GET request for `/ui` or a path below it.
-    fn answer<'a>(
+    fn render<'a>(
         &'a self,
         request: PageRequest<'a>,
     ) -> Pin<Box<dyn Future<Output = Response<Full<Bytes>>> + Send + 'a>>;
@@ -178,7 +178,7 @@ pub async fn handle<B>(request: Request<B>, context: &HttpContext, encrypted: bo
             encrypted,
             address,
         };
-        return get(&request, page.answer(visit)).await;
+        return get(&request, page.render(visit)).await;
     }
     match context.port {
         Port::Metrics => route(&request, context).await,
@@ -269,7 +269,7 @@ async fn route<B>(request: &Request<B>, context: &HttpContext) -> Response<Full<
         && let Some(profile) = path.strip_prefix("/debug/pprof")
     {
         // Boxed, so that the future of other requests stays small.
-        return Box::pin(pprof::answer(profile, query)).await;
+        return Box::pin(pprof::profile_page(profile, query)).await;
     }
     match (path, context.port) {
         ("/metrics", _) => {

@@ -25,7 +25,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 
 use crate::node::admission::pool::{Gauges, Permit, Pool};
-use crate::node::admission::write_rate::Pace;
+use crate::node::admission::write_rate::WriteRate;
 use crate::node::auth::Passwords;
 use crate::node::reads::long_read;
 use crate::node::{Invalid, Node};
@@ -80,7 +80,7 @@ pub(super) struct Pools {
     memory: [Arc<Pool>; CLASSES.len()],
     snapshots: Arc<Pool>,
     passwords: Arc<Pool>,
-    pace: Pace,
+    pace: WriteRate,
 }
 
 impl Pools {
@@ -94,7 +94,7 @@ impl Pools {
         });
         let (snapshots, passwords) =
             (Pool::of_threads(SNAPSHOTS_MAX), Pool::of_threads(Passwords::threads()));
-        Arc::new(Self { memory, snapshots, passwords, pace: Pace::default() })
+        Arc::new(Self { memory, snapshots, passwords, pace: WriteRate::default() })
     }
 
     fn of(&self, class: Class) -> &Arc<Pool> {
@@ -418,7 +418,7 @@ mod tests {
         crate::base::threads::runtime("read", long_read::LISTS_MAX).expect("a runtime").block_on(async {
             let (greedy, modest) = connections(1);
             let endless = || {
-                while state::wanted::is_wanted() {
+                while state::cancel::is_wanted() {
                     std::thread::sleep(Duration::from_millis(1));
                 }
             };

@@ -11,11 +11,11 @@
 //! `--strict-reconfig-check` whether this is checked. For promotions, the
 //! leader's flag decides.
 
+mod change_lock;
 pub mod downgrade;
 pub(super) mod older_members;
 pub(super) mod removal;
 pub(super) mod retirement;
-mod turn;
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ use crate::node::peers::calls::at_leader;
 use crate::node::{Failure, Node, Reconfiguration};
 use crate::observe::metrics::METRICS;
 use crate::raft::{Change, Contact, Feature};
-use turn::Turn;
+use change_lock::ChangeLock;
 
 /// How long a member must have answered to count as healthy, as in etcd. No answer must arrive within this time.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -143,7 +143,7 @@ pub(super) async fn add_here(
     request: &pb::MemberAddRequest,
     method: Method,
 ) -> Result<pb::MemberAddResponse, Failure> {
-    let turn = Turn::take(node).await?;
+    let turn = ChangeLock::take(node).await?;
     let members = &turn.members;
     let (settings, strict) = (node.settings(), method != Method::MemberAddUnchecked);
     if strict && let Err(why) = ClusterView::of(node, members).may_add(request.is_learner) {
@@ -185,12 +185,12 @@ pub(super) async fn remove_here(
     request: &pb::MemberRemoveRequest,
     strict: bool,
 ) -> Result<pb::MemberRemoveResponse, Failure> {
-    remove_in_turn(node, Turn::take(node).await?, request, strict).await
+    remove_in_turn(node, ChangeLock::take(node).await?, request, strict).await
 }
 
 async fn remove_in_turn(
     node: &Node,
-    turn: Turn<'_>,
+    turn: ChangeLock<'_>,
     request: &pb::MemberRemoveRequest,
     strict: bool,
 ) -> Result<pb::MemberRemoveResponse, Failure> {
@@ -212,7 +212,7 @@ pub(super) async fn update_here(
     node: &Node,
     request: &pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Failure> {
-    let turn = Turn::take(node).await?;
+    let turn = ChangeLock::take(node).await?;
     if !turn.members.iter().any(|member| member.id == request.id) {
         return Err(turn.refusal(Reconfiguration::NotFound).await);
     }
@@ -254,7 +254,7 @@ async fn promoted(node: &Node, id: u64) -> Result<(), Failure> {
     }
     // A follower may have applied the addition of the learner first.
     node.applied_all().await?;
-    let turn = Turn::take(node).await?;
+    let turn = ChangeLock::take(node).await?;
     let view = ClusterView::of(node, &turn.members);
     if let Err(why) = view.may_promote(id, node.status().committed, node.settings().strict_reconfig) {
         warn!("requested-member-promote-id" = hex(id), error = %why, "rejecting member promote request");

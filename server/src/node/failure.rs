@@ -34,7 +34,7 @@ pub enum Failure {
     OlderMember(#[from] OlderMember),
     /// This member follows etcd, which must not get the request.
     #[error(transparent)]
-    BesideEtcd(#[from] super::mixed::Unsupported),
+    Mixed(#[from] super::mixed::Unsupported),
     /// A request for a lock or an election failed.
     #[error(transparent)]
     LockOrElection(#[from] LockOrElectionError),

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use state::wanted::is_wanted;
+use state::cancel::is_wanted;
 use state::{Block, Fault, View};
 
 use crate::base::clock::unix_time;

@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use bytes::Bytes;
-use datadir::beside::ARCHIVED;
+use datadir::mixed::ARCHIVED;
 use prost::Message;
 use proto::command::Archived;
 use proto::command::{Caller, Command, command::Op};
 use proto::{etcdserverpb as pb, insight};
-use state::{answer, txn};
+use state::{response_limit, txn};
 use tokio::time::timeout;
 
 use crate::base::error::Unavailable;
@@ -164,7 +164,7 @@ impl Node {
         {
             let (view, request) = (self.linearizable_view().await?, request.clone());
             self.connection()
-                .blocking(move || answer::len_after(&view, &request))
+                .blocking(move || response_limit::len_after(&view, &request))
                 .await
                 .map_err(read_failure)??;
         }

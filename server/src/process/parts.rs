@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
-use datadir::beside::{FINISHED, SEALED};
+use datadir::mixed::{FINISHED, SEALED};
 use datadir::{Cause, DataDir, Founding, Repairs};
 use objects::{Keys, Store};
 use proto::command::EtcdEntry;
@@ -108,7 +108,7 @@ pub(super) fn start_node(
         restore_end_of_move(dir, founding)?;
     }
     let etcd = founding.follows_etcd.then(|| etcd::Settings {
-        dir: dir.beside_etcd(),
+        dir: dir.mixed_dir(),
         reader: reader.clone(),
         rules: etcd_rules(config),
         serves: flags.serve_as_learner,
@@ -189,7 +189,7 @@ pub(super) fn start_node(
 /// The record of a covered entry exists only after the last step of a move from etcd. So it tells that the move is finished if
 /// the marks of that step were lost with the state.
 fn restore_end_of_move(dir: &DataDir, founding: &Founding) -> anyhow::Result<()> {
-    let folder = dir.beside_etcd();
+    let folder = dir.mixed_dir();
     let is_finished = || Covered::read(&dir.places().member, founding.identity.member_id).is_some();
     if folder.join(SEALED).exists() || !is_finished() {
         return Ok(());

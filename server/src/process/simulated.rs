@@ -57,7 +57,7 @@ pub struct Parts<W> {
     /// The settings of its consensus.
     pub raft: RaftConfig,
     /// If it begins with etcd's protocol: the adapter's directory, and the rules for etcd's entries.
-    pub beside_etcd: Option<(PathBuf, EtcdEntry)>,
+    pub mixed: Option<(PathBuf, EtcdEntry)>,
     /// The settings of its services.
     pub settings: Settings,
     /// The settings of its state, with the directory.
@@ -97,7 +97,7 @@ pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Memb
     let (state, reader) = usable.state.open()?;
     let settings =
         |(dir, rules)| etcd::Settings { dir, reader: reader.clone(), rules, serves: true, waiting: None };
-    let etcd = parts.beside_etcd.map(settings).map_or(Ok(None), |settings| settings.prepare(false))?;
+    let etcd = parts.mixed.map(settings).map_or(Ok(None), |settings| settings.prepare(false))?;
     let lessor = Lessor::new(reader.leases());
     let auth = Auth::new("simple", Duration::from_mins(5), 4, None).map_err(anyhow::Error::msg)?;
     let views = reader.clone();

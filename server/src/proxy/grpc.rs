@@ -35,8 +35,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use server::client::api::body::{self, Body, Monitored, Pieces};
-use server::client::api::wire::{Dialect, Wire};
-use server::client::api::{Messages, RequestBody, framed};
+use server::client::api::{Dialect, Messages, RequestBody, Wire, framed};
 use server::client::serve::{Transport, is_grpc, serve_http};
 use server::config::flags::Flags as MemberFlags;
 use server::net::descriptors;
@@ -152,7 +151,7 @@ async fn accept(port: Port, transport: Arc<Transport>, proxy: Arc<Proxy>) -> Res
         tokio::spawn(async move {
             let answer = move |request| {
                 let proxy = Arc::clone(&proxy);
-                async move { proxy.answer(request, grpc).await }
+                async move { proxy.route(request, grpc).await }
             };
             serve(accepted, tls, &transport, stopping, answer).await;
         });
@@ -229,13 +228,13 @@ impl Proxy {
         })
     }
 
-    async fn answer(&self, request: Request<RequestBody>, grpc: bool) -> Response<Body> {
+    async fn route(&self, request: Request<RequestBody>, grpc: bool) -> Response<Body> {
         if grpc && is_grpc(&request) {
             let wire = Wire::new(Dialect::GrpcGo, request.headers());
             return wire.shape(self.call(request).await).await;
         }
         METRICS.network.proxy_watchers_coalescing.set(self.watches.shared.saved() as i64);
-        http::answer(&request.map(drop), &self.upstream, &self.watches.namespace, &self.own_client)
+        http::respond(&request.map(drop), &self.upstream, &self.watches.namespace, &self.own_client)
             .await
             .map(Body::whole)
     }

@@ -113,7 +113,7 @@ impl Elections {
         candidate: Candidate,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
         if self.is_loyal(&candidate) {
-            return Ok(self.answer(false));
+            return Ok(self.vote_response(false));
         }
         self.engine.lock().asked_in(candidate.vote.leader_id.term);
         let (core, own) = (self.consensus.core(), self.consensus.status.vote());
@@ -122,10 +122,10 @@ impl Elections {
 
     /// Answers whether the candidate would get this member's vote. This changes nothing.
     pub fn pre_vote(&self, candidate: &Candidate) -> VoteResponse<TypeConfig> {
-        self.answer(self.ask(|engine, facts| engine.would_vote(facts, candidate)))
+        self.vote_response(self.ask(|engine, facts| engine.would_vote(facts, candidate)))
     }
 
-    fn answer(&self, granted: bool) -> VoteResponse<TypeConfig> {
+    fn vote_response(&self, granted: bool) -> VoteResponse<TypeConfig> {
         VoteResponse::new(self.consensus.status.vote(), last_log_id(&self.consensus.log), granted)
     }
 

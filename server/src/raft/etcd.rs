@@ -38,7 +38,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use datadir::beside::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
+use datadir::mixed::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
 use parking_lot::Mutex;
 use proto::command::EtcdEntry;
 use proto::raftpb::Message;

@@ -15,7 +15,7 @@ pub(super) mod state_machine;
 
 use std::io;
 
-use datadir::beside::Waiting;
+use datadir::mixed::Waiting;
 
 /// Gives committed entries and snapshots to the state in openraft's place. It serves a protocol whose changes of the members
 /// are ordinary entries, and whose snapshots need an import.

@@ -142,7 +142,7 @@ async fn sweep(others: Program, role: Role) -> Result<()> {
     cluster.finish().await
 }
 
-async fn sweep_beside_etcd(role: Role) -> Result<()> {
+async fn sweep_mixed(role: Role) -> Result<()> {
     let Some(etcd) = Program::etcd_or_skip() else { return Ok(()) };
     sweep(etcd, role).await
 }
@@ -164,15 +164,15 @@ async fn a_damaged_learner_stops_only_itself() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_leader_of_etcd_stops_only_itself() -> Result<()> {
-    sweep_beside_etcd(Role::Leader).await
+    sweep_mixed(Role::Leader).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_follower_of_etcd_stops_only_itself() -> Result<()> {
-    sweep_beside_etcd(Role::Follower).await
+    sweep_mixed(Role::Follower).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_learner_of_etcd_stops_only_itself() -> Result<()> {
-    sweep_beside_etcd(Role::Learner).await
+    sweep_mixed(Role::Learner).await
 }

@@ -10,10 +10,10 @@ use server::base::simulation;
 use server::raft::Feature;
 
 use super::World;
-use crate::beside_etcd;
 use crate::client::Ask;
 use crate::damage;
 use crate::host::{Death, Host};
+use crate::mixed;
 use crate::net::{Dial, Id};
 use crate::oracle::FASTEST;
 use crate::plan::Fault;
@@ -321,8 +321,7 @@ impl World<'_> {
                 }
             }
             Fault::Messages => {
-                let faults =
-                    beside_etcd::late_copies(self.random.random(), LATE_ELECTIONS * self.plan.election);
+                let faults = mixed::late_copies(self.random.random(), LATE_ELECTIONS * self.plan.election);
                 simulation::set_late_copies(Some(faults));
                 self.schedule.messages_fail_until = Nanos::MAX;
             }

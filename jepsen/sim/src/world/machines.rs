@@ -60,7 +60,7 @@ impl World<'_> {
                 self.common.net.set_url(&host.url, *id);
                 host.boots_at = Some(self.operator.starts_at.max(self.now));
                 host.slowness = self.plan.slowness;
-                host.beside_etcd = !self.common.oracle.lock().is_native;
+                host.mixed = !self.common.oracle.lock().is_native;
                 self.hosts.insert(*id, host);
             }
         }

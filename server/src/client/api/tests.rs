@@ -295,17 +295,20 @@ async fn members_answer_calls_of_each_other() {
     let member = Member::start().await;
     member.put("a", "1").await;
     let body = Bytes::from(pb::HashKvRequest { revision: 0 }.encode_to_vec());
-    let hash = calls::answer(&member.node, Method::HashKv, body).await.expect("a hash");
+    let hash = calls::serve_forwarded(&member.node, Method::HashKv, body).await.expect("a hash");
     let hash = pb::HashKvResponse::decode(hash).expect("well formed");
     assert_eq!((hash.hash_revision, hash.header.expect("a header").revision), (2, 2));
     let body = Bytes::from(pb::LeaseKeepAliveRequest { id: 6 }.encode_to_vec());
-    let renewed = calls::answer(&member.node, Method::LeaseKeepAlive, body).await.expect("an answer");
+    let renewed =
+        calls::serve_forwarded(&member.node, Method::LeaseKeepAlive, body).await.expect("an answer");
     assert_eq!(pb::LeaseKeepAliveResponse::decode(renewed).expect("well formed").ttl, 0);
     let body = Bytes::from(pb::MemberRemoveRequest { id: 3 }.encode_to_vec());
-    let status = calls::answer(&member.node, Method::MemberRemove, body).await.expect_err("no such member");
-    assert_eq!(refused(&status), (Code::NotFound, "etcdserver: member not found"));
     let status =
-        calls::answer(&member.node, Method::MemberAdd, "\u{1}".into()).await.expect_err("no message");
+        calls::serve_forwarded(&member.node, Method::MemberRemove, body).await.expect_err("no such member");
+    assert_eq!(refused(&status), (Code::NotFound, "etcdserver: member not found"));
+    let status = calls::serve_forwarded(&member.node, Method::MemberAdd, "\u{1}".into())
+        .await
+        .expect_err("no message");
     assert_eq!(status.code(), Code::Internal);
     member.end().await;
 }

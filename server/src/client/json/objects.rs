@@ -3,12 +3,12 @@
 use bytes::{Buf, Bytes, BytesMut};
 use tonic::Status;
 
-use crate::client::api::Intake;
+use crate::client::api::BodyReader;
 use crate::node::{Invalid, Permit};
 
 /// Reads objects from a body.
 pub struct Objects {
-    body: Intake,
+    body: BodyReader,
     /// The memory of the last object.
     memory: Option<Permit>,
     received: BytesMut,
@@ -26,7 +26,7 @@ pub struct Objects {
 
 impl Objects {
     /// Reads objects of at most `limit` bytes.
-    pub fn new(body: Intake, body_len: Option<usize>, limit: usize) -> Self {
+    pub fn new(body: BodyReader, body_len: Option<usize>, limit: usize) -> Self {
         Self {
             body,
             body_len,
@@ -129,7 +129,11 @@ mod tests {
     use crate::client::api::{BoxError, RequestBody};
 
     fn objects(pieces: Vec<Result<Bytes, BoxError>>, limit: usize) -> Objects {
-        Objects::new(Intake::new(RequestBody::converted(futures::stream::iter(pieces)), None), None, limit)
+        Objects::new(
+            BodyReader::new(RequestBody::converted(futures::stream::iter(pieces)), None),
+            None,
+            limit,
+        )
     }
 
     async fn read(text: &str, piece: usize, limit: usize) -> Vec<Result<String, String>> {

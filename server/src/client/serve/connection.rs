@@ -22,8 +22,7 @@ use tracing::{debug, warn};
 use super::Transport;
 use super::stalling::Stalling;
 use crate::base::shutdown::stopped;
-use crate::client::api::wire::{Dialect, Wire};
-use crate::client::api::{self, Body, Client, RequestBody};
+use crate::client::api::{self, Body, Client, Dialect, RequestBody, Wire};
 use crate::client::json;
 use crate::net::http::{self, HttpContext};
 use crate::net::listen::{Accepted, FirstRequest, HEAD_BYTES_MAX, OpeningTimeout, Stream};
@@ -104,7 +103,7 @@ async fn serve_any(
                 request.extensions_mut().insert(client.clone());
             }
             let (port, service) = (Arc::clone(&port), Arc::clone(&service));
-            async move { answer(request, encrypted, &port, &service).await }
+            async move { route(request, encrypted, &port, &service).await }
         }
     };
     let memory = Arc::clone(service.connection());
@@ -220,7 +219,7 @@ async fn serve_http1<S, F>(
     }
 }
 
-async fn answer(
+async fn route(
     request: Request<RequestBody>,
     encrypted: bool,
     port: &Port,
@@ -240,7 +239,7 @@ async fn answer(
         Some(context) if context.serves_json && json::serves(request.uri()) => {
             match http::check_host(&request, context, encrypted) {
                 // Boxed, so that the future of a gRPC call stays small.
-                Ok(cors) => cors.add_to(Box::pin(json::answer(request, service)).await),
+                Ok(cors) => cors.add_to(Box::pin(json::convert_call(request, service)).await),
                 Err(response) => {
                     Box::pin(without_body(request)).await;
                     response.map(Body::whole)

@@ -21,7 +21,7 @@ async fn get(ui: &Ui, path: &str, login: Option<&str>) -> (StatusCode, HeaderMap
     let login = login.map(|login| (AUTHORIZATION, HeaderValue::try_from(basic(login)).expect("ASCII")));
     let headers = login.into_iter().collect();
     let request = PageRequest { path, headers: &headers, common_name: None, encrypted: false, address: None };
-    let (head, body) = ui.answer(request).await.into_parts();
+    let (head, body) = ui.render(request).await.into_parts();
     let body = body.collect().await.expect("a whole body").to_bytes();
     (head.status, head.headers, String::from_utf8(body.into()).expect("text"))
 }
@@ -115,7 +115,7 @@ async fn the_certificate_of_root_opens_the_page() {
         let headers = &HeaderMap::new();
         let request =
             PageRequest { path: "/ui", headers, common_name: Some(name), encrypted: true, address: None };
-        assert_eq!(ui.answer(request).await.status(), status, "{name}");
+        assert_eq!(ui.render(request).await.status(), status, "{name}");
     }
     assert_eq!(
         get(&ui, "/ui", Some("root:")).await.0,

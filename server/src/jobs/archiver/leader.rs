@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::duties::Task;
 use super::upkeep::{Damage, Upkeep};
-use super::{Findings, Moments, REPEATED_AFTER, Settings, changes_nothing, ledger, report_gap, resume};
+use super::{Findings, REPEATED_AFTER, RevisionTimes, Settings, changes_nothing, ledger, report_gap, resume};
 use crate::node::Node;
 use crate::observe::metrics::METRICS;
 use crate::observe::repeats::Repeats;
@@ -25,7 +25,7 @@ pub(super) struct Archiver<'a> {
     settings: &'a Settings,
     /// The store for the log. States go to the one in `settings`, which waits longer in an outage.
     store: &'a Store,
-    moments: &'a Moments,
+    moments: &'a RevisionTimes,
     findings: &'a Findings,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Archiver<'a> {
         node: &'a Node,
         settings: &'a Settings,
         store: &'a Store,
-        moments: &'a Moments,
+        moments: &'a RevisionTimes,
         findings: &'a Findings,
     ) -> Self {
         Self { node, settings, store, moments, findings }

@@ -6,7 +6,7 @@
 use anyhow::{Context, Result};
 use archive::Branch;
 use archive::plan::Record;
-use datadir::beside::ARCHIVED;
+use datadir::mixed::ARCHIVED;
 use proto::command::{Archived, command::Op};
 
 use crate::base::shutdown::fatal;

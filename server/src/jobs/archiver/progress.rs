@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 use tracing::warn;
 
 use super::duties::{self, Duties};
-use super::{Moments, REPEATED_AFTER, Settings, changes_nothing, ledger};
+use super::{REPEATED_AFTER, RevisionTimes, Settings, changes_nothing, ledger};
 use crate::node::Node;
 use crate::node::insight::INSIGHT;
 use crate::observe::metrics::METRICS;
@@ -52,7 +52,7 @@ pub(super) struct Found {
 pub(super) async fn follow(
     node: &Node,
     settings: Option<&Settings>,
-    moments: &Moments,
+    moments: &RevisionTimes,
     findings: &Findings,
 ) -> Infallible {
     let mut ticks = tokio::time::interval(SECOND);

@@ -10,12 +10,12 @@ use proto::command::Archived;
 use state::log_version::WITH_ARCHIVE;
 use tracing::{info, warn};
 
-use super::{Findings, Moments, REPEATED_AFTER, ledger, report_gap};
+use super::{Findings, REPEATED_AFTER, RevisionTimes, ledger, report_gap};
 use crate::node::Node;
 use crate::raft::Feature;
 
 /// The position of the leader of this term.
-pub(super) async fn place(node: &Node, store: &Store, moments: &Moments, term: u64) -> Result<Place> {
+pub(super) async fn place(node: &Node, store: &Store, moments: &RevisionTimes, term: u64) -> Result<Place> {
     // The state then contains everything that earlier leaders recorded.
     node.linearizable_view().await?;
     ensure!(ledger::turn(node) == Some(term), "the leader has changed");

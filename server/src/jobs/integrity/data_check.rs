@@ -26,7 +26,7 @@ use datadir::ids::hex;
 use proto::data_check::request::Task;
 use proto::data_check::{Piece, Progress, Read, Request, Round, Span, Table, Verdict};
 use proto::peer::Method;
-use state::Moment;
+use state::PinnedRows;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 use tracing::{debug, info, warn};
@@ -86,7 +86,7 @@ struct Check {
     progress: progress::Stored,
     started: Instant,
     /// The rows at the last marker, and since when this task has them.
-    marked: Option<(Moment, Instant)>,
+    marked: Option<(PinnedRows, Instant)>,
     /// The applied index at the end of the last step. If it is still the same, the next piece needs no marker.
     applied_before: u64,
     /// The last difference that this member has logged.
@@ -106,7 +106,7 @@ impl Check {
         loop {
             tokio::select! {
                 Some((request, respond)) = async { calls.as_mut()?.recv().await } => {
-                    if respond.send(self.answer(request).await).is_err() {
+                    if respond.send(self.piece_for_peer(request).await).is_err() {
                         debug!("the leader no longer waits for a piece of the data check");
                     }
                     continue;
@@ -150,20 +150,20 @@ impl Check {
         let mut progress = self.progress.get().clone();
         let mut round = progress.round.take().unwrap_or_else(|| round::begin(&members));
         let needs_marker = members.len() > 1 && self.node.status().applied != self.applied_before;
-        let moment = Arc::new(self.common_moment(needs_marker).await?);
+        let pinned = Arc::new(self.common_rows(needs_marker).await?);
         if round.last.is_none() {
-            let (moment, table) = (moment.clone(), round.table());
+            let (pinned, table) = (pinned.clone(), round.table());
             // Without a last key, the round reads to the end of the table, and finds the reason for the error.
-            round.last = blocking(move || moment.last_key(table)).await.ok().flatten();
+            round.last = blocking(move || pinned.last_key(table)).await.ok().flatten();
         }
-        let mut pieces = self.read_all(&members, &round, &moment).await?;
+        let mut pieces = self.read_all(&members, &round, &pinned).await?;
         let mut pause = pause(&pieces, self.settings.rate);
         if !needs_marker && pieces.iter().any(|(_, piece)| piece.too_late) {
             // Writes have begun meanwhile. The next attempt has a marker.
             self.applied_before = 0;
             return Ok(pause);
         }
-        self.applied_before = moment.applied();
+        self.applied_before = pinned.applied();
         pieces.retain(|(_, piece)| !piece.too_late);
         let (voters, fenced) = super::voters(&self.node);
         match round::advance(&mut round, &pieces, &members, (&voters, &fenced)) {
@@ -188,7 +188,7 @@ impl Check {
                 let table = round.table();
                 self.progress.set(Progress { round: Some(round), ..progress }).await;
                 self.tell(&members, None).await;
-                self.report(difference, table, moment).await;
+                self.report(difference, table, pinned).await;
                 pause = pause.max(self.node.settings().request_timeout());
             }
         }
@@ -197,12 +197,12 @@ impl Check {
 
     /// This member's rows after an entry for which the other members have theirs too: a new marker, or without writes
     /// the last entry.
-    async fn common_moment(&self, needs_marker: bool) -> anyhow::Result<Moment> {
+    async fn common_rows(&self, needs_marker: bool) -> anyhow::Result<PinnedRows> {
         let reader = self.node.reader().clone();
         if !needs_marker {
-            return Ok(blocking(move || reader.moment()).await?);
+            return Ok(blocking(move || reader.pin_rows()).await?);
         }
-        self.node.propose_in_term(self.node.status().term, Encoded::new(Moment::marker())).await?;
+        self.node.propose_in_term(self.node.status().term, Encoded::new(PinnedRows::marker())).await?;
         reader.take_marked().context("the state was replaced")
     }
 
@@ -211,16 +211,16 @@ impl Check {
         &self,
         members: &[u64],
         round: &Round,
-        moment: &Arc<Moment>,
+        pinned: &Arc<PinnedRows>,
     ) -> anyhow::Result<Vec<(u64, Piece)>> {
         let cost_max = self.settings.rate.min(PIECE_COST_MAX);
         let span = Span { table: round.table, from: round.from.clone(), exact: round.exact, cost_max };
         // The rest of the call's time is for the way there and back.
         let time = self.node.settings().request_timeout() * 3 / 4;
         let task =
-            Read { index: moment.applied(), span: Some(span.clone()), time_ms: time.as_millis() as u64 };
+            Read { index: pinned.applied(), span: Some(span.clone()), time_ms: time.as_millis() as u64 };
         let (own, mut pieces) = tokio::join!(
-            read(&self.node, moment.clone(), span, Instant::now() + time),
+            read(&self.node, pinned.clone(), span, Instant::now() + time),
             self.tell(members, Some(Task::Read(task)))
         );
         pieces.insert(0, (self.node.member_id(), own?));
@@ -234,13 +234,13 @@ impl Check {
     }
 
     /// Logs a difference, and acts on it.
-    async fn report(&mut self, difference: Difference, table: Table, moment: Arc<Moment>) {
-        let (index, mut key) = (moment.applied(), difference.key.clone());
+    async fn report(&mut self, difference: Difference, table: Table, pinned: Arc<PinnedRows>) {
+        let (index, mut key) = (pinned.applied(), difference.key.clone());
         if difference.damage.is_some() && key.ends_with(&[0]) {
             // The key of the damaged row is unknown. This is the key of the last good row, followed by a zero.
             key.truncate(key.len() - 1);
         }
-        let mut place = blocking(move || moment.describe(table, &key)).await;
+        let mut place = blocking(move || pinned.describe(table, &key)).await;
         if let Some(damage) = &difference.damage {
             place = format!("damaged data after {place}: {damage}");
         }
@@ -253,7 +253,7 @@ impl Check {
     }
 
     /// Answers the leader.
-    async fn answer(&mut self, Request { progress, task }: Request) -> Result<Piece, Failure> {
+    async fn piece_for_peer(&mut self, Request { progress, task }: Request) -> Result<Piece, Failure> {
         let began = Instant::now();
         if let Some(progress) = progress {
             self.progress.set(progress).await;
@@ -267,8 +267,8 @@ impl Check {
                 let time = Duration::from_millis(time_ms);
                 let applied = timeout(time / 2, self.node.raft().wait_applied(index)).await;
                 applied.map_err(|_elapsed| Failure::ApplyTimedOut)??;
-                return match self.moment_at(index).await? {
-                    Some(moment) => read(&self.node, Arc::new(moment), span, began + time).await,
+                return match self.rows_at(index).await? {
+                    Some(pinned) => read(&self.node, Arc::new(pinned), span, began + time).await,
                     None => Ok(Piece { too_late: true, ..Piece::default() }),
                 };
             }
@@ -277,20 +277,20 @@ impl Check {
     }
 
     /// The rows after an entry that this member has applied. `None`: it has applied more, and the entry was no marker.
-    async fn moment_at(&mut self, index: u64) -> Result<Option<Moment>, Failure> {
+    async fn rows_at(&mut self, index: u64) -> Result<Option<PinnedRows>, Failure> {
         self.collect_marked();
-        if let Some((moment, _)) = self.marked.take_if(|(moment, _)| moment.applied() == index) {
-            return Ok(Some(moment));
+        if let Some((pinned, _)) = self.marked.take_if(|(pinned, _)| pinned.applied() == index) {
+            return Ok(Some(pinned));
         }
         let reader = self.node.reader().clone();
-        let now = blocking(move || reader.moment()).await.map_err(unreadable)?;
+        let now = blocking(move || reader.pin_rows()).await.map_err(unreadable)?;
         Ok(Some(now).filter(|now| now.applied() == index))
     }
 
     /// Takes over the rows at the last marker, and drops them once the leader's request cannot come any more.
     fn collect_marked(&mut self) {
-        if let Some(moment) = self.node.reader().take_marked() {
-            self.marked = Some((moment, Instant::now()));
+        if let Some(pinned) = self.node.reader().take_marked() {
+            self.marked = Some((pinned, Instant::now()));
         }
         // One timeout for the leader's proposal, and one for its call.
         self.marked.take_if(|(_, since)| since.elapsed() > 2 * self.node.settings().request_timeout());
@@ -302,10 +302,10 @@ impl Check {
 }
 
 /// Reads a piece on a thread that may wait for the disk. It ends early at the deadline.
-async fn read(node: &Node, moment: Arc<Moment>, span: Span, deadline: Instant) -> Result<Piece, Failure> {
+async fn read(node: &Node, pinned: Arc<PinnedRows>, span: Span, deadline: Instant) -> Result<Piece, Failure> {
     let piece = blocking(move || {
         let began = Instant::now();
-        let piece = moment.piece(&span, || Instant::now() < deadline)?;
+        let piece = pinned.piece(&span, || Instant::now() < deadline)?;
         Ok(Piece { read_time_us: began.elapsed().as_micros() as u64, ..piece })
     });
     let piece = piece.await.map_err(unreadable)?;

@@ -28,7 +28,7 @@ const INDEX: &str = "<!doctype html>
 ";
 
 /// Answers a request. `path` is the part after `/debug/pprof`.
-pub(super) async fn answer(path: &str, query: &str) -> Response<Full<Bytes>> {
+pub(super) async fn profile_page(path: &str, query: &str) -> Response<Full<Bytes>> {
     let mut response = match path {
         "" => {
             let mut moved = respond(StatusCode::MOVED_PERMANENTLY, TEXT, "");

@@ -10,26 +10,26 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 /// A write of more bytes is long.
-const SHORT_BYTES: usize = 256 << 10;
+const UNLIMITED_BYTES_MAX: usize = 256 << 10;
 /// The rate is limited for this time after a short write was noticed.
 const AFTER_SHORT: Duration = Duration::from_secs(1);
 
 /// The order of the long writes.
 #[derive(Default)]
-pub(crate) struct Pace {
+pub(crate) struct WriteRate {
     /// The id of the connection with the last short write, plus one. 0: there was none since the last long write.
     short_writer: AtomicU64,
     /// Until when the rate is limited, and when the next long write may begin. The lock is the queue.
     limit: Mutex<Option<(Instant, Instant)>>,
 }
 
-impl Pace {
+impl WriteRate {
     /// Notes a write of a connection. Returns true if it is long, and must [`wait`](Self::wait).
     pub(crate) fn is_long(&self, connection: u64, bytes: usize) -> bool {
-        if bytes <= SHORT_BYTES {
+        if bytes <= UNLIMITED_BYTES_MAX {
             self.short_writer.store(connection + 1, Ordering::Relaxed);
         }
-        bytes > SHORT_BYTES
+        bytes > UNLIMITED_BYTES_MAX
     }
 
     /// Waits until a long write may begin. The next one begins `gap` later.
@@ -55,7 +55,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn long_writes_wait_only_beside_short_ones_of_others() {
         for (short_writer, seconds) in [(1, 0), (2, 2)] {
-            let (pace, began) = (Pace::default(), Instant::now());
+            let (pace, began) = (WriteRate::default(), Instant::now());
             for _ in 0..=64 {
                 assert!(!pace.is_long(short_writer, 100) && pace.is_long(1, 1 << 20));
                 pace.wait(1, Duration::from_secs(1) / 32).await;

@@ -6,7 +6,7 @@ use proto::peer::RetireRequest;
 use tonic::Status;
 use tracing::warn;
 
-use super::turn::Turn;
+use super::change_lock::ChangeLock;
 use super::{quorum, remove_in_turn};
 use crate::node::Node;
 use crate::raft::Feature;
@@ -19,7 +19,7 @@ pub(in crate::node) async fn retire_here(node: &Node, request: RetireRequest) ->
     }
     node.linearizable_view().await?;
     raft.check_history(request.history.unwrap_or_default()).await?;
-    let turn = Turn::take(node).await?;
+    let turn = ChangeLock::take(node).await?;
     if node.reader().removed(id) {
         // A damaged log cannot show that it had no writes after a forced entry.
         return match node.reader().removal(id) {

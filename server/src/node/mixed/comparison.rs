@@ -18,7 +18,7 @@ use proto::etcdserverpb as pb;
 use proto::insight::STILL_COMPARING;
 use proto::peer::{DigestRequest, DigestResponse, Method};
 use proto::raftpb::Alignment;
-use state::Moment;
+use state::PinnedRows;
 use state::etcd_log::Corrections;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -69,7 +69,7 @@ pub(super) async fn compare(node: &Node, members: &[pb::Member]) -> Result<Compa
     let index = match &*open {
         Some(open) if open.members == members && open.asked.elapsed() < ABANDONED => open.index,
         _ => {
-            node.propose_in_term(node.status().term, Encoded::new(Moment::marker())).await?;
+            node.propose_in_term(node.status().term, Encoded::new(PinnedRows::marker())).await?;
             begin(node)?.0
         }
     };
@@ -158,11 +158,11 @@ pub(super) fn has_taken_part(node: &Node) -> bool {
 
 /// Begins to hash the rows at the last marker. Returns its index.
 fn begin(node: &Node) -> Result<(u64, Digest), Failure> {
-    let (moment, (done, digest)) =
+    let (pinned, (done, digest)) =
         (node.reader().take_marked().ok_or_else(interrupted)?, watch::channel(None));
-    let begun = (moment.applied(), digest);
+    let begun = (pinned.applied(), digest);
     tokio::spawn(async move {
-        let read = move || Ok((moment.digest()?, moment.alignment()?.encode_to_vec().into()));
+        let read = move || Ok((pinned.digest()?, pinned.alignment()?.encode_to_vec().into()));
         done.send_replace(Some(blocking(read).await.map_err(|fault: state::Fault| fault.to_string())));
     });
     Ok(node.shared.comparison.own.lock().insert(begun).clone())

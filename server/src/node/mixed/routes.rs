@@ -26,17 +26,17 @@ impl EtcdRoutes for Node {
         Etcd::serves(path)
     }
 
-    fn answer(
+    fn respond(
         &self,
         request: Request<Incoming>,
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
         let token = request.headers().get(AUTHORIZATION).cloned();
-        Box::pin(Arc::clone(self.adapter()).answer(request, move |method, body| async move {
+        Box::pin(Arc::clone(self.adapter()).respond(request, move |method, body| async move {
             // As in etcd, the leader checks the client's token again.
             if method == Method::MemberPromote {
                 self.for_client(Credentials { token, ..Credentials::default() }).check(Needs::Root).await?;
             }
-            calls::answer(self, method, body).await
+            calls::serve_forwarded(self, method, body).await
         }))
     }
 }

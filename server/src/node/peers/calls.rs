@@ -33,7 +33,7 @@ pub const NOT_LEADER: &str = "etcdserver: not leader";
 ///
 /// # Errors
 /// The error for the other member's client, or that this member does not lead.
-pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
+pub async fn serve_forwarded(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
     let compares =
         matches!(method, Method::HashKv | Method::DataCheck | Method::Fingerprints | Method::Digest);
     if compares && node.raft().is_fenced(node.member_id()) {
@@ -89,7 +89,7 @@ pub async fn answer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, S
 /// # Errors
 /// As [`answer`].
 pub async fn answer_newcomer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
-    let own = answer(node, method, body.clone()).await;
+    let own = serve_forwarded(node, method, body.clone()).await;
     let leader = node.status().leader;
     let needs_leader = own.as_ref().is_err_and(|status| status.message() == NOT_LEADER);
     if !needs_leader || leader == 0 || leader == node.member_id() {

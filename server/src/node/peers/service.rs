@@ -215,7 +215,7 @@ impl Peer for PeerService {
         let (method, body) = (request.method(), request.body);
         let answer = match from {
             0 => calls::answer_newcomer(&self.node, method, body).await,
-            _ => calls::answer(&self.node, method, body).await,
+            _ => calls::serve_forwarded(&self.node, method, body).await,
         };
         let answer = match answer {
             Ok(body) => pb::CallResponse { body, ..Default::default() },

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use state::wanted::read_while;
+use state::cancel::read_while;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
@@ -129,7 +129,7 @@ impl Defragmentation {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use state::wanted::is_wanted;
+    use state::cancel::is_wanted;
 
     use super::*;
 

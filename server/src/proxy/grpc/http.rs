@@ -63,7 +63,7 @@ impl OwnClient {
 }
 
 /// Answers a request that is not gRPC.
-pub async fn answer<B>(
+pub async fn respond<B>(
     request: &Request<B>,
     upstream: &Upstream,
     namespace: &Namespace,

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use datadir::beside::Waiting;
+use datadir::mixed::Waiting;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogReader;
 

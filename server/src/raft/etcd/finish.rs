@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use datadir::beside::SEALED;
+use datadir::mixed::SEALED;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{EntryPayload, Precondition};
 use proto::command::Archived;

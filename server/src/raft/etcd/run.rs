@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use datadir::beside::FINISHED;
+use datadir::mixed::FINISHED;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use adoption::entries::to_log;
-use datadir::beside::RELEASE;
+use datadir::mixed::RELEASE;
 use proto::command::command::Op;
 use proto::command::{ClusterVersion, EtcdEntry};
 use proto::raftpb::{Entry, Kind, Message};

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use bytes::BytesMut;
-use datadir::beside::{DATABASE, MESSAGE, Waiting};
+use datadir::mixed::{DATABASE, MESSAGE, Waiting};
 use hyper::body::Incoming;
 use prost::Message as _;
 use proto::raftpb::{Kind, Message};

@@ -31,7 +31,7 @@ pub(crate) async fn read_all(requests: Arc<Requests>, consensus: Arc<Consensus>)
     let timeouts = consensus.peers.timeouts();
     while let Some(waiting) = requests.next_reads().await {
         let (began, many_reads) = (Instant::now(), waiting.len() >= BUSY_READS);
-        let mut round = Box::pin(answer(waiting, Arc::clone(&consensus)));
+        let mut round = Box::pin(serve_batch(waiting, Arc::clone(&consensus)));
         if timeout(timeouts.linger(), &mut round).await.is_err() {
             tokio::spawn(round);
         } else if many_reads && began.elapsed() >= BUSY_ROUND {
@@ -41,7 +41,7 @@ pub(crate) async fn read_all(requests: Arc<Requests>, consensus: Arc<Consensus>)
 }
 
 /// Runs one round. It fails as soon as the leader changes, so that the callers can ask the next one.
-async fn answer(mut waiting: Vec<ReadRequest>, consensus: Arc<Consensus>) {
+async fn serve_batch(mut waiting: Vec<ReadRequest>, consensus: Arc<Consensus>) {
     let mut changes = consensus.status.watch();
     let (leader, term) = consensus.status.leader();
     let leads = leader == consensus.peers.member_id();

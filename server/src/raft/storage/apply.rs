@@ -303,15 +303,15 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                         self.status.core_wait.add(queued.max(free_since).elapsed());
                         next = self.apply_queued(batch, permit);
                     }
-                    Job::Position(done) => answer(done, self.position()),
+                    Job::Position(done) => send_result(done, self.position()),
                     Job::Persist { behind_max, done } => {
                         if let Err(fault) = self.persist(behind_max, done) {
                             fatal(&fault);
                         }
                     }
-                    Job::Install { files, done } => answer(done, self.install(&files)),
-                    Job::Repair { files, done } => answer(done, self.repair(&files)),
-                    Job::Given(done) => answer(done, self.given()),
+                    Job::Install { files, done } => send_result(done, self.install(&files)),
+                    Job::Repair { files, done } => send_result(done, self.repair(&files)),
+                    Job::Given(done) => send_result(done, self.given()),
                 }
                 free_since = Instant::now();
             }
@@ -433,14 +433,14 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let position = self.position();
         if self.skipped.is_some() {
             // The state has applied nothing since it was opened.
-            answer(done, position);
+            send_result(done, position);
             return Ok(());
         }
         let far = persisted.index == 0 || position.applied.index - persisted.index > behind_max;
         // Only the current membership is known. So the state on disk must include it.
         let changed = position.membership.as_ref().is_some_and(|(at, _)| at.index > persisted.index);
         if !far && !changed {
-            answer(done, Position { applied: persisted, ..position });
+            send_result(done, Position { applied: persisted, ..position });
             return Ok(());
         }
         let flush = self.machine.flusher();
@@ -456,7 +456,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                 if position.membership.as_ref().is_some_and(|(at, _)| *at > applied) {
                     fatal(&"a flush of the state did not reach the membership");
                 }
-                answer(done, Position { applied, ..position });
+                send_result(done, Position { applied, ..position });
             }
             Err(fault) => fatal(&fault),
         });
@@ -465,6 +465,6 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
 }
 
 /// Sends a result to a caller that may have stopped waiting.
-fn answer<T>(done: oneshot::Sender<T>, value: T) {
+fn send_result<T>(done: oneshot::Sender<T>, value: T) {
     done.send(value).ok();
 }

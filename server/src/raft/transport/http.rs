@@ -83,8 +83,10 @@ pub trait EtcdRoutes: Sync {
     /// Whether the path is one of them.
     fn serves(&self, path: &str) -> bool;
     /// Answers a request for such a path.
-    fn answer(&self, request: Request<Incoming>)
-    -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>>;
+    fn respond(
+        &self,
+        request: Request<Incoming>,
+    ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>>;
 }
 
 /// Converts a member to the format of [`MEMBERS`].

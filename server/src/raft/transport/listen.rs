@@ -281,7 +281,7 @@ impl<G: Grpc> Port<G> {
         let answering = service_fn(move |mut request: Request<Incoming>| {
             first_request.arrived();
             request.extensions_mut().insert(Connection { runtime: Handle::current(), remote });
-            answer(request, grpc.clone(), http.clone())
+            route(request, grpc.clone(), http.clone())
         });
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), answering));
         let ended = tokio::select! {
@@ -309,7 +309,7 @@ pub async fn serve_connection<G: Grpc>(
     port.serve_stream(stream, FirstRequest::default(), None).await;
 }
 
-async fn answer<G: Grpc>(
+async fn route<G: Grpc>(
     request: Request<Incoming>,
     grpc: Option<G>,
     http: PeerHttp,
@@ -328,7 +328,7 @@ async fn answer<G: Grpc>(
         return Ok(redirect.map(Body::new));
     }
     if let Some(etcd) = http.etcd_for(request.uri().path()) {
-        return Ok(etcd.answer(request).await);
+        return Ok(etcd.respond(request).await);
     }
     Ok(http.handle(request.method(), request.uri().path()).await.map(Body::new))
 }

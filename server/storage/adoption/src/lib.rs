@@ -17,10 +17,10 @@
 mod check;
 mod convert;
 pub mod entries;
+mod permissions;
 mod replace;
 mod requests;
 mod restored;
-mod rights;
 mod rows;
 mod undo;
 

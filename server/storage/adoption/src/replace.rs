@@ -19,7 +19,7 @@ use state::etcd_log::{self, FOUNDING_TERM};
 use tracing::info;
 
 use crate::{convert, entries, requests, restored, rows};
-use datadir::beside::{DATABASE, MESSAGE, RELEASE, link};
+use datadir::mixed::{DATABASE, MESSAGE, RELEASE, link};
 
 /// Converts the directory. `rules` has etcd's release, and the settings by which entries are applied.
 ///

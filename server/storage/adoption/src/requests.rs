@@ -14,7 +14,7 @@ use snapshot::bbolt::Database;
 use snapshot::schema::{Alarm, Bucket, CLUSTER_VERSION, Version};
 use state::etcd_log::{self, Foreign};
 
-use super::rights::Rights;
+use super::permissions::Permissions;
 use super::rows::{find, for_each};
 
 /// From this version of the cluster on, all releases of etcd check the same rights as this server.
@@ -29,7 +29,7 @@ pub(super) fn commands(image: &Database, requests: &[Vec<u8>]) -> anyhow::Result
     let version =
         find(image, Bucket::Cluster, CLUSTER_VERSION)?.map(|row| Version::from_bytes(&row)).transpose()?;
     let has_same_rights = version.is_some_and(|version| (version.major, version.minor) >= SAME_RIGHTS_SINCE);
-    let (mut commands, mut rights) = (Vec::new(), Rights::new(image)?);
+    let (mut commands, mut rights) = (Vec::new(), Permissions::new(image)?);
     for_each_request(requests, |caller, body| {
         let is_needless = match &body {
             // Tools for configuration repeat this request at each run, and etcd 3.4 leaves all repetitions after the end of

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use datadir::beside::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
+use datadir::mixed::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
 use datadir::{DataDir, Identity, NewDirs};
 use prost::Message;
 use raftformat::{VoteRecord, log_options, state_index};
@@ -48,10 +48,10 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("this member has not replaced etcd in a running cluster, or with --adopt-reversibly; {BY_SNAPSHOT}"))?
         .identity;
     ensure!(
-        !dir.beside_etcd().join(SEALED).exists(),
+        !dir.mixed_dir().join(SEALED).exists(),
         "`etcdctl finish-adoption` has closed this way; {BY_SNAPSHOT}"
     );
-    if let Ok(reason) = fs::read_to_string(dir.beside_etcd().join(GIVEN_UP)) {
+    if let Ok(reason) = fs::read_to_string(dir.mixed_dir().join(GIVEN_UP)) {
         bail!("{reason}; remove the member, and add a new one");
     }
     ensure!(dir.places().has_segments(), "{} has no log: use the member's --wal-dir", wal_dir.display());
@@ -78,8 +78,8 @@ fn create(dir: &DataDir, usable: Usable, identity: Identity, new: &NewDirs) -> a
 /// Writes etcd's database.
 fn database(dir: &DataDir, state: state::Inspection, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
     let (mut state, reader) = state.open()?;
-    if let Some(waiting) = Waiting::find(&dir.beside_etcd(), state.applied().index)? {
-        return link(&dir.beside_etcd().join(DATABASE), path).map(|()| waiting);
+    if let Some(waiting) = Waiting::find(&dir.mixed_dir(), state.applied().index)? {
+        return link(&dir.mixed_dir().join(DATABASE), path).map(|()| waiting);
     }
     // etcd needs a database with members. A new member may have been killed before its first flush.
     if state.applied().index == 0 && log.state().purged.is_none() {

@@ -23,8 +23,8 @@ use snapshot::directory::is_database;
 use tracing::warn;
 
 use crate::disks::is_apart;
-use crate::giving_back::is_of_log;
-use crate::taking_over::files;
+use crate::from_etcd::files;
+use crate::to_etcd::is_of_log;
 use crate::{IDENTITY_FILE, Places, STATE, lock, make_dir, real_path, steps, sync_parent};
 
 /// The name of each folder with old files begins with this.

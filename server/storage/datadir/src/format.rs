@@ -21,7 +21,7 @@ use crate::{IDENTITY_FILE, LOG_END_FILE, identity_copy, steps, sync_parent, writ
 /// The format of a new directory. This release also reads older ones. In format 1 the state was in `snap/db`.
 pub(crate) const USUAL: u32 = 2;
 /// The format of a member that follows etcd: format 2, with etcd's entries in the log and with `snap/state/etcd`.
-pub(crate) const BESIDE_ETCD: u32 = 3;
+pub(crate) const MIXED: u32 = 3;
 /// Format 2 or 3, with a state whose files may need Zstandard.
 pub(crate) const WITH_ZSTD: u32 = 4;
 /// The highest format that this release reads.
@@ -33,7 +33,7 @@ const FORMAT_5: &str = "format 5";
 /// The beginning of the line with the fence.
 const FENCED: &str = "fenced ";
 /// In format 4, this line of the identity file says that the directory had format 3.
-const WAS_BESIDE_ETCD: &str = "beside-etcd";
+const WAS_MIXED: &str = "beside-etcd";
 
 /// The record that a member must not trust its own data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +121,7 @@ impl Format {
                 true => format!("format {WITH_ZSTD}\n"),
                 false => format!("{line}\n"),
             };
-            let mark = has_format(text, BESIDE_ETCD).then_some(WAS_BESIDE_ETCD);
+            let mark = has_format(text, MIXED).then_some(WAS_MIXED);
             text.lines().chain(mark).map(line).collect()
         };
         if self.change(raise)? {
@@ -219,7 +219,7 @@ pub(crate) fn without_fence(text: &str) -> String {
 
 /// Returns true if the member first joined a cluster of etcd. `text` is the content of its file `quorate-format`.
 pub(crate) fn follows_etcd(text: &str) -> bool {
-    has_format(text, BESIDE_ETCD) || text.lines().any(|line| line == WAS_BESIDE_ETCD)
+    has_format(text, MIXED) || text.lines().any(|line| line == WAS_MIXED)
 }
 
 fn has_format(text: &str, format: u32) -> bool {
@@ -279,7 +279,7 @@ mod tests {
             let text = || fs::read_to_string(member.join(IDENTITY_FILE)).unwrap();
             assert!(text().starts_with("format 6\nformat 5\nformat 4\n"), "{}", text());
             // Only `snap` and `wal` are left.
-            for file in crate::taking_over::files(&member, "").unwrap() {
+            for file in crate::from_etcd::files(&member, "").unwrap() {
                 fs::remove_file(file).unwrap();
             }
             assert_eq!(format.fence().unwrap(), Some(fence));

@@ -19,7 +19,7 @@
 //!       snap/removed            exists once the member was removed from its cluster ┘ in member
 //!       snap/converted          the checksum of the restored database from which the state was made
 //!       snap/state/db/          the storage engine's files
-//!       snap/state/etcd/        only beside etcd: its database during an import, and the stage of the move
+//!       snap/state/etcd/        only in a mixed cluster: its database during an import, and the stage of the move
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
 //!       snap/db                 a marker at the path of etcd's database (`docs/internals/decisions/0013-place-of-the-database.md`)
 //!     initial-restore/          the directory waits for `--initial-restore`; the files of a running restore
@@ -36,16 +36,16 @@
 
 mod access;
 mod aside;
-pub mod beside;
+mod bootstrap;
 mod disks;
 mod format;
-mod founding;
-mod giving_back;
+mod from_etcd;
 mod identity_copy;
 pub mod ids;
 mod initial_restore;
 mod keeping;
 mod marker;
+pub mod mixed;
 mod modes;
 mod open_files;
 mod places;
@@ -58,7 +58,7 @@ mod restoring;
 mod runbooks;
 mod steps;
 mod survivor;
-mod taking_over;
+mod to_etcd;
 pub mod url;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -73,10 +73,11 @@ use snapshot::directory::is_database;
 use snapshot::marker::is_marker_file;
 use tracing::warn;
 
-pub use format::{Cause, Fence, Format};
-pub use founding::{
+pub use bootstrap::{
     Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls, parse_initial_cluster,
 };
+pub use format::{Cause, Fence, Format};
+pub use from_etcd::{NewDirs, RestoredDir};
 pub use modes::{make_files_private, usual_mode};
 pub use open_files::storage_files_max;
 pub use places::Places;
@@ -87,7 +88,6 @@ pub use restoring::{Restoring, is_free};
 pub use runbooks::{Emptied, SnapshotInPlace};
 #[cfg(any(test, feature = "killing"))]
 pub use steps::killed_after;
-pub use taking_over::{NewDirs, RestoredDir};
 
 /// Advice for a member that was removed from its cluster.
 pub const IF_REMOVED: &str = "to join again, rename the data directory, add a new member with `etcdctl member add`, and start it with --initial-cluster-state=existing; if the cluster is lost and this is the last copy of its data, start once with --force-new-cluster";
@@ -146,7 +146,7 @@ impl DataDir {
         Self::complete_giving_back(data_dir, wal_dir)?;
         aside::finish_interrupted(&Places::of(data_dir, wal_dir))?;
         identity_copy::restore(&member)?;
-        taking_over::cancel_unless_blocked(&member)?;
+        from_etcd::cancel_unless_blocked(&member)?;
         let damaged = |error| anyhow!("{error:#}; {}", Places::of(data_dir, wal_dir).if_damaged());
         let unreadable = |error| if access::is_denied(&error) { error } else { damaged(error) };
         let restored = match read_founding(&member).map_err(unreadable)? {
@@ -189,10 +189,10 @@ impl DataDir {
         }
         removal::refuse(data_dir)?;
         match (&dir.founding, &dir.restored) {
-            (Some(founding), None) => taking_over::finish(&dir.member, wal_dir, founding)?,
+            (Some(founding), None) => from_etcd::finish(&dir.member, wal_dir, founding)?,
             (Some(_), Some(_)) => bail!("another process has just started on {}", dir.member.display()),
             (None, Some(_)) => {}
-            (None, None) => taking_over::delete_abandoned(&dir.member, wal_dir)?,
+            (None, None) => from_etcd::delete_abandoned(&dir.member, wal_dir)?,
         }
         let db = snap.join("db");
         let is_empty = fs::metadata(&db).is_ok_and(|db| db.len() == 0);
@@ -244,8 +244,8 @@ impl DataDir {
     }
 
     /// The directory for the files of a member that follows etcd.
-    pub fn beside_etcd(&self) -> PathBuf {
-        self.places().beside_etcd()
+    pub fn mixed_dir(&self) -> PathBuf {
+        self.places().mixed_dir()
     }
 
     /// The file with the progress of the background check of the data.
@@ -308,7 +308,7 @@ fn prepare(snap: &Path) -> anyhow::Result<()> {
 /// Whether `snap` contains data other than a restored database.
 fn holds_data(snap: &Path, restored: bool) -> io::Result<bool> {
     let file = fs::metadata(snap.join("db")).is_ok_and(|db| db.is_file() && db.len() > 0);
-    Ok(file && !restored || holds_files(&snap.join(STATE))? || !taking_over::format_1_files(snap)?.is_empty())
+    Ok(file && !restored || holds_files(&snap.join(STATE))? || !from_etcd::format_1_files(snap)?.is_empty())
 }
 
 /// Writes a file in a directory of the member, durably and atomically.
@@ -328,7 +328,7 @@ pub fn write(member: &Path, name: &str, content: impl AsRef<[u8]>) -> anyhow::Re
 
 fn to_text(founding: &Founding) -> anyhow::Result<String> {
     let Identity { cluster_id, member_id } = founding.identity;
-    let format = if founding.follows_etcd { format::BESIDE_ETCD } else { format::USUAL };
+    let format = if founding.follows_etcd { format::MIXED } else { format::USUAL };
     let mut text = format!("format {format}\ncluster {cluster_id:x}\nmember {member_id:x}\n");
     for (name, members) in [("founders", &founding.founders), ("peers", &founding.peers)] {
         let members = serde_json::to_string(members).context("list of members")?;

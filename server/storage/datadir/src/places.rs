@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use crate::access::quoted;
-use crate::giving_back::{is_of_log, is_segment};
-use crate::taking_over::files;
+use crate::from_etcd::files;
+use crate::to_etcd::{is_of_log, is_segment};
 use crate::{STATE, holds_files, identity_copy};
 
 /// The paths of a member's files.
@@ -35,7 +35,7 @@ impl Places {
     }
 
     /// The directory for the files of a member that follows etcd.
-    pub fn beside_etcd(&self) -> PathBuf {
+    pub fn mixed_dir(&self) -> PathBuf {
         self.state.with_file_name("etcd")
     }
 

@@ -80,8 +80,8 @@ pub(super) fn refuse(data_dir: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::from_etcd::files;
     use crate::steps::killed_after;
-    use crate::taking_over::files;
 
     #[test]
     fn a_removed_member_does_not_come_back() {

@@ -24,7 +24,7 @@ use snapshot::file::{DIGEST_LEN, Digest, Hasher, has_digest};
 use snapshot::schema::{Bucket, Member};
 use tracing::{info, warn};
 
-use crate::founding::{self, Founding, Identity, new_cluster, parse_initial_cluster};
+use crate::bootstrap::{self, Founding, Identity, new_cluster, parse_initial_cluster};
 use crate::url::{Url, same_but_for_scheme};
 use crate::{Restoring, is_free, make_dir};
 
@@ -235,7 +235,7 @@ fn shares_an_address(image: &dyn Buckets, founding: &Founding) -> Result<bool, E
 
 fn restored(founding: &Founding) -> Restored {
     let Identity { cluster_id, member_id } = founding.identity;
-    let member = |member: &founding::Member| Member {
+    let member = |member: &bootstrap::Member| Member {
         id: member.id,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),

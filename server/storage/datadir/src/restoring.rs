@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use snapshot::directory::{FIRST, is_database};
 
-use super::taking_over::files;
+use super::from_etcd::files;
 use super::{lock, make_dir, real_path, steps, sync_parent};
 
 const MEMBER: &str = "member";

@@ -15,7 +15,7 @@ use snapshot::bbolt::Database;
 use snapshot::directory::{Digest, FIRST, Restored, is_database};
 use tracing::warn;
 
-use crate::taking_over::files;
+use crate::from_etcd::files;
 use crate::{
     COVERED_FILE, DataDir, Founding, IDENTITY_FILE, Places, Repairs, aside, disks, identity_copy, lock,
     make_dir, steps, sync_parent, write,

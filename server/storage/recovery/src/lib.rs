@@ -22,7 +22,7 @@ mod salvage;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
-use datadir::beside::Waiting;
+use datadir::mixed::Waiting;
 use datadir::{Cause, Fence, Format, Places};
 use mutants::Rule;
 use proto::peer::{History, Sample};
@@ -274,7 +274,7 @@ pub fn inspect_state(
 
 /// A database of etcd that will replace the state.
 fn waiting(places: &Places, applied: LogId) -> anyhow::Result<Option<Waiting>> {
-    let dir = places.beside_etcd();
+    let dir = places.mixed_dir();
     Waiting::find(&dir, applied.index).with_context(|| format!("etcd's snapshot in {}", dir.display()))
 }
 

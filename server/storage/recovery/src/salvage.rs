@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use datadir::beside::DATABASE;
+use datadir::mixed::DATABASE;
 use datadir::{Format, Places};
 use mutants::Rule;
 use raftformat::state_index;
@@ -113,7 +113,7 @@ fn begin(
     let applied = |remains: &Option<Remains>| remains.as_ref().and_then(Remains::applied);
     let mut remains = Remains::by_manifest(&stored, scratch)?;
     if let Ok(Some(waiting)) = waiting(places, applied(&remains).unwrap_or_default()) {
-        let (applied, image) = (position(&waiting), Database::open(&places.beside_etcd().join(DATABASE))?);
+        let (applied, image) = (position(&waiting), Database::open(&places.mixed_dir().join(DATABASE))?);
         state::snapshot::follow(new.clone(), &image, Sent { applied, roster: waiting.roster })?;
         return Ok((new, Some(applied)));
     }

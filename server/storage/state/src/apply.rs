@@ -60,7 +60,7 @@ pub struct State {
     pub(crate) entry_hash: EntryHash,
     /// The sum over the rows that entries wrote since the state was opened.
     row_sum: RowSum,
-    /// True while the state applies a [marker](crate::Moment::marker) of the data check.
+    /// True while the state applies a [marker](crate::PinnedRows::marker) of the data check.
     at_marker: bool,
     /// True while it applies an entry of etcd. Members store these in different forms, so the entry hash begins again.
     at_etcd_entry: bool,

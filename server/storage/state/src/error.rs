@@ -47,11 +47,11 @@ pub enum Refusal {
         /// Its limit in bytes.
         limit: u64,
     },
-    /// Beside etcd, or at a damaged block: the writes of the command were executed, but its reads failed. This is the only
+    /// In a mixed cluster, or at a damaged block: the writes of the command were executed, but its reads failed. This is the only
     /// refusal after a change.
     #[error("the write was executed, but its response is lost")]
     ResponseLost,
-    /// Beside etcd: a change of the members does not fit the current members.
+    /// In a mixed cluster: a change of the members does not fit the current members.
     #[error("invalid change of the members")]
     MemberChange,
     /// The NOSPACE alarm is active.

@@ -5,7 +5,7 @@
 
 mod corrections;
 pub(crate) mod members;
-pub(crate) mod rights;
+pub(crate) mod permissions;
 pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,7 @@ use sha2::{Digest, Sha256};
 use snapshot::schema::{Member, member_id};
 
 pub use corrections::Corrections;
-pub use rights::depends_on_release;
+pub use permissions::depends_on_release;
 
 use crate::Reader;
 use crate::auth::names;

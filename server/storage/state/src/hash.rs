@@ -18,10 +18,10 @@ use bytes::Bytes;
 use snapshot::bbolt::{Source, Visitor};
 use snapshot::schema::{Bucket, CONSISTENT_INDEX, STORAGE_VERSION, TERM};
 
+use crate::cancel::is_wanted;
 use crate::mvcc::{Query, Rows, View};
 use crate::snapshot::{ExportError, Image};
 use crate::storage::Storage;
-use crate::wanted::is_wanted;
 use crate::{Fault, KeyRange, Refusal, Revision};
 
 /// The answer to a HashKV request.

@@ -18,9 +18,9 @@ use parking_lot::RwLock;
 use prost::Message;
 use proto::raftpb::alignment;
 
+use crate::cancel::is_wanted;
 use crate::fingerprint::row_hash;
 use crate::storage::{Batch, Column, Read, Storage};
-use crate::wanted::is_wanted;
 use crate::{Fault, Refusal};
 
 /// etcd's limit for the time to live, in seconds.

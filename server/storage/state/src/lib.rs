@@ -18,10 +18,10 @@
 //! such a file.
 
 mod alarm;
-pub mod answer;
 pub mod apply;
 mod archived;
 pub mod auth;
+pub mod cancel;
 mod checkpoint;
 pub mod compressed;
 mod directories;
@@ -39,20 +39,20 @@ pub mod lease;
 pub mod log_version;
 mod manifest;
 mod members;
-mod moment;
 pub mod mvcc;
 mod options;
 pub mod prefix_quota;
 mod quota;
+mod range_hash;
 mod reader;
 pub mod rehearsal;
 pub mod reply;
+pub mod response_limit;
 mod revision;
 pub mod snapshot;
 mod storage;
 pub mod txn;
 pub mod validate;
-pub mod wanted;
 pub mod zstd;
 
 pub use apply::{Applied, Awaited, State};
@@ -68,9 +68,9 @@ pub use key_range::KeyRange;
 pub use lease::{Lease, LeaseChange};
 pub use log_version::LOG_VERSION;
 pub use members::Removal;
-pub use moment::Moment;
 pub use mvcc::{Query, Rows, View};
 pub use options::{NoObserver, Observer, Options};
+pub use range_hash::PinnedRows;
 pub use reader::{Activity, Reader, Sizes};
 pub use reply::{Reply, Response};
 pub use revision::Revision;

@@ -22,7 +22,6 @@
 
 mod bounds;
 mod cache;
-mod choice;
 mod compaction;
 pub(crate) mod compared;
 mod core;
@@ -36,14 +35,15 @@ pub(crate) mod marks;
 mod page;
 mod query;
 mod read_ahead;
+mod read_buffer;
 mod record;
 mod rows;
+mod sort_filter;
 mod state_row;
 mod table;
 mod usage;
 mod value_order;
 mod view;
-mod window;
 mod writer;
 
 pub(crate) use forecast::Forecast;

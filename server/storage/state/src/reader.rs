@@ -17,7 +17,7 @@ use crate::lease::{self, Lease};
 use crate::mvcc::{self, View, Views};
 use crate::snapshot::Image;
 use crate::storage::{Column, Storage};
-use crate::{Checkpoint, Fault, LogId, Moment, Refusal, alarm, archived, members, prefix_quota, quota};
+use crate::{Checkpoint, Fault, LogId, PinnedRows, Refusal, alarm, archived, members, prefix_quota, quota};
 
 /// A flush is repeated up to this many times, with a pause of [`FLUSH_RETRY`] after each: ten seconds in total.
 const FLUSH_ATTEMPTS_MAX: u32 = 10_000;
@@ -44,8 +44,8 @@ pub(crate) struct Source {
     pub cluster: members::Published,
     pub users: auth::Published,
     pub prefix_quotas: prefix_quota::Table,
-    /// The state at the last [marker](Moment::marker), until somebody takes it.
-    pub marked: Mutex<Option<Moment>>,
+    /// The state at the last [marker](PinnedRows::marker), until somebody takes it.
+    pub marked: Mutex<Option<PinnedRows>>,
 }
 
 /// The size of the state, in bytes.
@@ -266,14 +266,14 @@ impl Reader {
     ///
     /// # Errors
     /// If RocksDB cannot read.
-    pub fn moment(&self) -> Result<Moment, Fault> {
+    pub fn pin_rows(&self) -> Result<PinnedRows, Fault> {
         let source = self.source.load_full();
-        source.views.between_commits(|| Moment::of(&source.storage))
+        source.views.between_commits(|| PinnedRows::of(&source.storage))
     }
 
-    /// Takes the stored rows as they were at the last [marker](Moment::marker). Only one caller gets them. A member must
+    /// Takes the stored rows as they were at the last [marker](PinnedRows::marker). Only one caller gets them. A member must
     /// call this regularly, because they keep old files and write buffers.
-    pub fn take_marked(&self) -> Option<Moment> {
+    pub fn take_marked(&self) -> Option<PinnedRows> {
         self.source.load().marked.lock().take()
     }
 
@@ -284,7 +284,7 @@ impl Reader {
 
     /// Keeps the stored rows as they are now for [`Reader::take_marked`].
     pub(crate) fn mark(&self) -> Result<(), Fault> {
-        *self.source.load().marked.lock() = Some(self.moment()?);
+        *self.source.load().marked.lock() = Some(self.pin_rows()?);
         Ok(())
     }
 

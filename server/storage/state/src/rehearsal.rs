@@ -8,8 +8,8 @@ use proto::command::{Limited, limited::Write};
 use proto::etcdserverpb::compare::CompareTarget;
 use proto::etcdserverpb::{self as pb, request_op::Request};
 
-use crate::wanted::is_wanted;
-use crate::{Fault, KeyRange, Query, Reader, View, answer, txn};
+use crate::cancel::is_wanted;
+use crate::{Fault, KeyRange, Query, Reader, View, response_limit, txn};
 
 /// The bytes of records in memory.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -58,7 +58,9 @@ pub fn rehearse(reader: &Reader, op: Op) -> Result<(), Fault> {
     let Request::RequestTxn(request) = &request else { return read_for_response(&view, &request) };
     let mut path = Vec::new();
     txn::choose_branches(request, &mut path, &mut |compare| holds(&view, compare))?;
-    answer::on_path(request, &path).into_iter().try_for_each(|operation| read_for_response(&view, operation))
+    response_limit::on_path(request, &path)
+        .into_iter()
+        .try_for_each(|operation| read_for_response(&view, operation))
 }
 
 /// This covers both branches: another command may come first, and change the choice.
@@ -70,7 +72,7 @@ fn read_for_result(view: &View, request: &Request) -> Result<(), Fault> {
             view.read_index_for_change(&key)?;
             if put.ignore_value { read_rows(view, &Query::all(key)) } else { Ok(()) }
         }
-        Request::RequestDeleteRange(delete) => view.read_index_for_change(&answer::keys(delete)),
+        Request::RequestDeleteRange(delete) => view.read_index_for_change(&response_limit::keys(delete)),
         Request::RequestTxn(request) => {
             for compare in &request.compare {
                 view.read_index_for_change(&KeyRange::parse(compare.key.clone(), compare.range_end.clone()))?;
@@ -83,7 +85,7 @@ fn read_for_result(view: &View, request: &Request) -> Result<(), Fault> {
 }
 
 fn read_for_response(view: &View, request: &Request) -> Result<(), Fault> {
-    answer::returned(request)?.map_or(Ok(()), |query| read_rows(view, &query))
+    response_limit::returned(request)?.map_or(Ok(()), |query| read_rows(view, &query))
 }
 
 /// Like the writer, this reads values only for a compare of values.

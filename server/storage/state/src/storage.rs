@@ -8,8 +8,8 @@
 mod bulk;
 mod damage;
 mod exit;
-mod pace;
 mod read;
+mod write_stall;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use rocksdb::{
 };
 
 pub(crate) use self::bulk::Bulk;
-pub use self::pace::Shortage;
 pub(crate) use self::read::{Cursor, DbSnapshot, OwnedDbSnapshot, Read};
+pub use self::write_stall::Shortage;
 use crate::fingerprint::row_hash;
 use crate::{Activity, Fault, Observer, Options, directories};
 
@@ -451,7 +451,7 @@ fn column_options(column: Column, table: &BlockBasedOptions) -> rocksdb::Options
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(3);
     options.set_level_compaction_dynamic_level_bytes(true);
-    pace::turn_off_limits(&mut options);
+    write_stall::turn_off_limits(&mut options);
     // A compaction deletes a few records in each old file of `rev`. With this option, RocksDB would then rewrite all of them.
     if column != Column::Rev {
         options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);

@@ -19,10 +19,10 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb;
 
-use crate::answer::{self, Budget};
+use crate::cancel::is_wanted;
 use crate::error::Stop;
 use crate::mvcc::{Mvcc, Query, Record, Rows, View};
-use crate::wanted::is_wanted;
+use crate::response_limit::{self, Budget};
 use crate::{Fault, KeyRange, Refusal, lease, prefix_quota};
 
 /// The bytes that etcd's quota counts for a record in addition to its key and value.
@@ -205,7 +205,7 @@ pub(crate) fn delete_range(
         Budget::of(mvcc, 1).check(mvcc, &Request::RequestDeleteRange(request.clone()))?;
     }
     if checks.whole_answer {
-        answer::check_whole(mvcc, &answer::txn_of_delete(&request), &[true])?;
+        response_limit::check_whole(mvcc, &response_limit::txn_of_delete(&request), &[true])?;
     }
     request.prev_kv &= !checks.drops_records;
     Ok(execute_delete(mvcc, request)?)
@@ -263,17 +263,18 @@ pub(crate) fn txn(
     let mut budget = Budget::of(mvcc, operations(&request));
     check(mvcc, leases, &request, &mut path.iter().copied(), &mut budget)?;
     if checks.whole_answer {
-        answer::check_whole(mvcc, &request, &path)?;
+        response_limit::check_whole(mvcc, &request, &path)?;
     }
     if !checks.limits.is_empty() {
-        let puts = answer::on_path(&request, &path).into_iter().filter_map(|operation| match operation {
-            Request::RequestPut(put) => Some(put),
-            _ => None,
-        });
+        let puts =
+            response_limit::on_path(&request, &path).into_iter().filter_map(|operation| match operation {
+                Request::RequestPut(put) => Some(put),
+                _ => None,
+            });
         prefix_quota::check(mvcc, &checks.limits, &puts.collect::<Vec<_>>())?;
     }
     if checks.drops_records {
-        answer::drop_records(&mut request);
+        response_limit::drop_records(&mut request);
     }
     Ok(execute(mvcc, request, &mut path.into_iter())?)
 }

@@ -11,7 +11,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::Mutex;
 use tokio_util::io::{ReaderStream, StreamReader};
 
-use crate::client::api::{BoxError, Intake, RequestBody};
+use crate::client::api::{BodyReader, BoxError, RequestBody};
 use crate::node::Invalid;
 use crate::node::admission::Connection;
 
@@ -23,7 +23,7 @@ const CONTROL_HEAD_BYTES: usize = 6;
 pub struct Arriving(Arc<Mutex<State>>);
 
 struct State {
-    intake: Intake,
+    reader: BodyReader,
     /// The bytes that were read since the last complete message.
     bytes: usize,
 }
@@ -36,13 +36,13 @@ pub fn reader(
 ) -> (impl AsyncRead + Send + Unpin, Arriving) {
     let body = RequestBody::converted(ReaderStream::new(socket).map_err(BoxError::from));
     let arriving =
-        Arriving(Arc::new(Mutex::new(State { intake: Intake::new(body, Some(connection)), bytes: 0 })));
+        Arriving(Arc::new(Mutex::new(State { reader: BodyReader::new(body, Some(connection)), bytes: 0 })));
     let pieces = stream::try_unfold(arriving.clone(), move |arriving| async move {
         let piece = {
-            let State { intake, bytes } = &mut *arriving.0.lock().await;
-            // `Intake` books twice the length.
-            intake.admit(*bytes, limit, limit / 2).await;
-            let piece = intake.read().await.map_err(|invalid| match invalid {
+            let State { reader, bytes } = &mut *arriving.0.lock().await;
+            // `BodyReader` books twice the length.
+            reader.admit(*bytes, limit, limit / 2).await;
+            let piece = reader.read().await.map_err(|invalid| match invalid {
                 Invalid::NotSent => io::ErrorKind::TimedOut,
                 _ => io::ErrorKind::UnexpectedEof,
             })?;
@@ -60,7 +60,7 @@ impl Arriving {
     pub async fn finish(&self) {
         let mut state = self.0.lock().await;
         state.bytes = 0;
-        state.intake.finish(0);
+        state.reader.finish(0);
     }
 
     /// Does not count a ping or a pong with this much data. They may stand between the frames of a message.
@@ -68,7 +68,7 @@ impl Arriving {
         let mut state = self.0.lock().await;
         state.bytes = state.bytes.saturating_sub(CONTROL_HEAD_BYTES + len);
         if state.bytes == 0 {
-            state.intake.finish(0);
+            state.reader.finish(0);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use datadir::beside::RELEASE;
+use datadir::mixed::RELEASE;
 use http::{Request, StatusCode};
 use prost::Message as _;
 use tokio::time::{sleep, timeout};

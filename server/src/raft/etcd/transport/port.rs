@@ -38,7 +38,7 @@ impl Etcd {
     }
 
     /// Answers a request for such a path. `call` executes the requests that need more than consensus.
-    pub async fn answer<F>(
+    pub async fn respond<F>(
         self: Arc<Self>,
         request: Request<Incoming>,
         call: impl FnOnce(proto::peer::Method, Bytes) -> F,
@@ -51,7 +51,7 @@ impl Etcd {
             return self.version();
         }
         if services::serves(request.uri().path()) {
-            let answer = timeout(self.peers.timeouts().request(), services::answer(request, call)).await;
+            let answer = timeout(self.peers.timeouts().request(), services::serve_call(request, call)).await;
             let answer = answer.context("request timed out").flatten();
             return answer
                 .unwrap_or_else(|error| plain_error(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))

@@ -24,7 +24,7 @@ pub(crate) fn serves(path: &str) -> bool {
 }
 
 /// Answers such a request. `call` executes it on this member. The follower has checked its client's rights.
-pub(crate) async fn answer<F>(
+pub(crate) async fn serve_call<F>(
     request: Request<Incoming>,
     call: impl FnOnce(Method, Bytes) -> F,
 ) -> anyhow::Result<Response<Full<Bytes>>>

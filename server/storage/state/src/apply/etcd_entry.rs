@@ -15,7 +15,7 @@ use super::{Changes, State};
 use crate::auth::{self, AuthError, Regrant};
 use crate::error::Stop;
 use crate::etcd_log::rules::{self, Rules};
-use crate::etcd_log::{self, Foreign, members, rights};
+use crate::etcd_log::{self, Foreign, members, permissions};
 use crate::txn::Checks;
 use crate::{Fault, LeaseChange, LogId, Refusal, Response, alarm, archived};
 
@@ -117,7 +117,7 @@ impl State {
         if !alarms.is_empty() && !rules.checks_rights_in_alarm() {
             return Ok(());
         }
-        self.check_rights(|users, first_key| rights::check(rules, users, caller, op, first_key))
+        self.check_rights(|users, first_key| permissions::check(rules, users, caller, op, first_key))
     }
 
     fn execute_as_etcd(

@@ -88,7 +88,7 @@ pub(crate) fn drop_response(op: &mut Op) {
     match op {
         Op::Put(put) => put.prev_kv = false,
         Op::DeleteRange(delete) => delete.prev_kv = false,
-        Op::Txn(txn) => crate::answer::drop_records(txn),
+        Op::Txn(txn) => crate::response_limit::drop_records(txn),
         _ => {}
     }
 }

@@ -206,11 +206,11 @@ fn an_alignment_removes_all_differences_that_the_digest_leaves_out() {
         follower.root(Body::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints }));
         follower
     });
-    let digest = |follower: &Follower| follower.reader.moment().unwrap().digest().unwrap();
+    let digest = |follower: &Follower| follower.reader.pin_rows().unwrap().digest().unwrap();
     let pieces = |follower: &Follower| {
         [2, 3].map(|table| {
             let span = proto::data_check::Span { table, from: Bytes::new(), exact: true, cost_max: 1 << 20 };
-            follower.reader.moment().unwrap().piece(&span, || true).unwrap().parts
+            follower.reader.pin_rows().unwrap().piece(&span, || true).unwrap().parts
         })
     };
     assert_eq!(digest(&followers[0]), digest(&followers[1]));

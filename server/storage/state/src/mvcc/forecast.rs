@@ -10,12 +10,12 @@ use prost::Message;
 use proto::etcdserverpb::PutRequest;
 use proto::mvccpb::KeyValue;
 
-use super::choice::choose;
 use super::query::Query;
 use super::rows::{Form, Hit};
+use super::sort_filter::choose;
 use super::view::{View, decode_row};
 use super::writer::Mvcc;
-use crate::wanted::is_wanted;
+use crate::cancel::is_wanted;
 use crate::{Fault, KeyRange, Revision};
 
 /// The key space as the next operation of a command would see it.

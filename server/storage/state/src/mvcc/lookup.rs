@@ -13,8 +13,8 @@ use super::page::Page;
 use super::rows::{Form, Hit};
 use super::table::{PageRef, Table};
 use super::view::{Shared, decode_row};
+use crate::cancel::is_wanted;
 use crate::storage::{Column, Read};
-use crate::wanted::is_wanted;
 use crate::{Fault, KeyRange, Revision};
 
 /// A scan for the rows of a long list may pass this many other rows for each row of the list. Beyond that, single

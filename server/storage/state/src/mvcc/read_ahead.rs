@@ -14,10 +14,10 @@ use bytes::{Bytes, BytesMut};
 use super::cache::{self, RowCache};
 use super::lookup::{Keep, Lookup, Visit};
 use super::query::Query;
+use super::read_buffer::{Window, are_near};
 use super::rows::{Hit, key_of, put_field_head, revisions};
-use super::window::{Window, are_near};
 use crate::Fault;
-use crate::wanted::is_wanted;
+use crate::cancel::is_wanted;
 
 /// Larger rows rarely share a block.
 const SMALL_ROW: usize = 3 << 10;

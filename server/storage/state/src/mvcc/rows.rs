@@ -13,13 +13,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-use super::choice::choose;
 use super::entry::kv_len;
 use super::lookup::Keep;
 use super::query::Query;
 use super::read_ahead::ReadAhead;
+use super::sort_filter::choose;
 use super::view::View;
-use crate::wanted::is_wanted;
+use crate::cancel::is_wanted;
 use crate::{Fault, Revision};
 
 /// A result with more records than this walks the index a second time.

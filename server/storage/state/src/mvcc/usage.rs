@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use super::rows::Hit;
 use super::{Mvcc, View};
-use crate::wanted::is_wanted;
+use crate::cancel::is_wanted;
 use crate::{Fault, KeyRange};
 
 /// The memory of the cache, in bytes. Above it, only the prefixes stay that take long to count.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::bounds::shared;
 use super::rows::Hit;
 use super::view::decode_row;
-use crate::wanted::is_wanted;
+use crate::cancel::is_wanted;
 use crate::{Fault, Revision};
 
 /// The bytes of a value that are kept, from its first difference on.

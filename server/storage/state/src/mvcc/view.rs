@@ -14,12 +14,12 @@ use super::epoch::Epoch;
 use super::index::Index;
 use super::lookup::Lookup;
 use super::query::Query;
+use super::read_buffer::Room;
 use super::rows::{self, Rows};
 use super::table::Table;
-use super::window::Room;
+use crate::cancel::is_wanted;
 use crate::revision::KEY_LEN;
 use crate::storage::{Column, Read, Storage};
-use crate::wanted::is_wanted;
 use crate::{EntryHash, Fault, KeyRange, LogId, Refusal, Revision};
 
 /// The data that the writer, the readers and the compaction worker share.

@@ -16,19 +16,19 @@ use proto::mvccpb::KeyValue;
 
 use self::staged::Staged;
 use super::cache::RowCache;
-use super::choice::{Choice, choose};
 use super::compaction::Compactor;
 use super::core::Core;
 use super::entry::Entry;
 use super::epoch::Epoch;
 use super::index::{Change, Index};
 use super::query::{Query, Selection};
+use super::read_buffer::Room;
 use super::record::Record;
 use super::rows::Hit;
+use super::sort_filter::{Choice, choose};
 use super::state_row::{StateRow, finished};
 use super::usage::Usages;
 use super::view::{Shared, Snapshot, Views, check_revision};
-use super::window::Room;
 use crate::storage::{Batch, Column, Storage};
 use crate::{Block, EntryHash, Event, Fault, KeyRange, LogId, Options, Refusal, Revision};
 

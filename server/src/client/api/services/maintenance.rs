@@ -1,0 +1,107 @@
+//! The maintenance service, without snapshots.
+
+use proto::command::command::Op;
+use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use state::Response;
+use tracing::info;
+
+use crate::base::error::Unavailable;
+use crate::client::api::call::timing;
+use crate::node::cluster::downgrade;
+use crate::node::peers::calls;
+use crate::node::{Encoded, Failure, Needs, Node, Reconfiguration};
+use crate::observe::metrics::METRICS;
+
+/// Lists, activates or deactivates alarms. All these requests go through the log, so that all members give the same
+/// response.
+pub async fn alarm(node: Node, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
+    if request.action != AlarmAction::Get as i32 {
+        node.check(Needs::Root).await?;
+    }
+    let timed = timing::ALARM.start();
+    let applied = timed.end(node.propose(Encoded::new(Op::Alarm(request))).await)?;
+    match applied.response {
+        Response::Alarm(mut response) => {
+            response.header = Some(node.header(applied.revision));
+            Ok(response)
+        }
+        other => unreachable!("the state machine answered another command: {other:?}"),
+    }
+}
+
+/// The status of this member. Needs neither leader nor quorum.
+pub async fn status(node: Node, _request: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
+    // A hand-over begins sooner than in etcd. A client that polls would take its gap for a cluster without a leader.
+    node.raft().wait_out_hand_over().await;
+    Ok(node.reported_status())
+}
+
+/// Starts to remove deleted data from the files, and returns at once. Reads and writes are served meanwhile.
+pub async fn defragment(
+    node: Node,
+    _request: pb::DefragmentRequest,
+) -> Result<pb::DefragmentResponse, Failure> {
+    // RocksDB merges no files of a damaged state.
+    if node.reader().is_damaged() {
+        return Err(state::Refusal::Corrupt.into());
+    }
+    info!("starting defragment");
+    // The task is detached on purpose: it runs on after the client has got its response.
+    drop(tokio::spawn(async move {
+        node.defragment().await;
+        info!("finished defragment");
+    }));
+    Ok(pb::DefragmentResponse { header: None })
+}
+
+/// The hash of all data of this member.
+pub async fn hash(node: Node, _request: pb::HashRequest) -> Result<pb::HashResponse, Failure> {
+    let hash = node.read_whole(|reader| {
+        let _seconds = METRICS.storage.hash_seconds.start_timer();
+        reader.hash()
+    });
+    let hash = hash.await?;
+    Ok(pb::HashResponse { header: Some(node.header_now()), hash })
+}
+
+/// The hash of the key space up to a revision. It is equal on all members, and equal to etcd's.
+pub async fn hash_kv(node: Node, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Failure> {
+    calls::hash_kv(&node, request).await
+}
+
+/// Transfers the leadership to another voting member. Only the leader accepts this call.
+pub async fn move_leader(
+    node: Node,
+    request: pb::MoveLeaderRequest,
+) -> Result<pb::MoveLeaderResponse, Failure> {
+    let leader = node.status().leader;
+    if leader != node.member_id() {
+        return Err(Unavailable::NotLeader { leader }.into());
+    }
+    let members = node.reader().members();
+    if !members.iter().any(|member| member.id == request.target_id && !member.is_learner) {
+        return Err(Reconfiguration::BadTransferee.into());
+    }
+    if request.target_id != leader {
+        if node.raft().never_leads(request.target_id) {
+            return Err(Reconfiguration::NeverLeads.into());
+        }
+        info!(
+            "current-leader-member-id" = format!("{leader:x}"),
+            "transferee-member-id" = format!("{:x}", request.target_id),
+            "leadership transfer starting"
+        );
+        match node.raft().transfer_leader(request.target_id).await {
+            Err(Unavailable::TimedOut) => return Err(Reconfiguration::TransferTimedOut.into()),
+            transferred => transferred?,
+        }
+        info!("leadership transfer finished");
+    }
+    Ok(pb::MoveLeaderResponse { header: None })
+}
+
+/// Prepares the cluster for a downgrade by one minor version, cancels this, or only checks whether it is possible.
+pub async fn downgrade(node: Node, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, Failure> {
+    let version = downgrade::downgrade(&node, request.action, &request.version).await?;
+    Ok(pb::DowngradeResponse { header: Some(node.header_now()), version: version.short() })
+}
