@@ -152,6 +152,7 @@ impl Args {
 /// The options of a measured cluster, with etcd's default timeouts.
 pub fn shape(program: Program, members: usize) -> Shape {
     let mut shape = Shape::new(program, members).without_turn().arg("--quota-backend-bytes=8589934592");
-    (shape.heartbeat_ms, shape.election_ms) = (100, 1000);
+    shape.heartbeat_ms = 100;
+    shape.election_ms = 1000;
     shape
 }

@@ -78,7 +78,8 @@ struct Side {
 
 impl Side {
     async fn start(program: Program, args: &Args) -> Result<Self> {
-        let (cluster, members) = (Cluster::start(args.shape(program)).await?, args.members);
+        let cluster = Cluster::start(args.shape(program)).await?;
+        let members = args.members;
         let mut channels = Vec::with_capacity(members);
         for (at, url) in cluster.endpoints().iter().enumerate() {
             channels.push(
@@ -118,10 +119,12 @@ impl Side {
     /// Runs a case. Returns the turn once for each of [`GROUPS`], with the resources of those members.
     async fn turn(&mut self, (case, via): (Case, Via), data: Data, scale: f64) -> Result<Vec<Turn>> {
         let channels = self.channels(via).await?;
-        let (pids, leader) = (self.pids()?, self.cluster.leader().await?);
+        let pids = self.pids()?;
+        let leader = self.cluster.leader().await?;
         pids.iter().copied().try_for_each(reset_peak)?;
         let of_each = || pids.iter().copied().map(usage).collect::<Result<Vec<_>>>();
-        let (before, threads) = (of_each()?, thread_times(pids[leader])?);
+        let before = of_each()?;
+        let threads = thread_times(pids[leader])?;
         let seen = case.run(&channels, data, scale).await?;
         let after = of_each()?;
         eprintln!(

@@ -43,7 +43,8 @@ async fn main() -> Result<()> {
     if let Some(nodes) = args.kubernetes {
         let Args { scale, pairs, replicas, snapshot, archive, idle, system_calls, .. } = args;
         let turn = std::time::Duration::from_secs(args.seconds);
-        let (prev_kv, lists) = (!args.no_prev_kv, !args.no_lists);
+        let prev_kv = !args.no_prev_kv;
+        let lists = !args.no_lists;
         let plan = Plan {
             nodes: nodes.get(),
             scale,

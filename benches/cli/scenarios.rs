@@ -145,7 +145,8 @@ pub async fn archives(data: Data, args: &Args) -> Result<()> {
 /// Measures how the cost of each operation grows.
 pub async fn growths(args: &Args) -> Result<()> {
     println!("{}", Growth::HEAD);
-    let (mut all, mut too_fast) = (0, 0);
+    let mut all = 0;
+    let mut too_fast = 0;
     for operation in growth::operations().filter(|operation| args.selects(operation.name)) {
         let growth = Growth::measure(&Program::ours(), operation).await?;
         println!("{growth}");

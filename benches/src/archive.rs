@@ -51,7 +51,8 @@ pub async fn cost_of_puts(pairs: usize, requests: u64) -> Result<Outcome> {
 /// # Errors
 /// When a member, a request or a tool fails.
 pub async fn restores(data: Data) -> Result<Restores> {
-    let (store, mut member) = (tempfile::tempdir()?, Member::start_with(options(&Program::ours())).await?);
+    let store = tempfile::tempdir()?;
+    let mut member = Member::start_with(options(&Program::ours())).await?;
     load(&connect(&member.client_url(), 10).await?, data).await?;
     member.terminate().await?;
     let url = start_with_archive(&mut member, store.path()).await?;

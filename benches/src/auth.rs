@@ -58,7 +58,8 @@ impl Side {
 
     async fn turn(&self, load: Load, scale: f64, caller: Caller) -> Result<Turn> {
         let pid = pid(&self.member)?;
-        let (requests, client) = ((REQUESTS * scale) as u64, clients_of(&self.channels));
+        let requests = (REQUESTS * scale) as u64;
+        let client = clients_of(&self.channels);
         reset_peak(pid)?;
         let before = usage(pid)?;
         let seen: Seen = match load {
@@ -78,7 +79,8 @@ pub async fn auth_cost(sides: &[(&str, Program)], pairs: usize, scale: f64) -> R
     let key = |name| {
         format!("{}/../server/support/jwt/tests/testdata/test-key-{name}.pem", env!("CARGO_MANIFEST_DIR"))
     };
-    let (private, public) = (key("rsa-pkcs1"), key("rsa-public"));
+    let private = key("rsa-pkcs1");
+    let public = key("rsa-public");
     let signed = format!("--auth-token=jwt,sign-method=RS256,priv-key={private},pub-key={public},ttl=1h");
     let mut members = Vec::new();
     for (name, program) in sides {

@@ -138,7 +138,8 @@ impl Case {
             Self::Count => {
                 let request = pb::RangeRequest { count_only: true, ..all(0) };
                 closed_loop(1, requests, move |at, _| {
-                    let (mut client, request) = (client(at), request.clone());
+                    let mut client = client(at);
+                    let request = request.clone();
                     async move {
                         let count = client.range(request).await?.into_inner().count;
                         ensure!(count as u64 == data.keys, "{count} keys counted, {} loaded", data.keys);
@@ -175,7 +176,8 @@ impl Case {
             }
             Self::TenPuts => {
                 closed_loop(100, requests, move |at, _| {
-                    let (mut client, txn) = (client(at), put_all([256; 10].map(random_put)));
+                    let mut client = client(at);
+                    let txn = put_all([256; 10].map(random_put));
                     async move { Ok(client.txn(txn).await.map(drop)?) }
                 })
                 .await
@@ -200,7 +202,8 @@ pub async fn load(channels: &[Channel], data: Data) -> Result<()> {
 pub(crate) async fn load_part(channels: &[Channel], data: Data, places: Range<u64>) -> Result<()> {
     let client = clients_of(channels);
     closed_loop(32, (places.end - places.start).div_ceil(TXN_PUTS), move |at, batch| {
-        let (mut client, first) = (client(at), places.start + batch * TXN_PUTS);
+        let mut client = client(at);
+        let first = places.start + batch * TXN_PUTS;
         let puts = (first..places.end.min(first + TXN_PUTS)).map(move |place| pb::PutRequest {
             key: loaded_key(data.number(place)).into(),
             value: value(data.value),
@@ -245,7 +248,8 @@ async fn puts_of(
     caller: Caller,
 ) -> Result<Seen> {
     closed_loop(clients, requests, move |at, _| {
-        let (mut client, request) = (client(at), caller.request(random_put(bytes)));
+        let mut client = client(at);
+        let request = caller.request(random_put(bytes));
         async move {
             client.put(request).await?;
             Ok(())
@@ -263,9 +267,11 @@ async fn mixed(
     client: impl Fn(usize) -> KvClient<Channel> + Send + Sync + 'static,
     data: Data,
 ) -> Result<Seen> {
-    let (start, (sender, latencies)) = (Instant::now(), std::sync::mpsc::channel());
+    let start = Instant::now();
+    let (sender, latencies) = std::sync::mpsc::channel();
     closed_loop(100, requests, move |at, _| {
-        let (mut client, sender) = (client(at), sender.clone());
+        let mut client = client(at);
+        let sender = sender.clone();
         async move {
             let rows = client.range(all(1000)).await?.into_inner().kvs.len() as u64;
             ensure!(rows == data.keys.min(1000), "{rows} rows listed");
@@ -290,7 +296,8 @@ pub(crate) async fn reads(
     closed_loop(clients, requests, move |at, _| {
         let key = loaded_key(rand::rng().random_range(0..data.keys)).into();
         let range = pb::RangeRequest { key, serializable, ..Default::default() };
-        let (mut client, request) = (client(at), caller.request(range));
+        let mut client = client(at);
+        let request = caller.request(range);
         async move {
             ensure!(client.range(request).await?.into_inner().kvs.len() == 1, "the key is gone");
             Ok(())
@@ -307,7 +314,8 @@ async fn ranges(
     rows: u64,
 ) -> Result<Seen> {
     closed_loop(clients, requests, move |at, _| {
-        let (mut client, request) = (client(at), request.clone());
+        let mut client = client(at);
+        let request = request.clone();
         async move {
             let found = client.range(request).await?.into_inner().kvs.len() as u64;
             ensure!(found == rows, "{found} rows instead of {rows}");
@@ -319,7 +327,8 @@ async fn ranges(
 
 async fn keep_alive(channels: &[Channel], requests: u64) -> Result<Seen> {
     const STREAMS: u64 = 100;
-    let (start, each) = (Instant::now(), requests / STREAMS);
+    let start = Instant::now();
+    let each = requests / STREAMS;
     let streams = (0..STREAMS).map(|at| {
         let mut client = LeaseClient::new(channels[at as usize % channels.len()].clone());
         async move {
@@ -347,7 +356,8 @@ async fn watch_latency(channels: &[Channel], requests: u64) -> Result<Seen> {
     let key = random_key();
     let mut events = watch(&channels[0], key.clone()).await?;
     let mut client = KvClient::new(channels[channels.len() - 1].clone());
-    let (start, mut latencies) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut latencies = Vec::new();
     for _ in 0..requests {
         let sent = Instant::now();
         let put = pb::PutRequest { key: key.clone(), value: value(256), ..Default::default() };
@@ -377,9 +387,11 @@ async fn watch_fan_out(channels: &[Channel], watchers: usize, requests: u64) -> 
             Ok::<_, anyhow::Error>(())
         }));
     }
-    let (start, kv) = (Instant::now(), KvClient::new(channels[0].clone()));
+    let start = Instant::now();
+    let kv = KvClient::new(channels[0].clone());
     let writers = closed_loop(8, puts, move |_, _| {
-        let (mut client, key) = (kv.clone(), key.clone());
+        let mut client = kv.clone();
+        let key = key.clone();
         async move {
             client.put(pb::PutRequest { key, value: value(256), ..Default::default() }).await?;
             Ok(())

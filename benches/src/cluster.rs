@@ -103,11 +103,13 @@ pub struct Soak {
 pub async fn soak(cluster: &mut Cluster, clients: usize, time: Duration) -> Result<Soak> {
     let stop = Arc::<AtomicBool>::default();
     let writers = (0..clients).map(|at| {
-        let (client, stop) = (cluster.client(at % cluster.len()), Arc::clone(&stop));
+        let client = cluster.client(at % cluster.len());
+        let stop = Arc::clone(&stop);
         tokio::spawn(put_numbers(client, at, stop))
     });
     let writers: Vec<_> = writers.collect();
-    let (began, mut ended) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut ended = 0;
     while began.elapsed() < time {
         tokio::time::sleep(Duration::from_secs(1)).await;
         for at in 0..cluster.len() {
@@ -183,10 +185,13 @@ pub(crate) struct Writers {
 
 impl Writers {
     pub(crate) fn start(channels: &[Channel], clients: usize, caller: &Caller) -> Self {
-        let (latencies_us, stop) = (Arc::<Mutex<Vec<u32>>>::default(), Arc::<AtomicBool>::default());
+        let latencies_us = Arc::<Mutex<Vec<u32>>>::default();
+        let stop = Arc::<AtomicBool>::default();
         let tasks = (0..clients).map(|at| {
             let mut client = KvClient::new(channels[at % channels.len()].clone());
-            let (latencies, stop, caller) = (latencies_us.clone(), stop.clone(), caller.clone());
+            let latencies = latencies_us.clone();
+            let stop = stop.clone();
+            let caller = caller.clone();
             tokio::spawn(async move {
                 for number in 0_u64.. {
                     if stop.load(Ordering::Relaxed) {

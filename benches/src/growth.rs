@@ -164,7 +164,9 @@ impl Probe {
 
     /// The average cost of an operation that can be repeated.
     async fn repeated<T>(&self, mut operation: impl AsyncFnMut(&mut Client) -> Result<T>) -> Result<Cost> {
-        let (pid, mut client, mut rounds) = (pid(&self.member)?, self.client.clone(), 0_u32);
+        let pid = pid(&self.member)?;
+        let mut client = self.client.clone();
+        let mut rounds = 0_u32;
         let all = self.once(async {
             let enough = usage(pid)?.cpu_s + CPU_REPEATED_S;
             while usage(pid)?.cpu_s < enough {

@@ -111,8 +111,8 @@ async fn start_archive(cluster: &mut Cluster) -> Result<()> {
 
 impl Side {
     async fn start(name: &'static str, shape: Shape, plan: Plan) -> Result<Self> {
-        let (program, learners_max) =
-            (shape.program.clone(), format!("--max-learners={}", plan.replicas.max(1)));
+        let program = shape.program.clone();
+        let learners_max = format!("--max-learners={}", plan.replicas.max(1));
         let shape = shape
             .with_tls()
             .arg("--watch-progress-notify-interval=5s")
@@ -136,7 +136,9 @@ impl Side {
     }
 
     async fn idle(&self, length: Duration, table: &mut Comparison) -> Result<()> {
-        let (before, counts, seconds) = (self.usage()?, Counts::of(&self.cluster)?, length.as_secs_f64());
+        let before = self.usage()?;
+        let counts = Counts::of(&self.cluster)?;
+        let seconds = length.as_secs_f64();
         sleep(length).await;
         let cpu_ms = (self.usage()?.cpu_s - before.cpu_s) * 1e3 / seconds;
         let [wake_ups, peer_sends, _] = Counts::of(&self.cluster)?.since(counts, seconds);
@@ -148,7 +150,9 @@ impl Side {
     async fn turn(&mut self, plan: Plan, table: &mut Comparison) -> Result<()> {
         let leader = self.cluster.leader().await?;
         let leader = pid(&self.cluster[leader])?;
-        let (before, threads_before, stolen) = (self.usage()?, thread_times(leader)?, stolen_time());
+        let before = self.usage()?;
+        let threads_before = thread_times(leader)?;
+        let stolen = stolen_time();
         let snapshot = async { if plan.snapshot { self.read_snapshot().await } else { Ok(()) } };
         let counts = Counts::of(&self.cluster)?;
         let calls = plan.system_calls.then(|| SystemCalls::begin(&self.cluster)).transpose()?;
@@ -183,7 +187,9 @@ impl Side {
     }
 
     async fn read_snapshot(&self) -> Result<()> {
-        let (mut client, began, mut bytes) = (self.cluster[0].connect().await?, Instant::now(), 0);
+        let mut client = self.cluster[0].connect().await?;
+        let began = Instant::now();
+        let mut bytes = 0;
         // A task of its own, so that the calls begin on time.
         let reading = tokio::spawn(async move {
             let mut pieces = client.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();

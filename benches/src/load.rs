@@ -78,7 +78,8 @@ where
     let start = Instant::now();
     let tasks: Vec<_> = (0..clients)
         .map(|client| {
-            let (next, request) = (next.clone(), request.clone());
+            let next = next.clone();
+            let request = request.clone();
             tokio::spawn(async move {
                 let mut latencies = Vec::new();
                 loop {

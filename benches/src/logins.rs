@@ -74,7 +74,8 @@ pub async fn logins(program: &Program, storm: Storm) -> Result<Logins> {
 
 /// Begins logins at a fixed rate, however long they take. Counts those that end before [`PHASE`] is over.
 async fn log_in(channels: &[Channel], per_second: u32) -> Result<Ended> {
-    let (mut running, mut ended) = (JoinSet::new(), Ended::default());
+    let mut running = JoinSet::new();
+    let mut ended = Ended::default();
     let mut next = interval(Duration::from_secs(1) / per_second);
     next.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let end = sleep(PHASE);

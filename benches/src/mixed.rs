@@ -21,7 +21,8 @@ pub(crate) async fn loaded(program: Program, keys: u64, value_bytes: usize) -> R
     let leader = cluster.leader().await?;
     let loader = cluster.client(leader);
     let load = move |_, number| {
-        let (client, value) = (loader.clone(), random_bytes(value_bytes));
+        let client = loader.clone();
+        let value = random_bytes(value_bytes);
         async move {
             let put =
                 || async { Ok(client.put(format!("data/{number:09}"), value.clone()).await.map(drop)?) };

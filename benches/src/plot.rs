@@ -45,8 +45,10 @@ fn bar(ratio: f64, y: f64, colour: &str) -> String {
     if !ratio.is_finite() || ratio <= 0.0 {
         return String::new();
     }
-    let (one, end) = (place(1.0), place(ratio));
-    let (x, width) = (one.min(end), (one - end).abs().max(1.0));
+    let one = place(1.0);
+    let end = place(ratio);
+    let x = one.min(end);
+    let width = (one - end).abs().max(1.0);
     format!(
         "<rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"14\" fill=\"{colour}\"/>\
          <text x=\"{}\" y=\"{}\" font-size=\"11\">{ratio:.2}</text>",

@@ -61,8 +61,8 @@ pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -
     let mut options = Options::new(program.clone()).arg(format!("--quota-backend-bytes={}", 1_u64 << 40));
     let mut resident_max = u64::MAX;
     if scenario == Scenario::Unruly && program.is_ours() {
-        (options, resident_max) =
-            (options.arg(unruly::MEMORY_FLAG).arg(unruly::RATE_FLAG), unruly::RESIDENT_MAX);
+        options = options.arg(unruly::MEMORY_FLAG).arg(unruly::RATE_FLAG);
+        resident_max = unruly::RESIDENT_MAX;
     }
     let mut member = Member::prepare(options)?;
     let disk = match scenario {
@@ -73,7 +73,8 @@ pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -
     member.start_again().await?;
     // In a long run, frequent probes would be most of the load.
     let probes_per_second = if scenario == Scenario::Churn { 10 } else { 200 };
-    let (recorder, url) = (Recorder::start(&member, probes_per_second, resident_max)?, member.client_url());
+    let recorder = Recorder::start(&member, probes_per_second, resident_max)?;
+    let url = member.client_url();
     let result = match scenario {
         Scenario::Lists => lists::run(&recorder, &url, data, scaled(50)).await,
         Scenario::Disk => {
@@ -115,7 +116,8 @@ impl Background {
         F: Future<Output = Result<()>> + Send + 'static,
     {
         self.add(async move {
-            let (mut ticks, mut open) = (interval(Duration::from_secs_f64(1.0 / per_second)), JoinSet::new());
+            let mut ticks = interval(Duration::from_secs_f64(1.0 / per_second));
+            let mut open = JoinSet::new();
             for number in 0.. {
                 ticks.tick().await;
                 open.spawn(request(number));

@@ -47,7 +47,8 @@ impl Uptime {
     /// When a request fails.
     pub async fn measure(shape: Shape, time: Duration) -> Result<Self> {
         let mut cluster = Cluster::start(shape.arg("--snapshot-count=1000")).await?;
-        let (began, mut samples) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut samples = Vec::new();
         while began.elapsed() < time || samples.len() < 4 {
             for _ in 0..ROUNDS_OF_A_TERM {
                 round(&cluster).await?;
@@ -105,7 +106,8 @@ async fn round(cluster: &Cluster) -> Result<()> {
     let urls = cluster.endpoints();
     let clients = (0..CLIENTS).map(async |number| {
         let mut client = Client::connect(&urls[number % urls.len()], None).await?;
-        let (key, range_end) = (format!("{number}/").into(), format!("{number}0").into());
+        let key = format!("{number}/").into();
+        let range_end = format!("{number}0").into();
         let create = create_watch(pb::WatchCreateRequest { key, range_end, ..Default::default() });
         let _watch = client.watch.watch(tokio_stream::once(create)).await?;
         let id =
@@ -125,7 +127,8 @@ async fn round(cluster: &Cluster) -> Result<()> {
 fn sample(cluster: &Cluster) -> Result<[f64; RESOURCES.len()]> {
     let mut sum = [0.0; RESOURCES.len()];
     for member in (0..cluster.len()).map(|at| &cluster[at]) {
-        let (pid, dir) = (pid(member)?, member.data_dir());
+        let pid = pid(member)?;
+        let dir = member.data_dir();
         let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64;
         let used =
             [bytes_below(&dir.join("member/snap"))?, bytes_below(&dir)?, usage(pid)?.allocated, descriptors];

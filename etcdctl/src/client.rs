@@ -396,7 +396,8 @@ impl Client {
         F: Fn(Connection, Request<M>) -> Call,
         Call: Future<Output = Result<Response<R>, Status>>,
     {
-        let (size, limit) = (message.encoded_len(), self.settings.request_bytes_max);
+        let size = message.encoded_len();
+        let limit = self.settings.request_bytes_max;
         if size > limit {
             let text = format!("trying to send message larger than max ({size} vs. {limit})");
             return Err(CallError::Status(Status::resource_exhausted(text)));

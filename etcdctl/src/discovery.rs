@@ -16,7 +16,8 @@ pub fn endpoints(domain: &str, service_name: &str, insecure: bool) -> Result<Vec
     let look_up = || Handle::current().block_on(dns::client_ports(domain, service_name));
     let found = tokio::task::block_in_place(look_up);
     let (secure, plain) = found.map_err(|error| Failure::general(format!("{error:#}")))?;
-    let (secure, plain) = (urls("https", &secure), urls("http", &plain));
+    let secure = urls("https", &secure);
+    let plain = urls("http", &plain);
     if !insecure {
         for endpoint in &plain {
             eprint_line(format_args!("ignoring discovered insecure endpoint {}", quote(endpoint.as_bytes())));

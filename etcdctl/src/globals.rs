@@ -158,12 +158,14 @@ impl Globals {
         let auth = match self.auth_jwt_token.as_deref().filter(|token| !token.is_empty()) {
             Some(token) => Auth::Token(token.to_owned()),
             None => {
-                let (user, password) = (self.user.as_deref(), self.password.as_deref());
+                let user = self.user.as_deref();
+                let password = self.password.as_deref();
                 credentials(user.unwrap_or(""), password.unwrap_or(""), "Password: ")?
             }
         };
         let format = Format::parse(self.write_out.as_deref().unwrap_or("simple"))?;
-        let (sent, received) = (self.max_request_bytes.unwrap_or(0), self.max_recv_bytes.unwrap_or(0));
+        let sent = self.max_request_bytes.unwrap_or(0);
+        let received = self.max_recv_bytes.unwrap_or(0);
         if received > 0 && sent > received {
             let text = "gRPC message recv limit";
             return Err(Failure::new(

@@ -39,7 +39,8 @@ impl Source for Store {
     fn visit(&self, visitor: &mut dyn Visitor<Unwritable>) -> Result<(), Unwritable> {
         visitor.bucket(Bucket::Key.name().as_bytes())?;
         for (main, key, value) in &self.0 {
-            let (main, tombstone) = (*main, value.is_none());
+            let main = *main;
+            let tombstone = value.is_none();
             let mut kv = KeyValue { key: (*key).into(), ..KeyValue::default() };
             if let Some(value) = value {
                 kv = KeyValue { create_revision: main, mod_revision: main, version: 1, ..kv };

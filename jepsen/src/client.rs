@@ -125,7 +125,8 @@ impl Client {
 
     /// Forgets the token of the last login.
     pub fn log_out(&mut self) {
-        (self.caller, self.token) = (Caller::nobody(), None);
+        self.caller = Caller::nobody();
+        self.token = None;
     }
 
     /// Sends the next requests to this member.
@@ -146,7 +147,9 @@ impl Client {
             self.log_out();
         }
         let invoked = self.clock.now();
-        let (client, member, token) = (self.number, self.member, self.token.clone());
+        let client = self.number;
+        let member = self.member;
+        let token = self.token.clone();
         let outcome = match self.connected().await {
             Ok(channel) => match timeout(self.patience, ask(channel, &self.caller, &action)).await {
                 Ok(Ok(answer)) => Outcome::Done(answer),
@@ -385,7 +388,8 @@ async fn change_access(
             send!(role_grant_permission, request)
         }
         AccessChange::RevokePermission { role, keys } => {
-            let (key, range_end) = (bytes(&keys.key), bytes(&keys.end));
+            let key = bytes(&keys.key);
+            let range_end = bytes(&keys.end);
             send!(role_revoke_permission, pb::AuthRoleRevokePermissionRequest { role, key, range_end })
         }
     })

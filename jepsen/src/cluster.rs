@@ -125,7 +125,8 @@ impl Cluster {
         inner.environments = Some(Arc::clone(&site) as Arc<dyn tests::Environments>);
         let mut inner = tests::Cluster::prepare(inner).await?;
         inner.hide_logs();
-        let (wanted, belongs) = (vec![true; inner.len()], vec![true; inner.len()]);
+        let wanted = vec![true; inner.len()];
+        let belongs = vec![true; inner.len()];
         let mut cluster = Cluster {
             inner,
             site,
@@ -584,7 +585,8 @@ impl Cluster {
             let hash = hash.await?;
             let access =
                 eventually("the users and roles of each member", || access::of_member(&client)).await?;
-            let (hash, compacted) = (hash.hash, hash.compact_revision);
+            let compacted = hash.compact_revision;
+            let hash = hash.hash;
             ends.push(End { member: at, revision, hash, compacted, access: Some(access) });
         }
         Ok(ends)

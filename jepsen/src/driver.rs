@@ -61,10 +61,13 @@ impl Driver {
     ) -> Driver {
         let (until, _) = watch::channel(Until::NotYet);
         let (stop, _) = watch::channel(false);
-        let (observed, numbers) = (Observed::default(), Numbers::default());
-        let (mut clients, mut observers) = (JoinSet::new(), JoinSet::new());
+        let observed = Observed::default();
+        let numbers = Numbers::default();
+        let mut clients = JoinSet::new();
+        let mut observers = JoinSet::new();
         for (number, member) in (OBSERVERS..).zip(0..endpoints.len()) {
-            let (endpoints, rng) = (endpoints.clone(), split(&mut rng));
+            let endpoints = endpoints.clone();
+            let rng = split(&mut rng);
             let until = until.subscribe();
             let watcher = Watcher::observer(number, member, observed.clone(), endpoints, clock, rng, until);
             observers.spawn(watcher.run());
@@ -96,7 +99,8 @@ impl Driver {
             };
             clients.spawn(worker.run(stop.subscribe()));
         }
-        let (operations, watchers) = (Vec::new(), Vec::new());
+        let operations = Vec::new();
+        let watchers = Vec::new();
         Driver { load, endpoints, clock, rng, until, stop, clients, observers, operations, watchers }
     }
 

@@ -75,7 +75,8 @@ pub fn write(history: &History, out: &mut impl Write) -> io::Result<()> {
             Moment::FaultBegan(number) | Moment::FaultEnded(number) => {
                 let fault = &history.faults[number];
                 let verb = if let Moment::FaultBegan(_) = moment { "start" } else { "stop" };
-                let (kind, what) = (keyword(&fault.kind), text(&fault.what));
+                let kind = keyword(&fault.kind);
+                let what = text(&fault.what);
                 write!(out, ":type :info, :process :nemesis, :f :{verb}-{kind}, :value {what}")?;
             }
             Moment::Compacted(number) => {
@@ -181,7 +182,8 @@ impl Form {
         out: &mut impl Write,
     ) -> io::Result<()> {
         let operation = &history.operations[number];
-        let (process, member) = (processes[number], operation.member);
+        let process = processes[number];
+        let member = operation.member;
         match self.translate(operation) {
             Some(Translated { f, asked, .. }) => {
                 write!(out, ":type :invoke, :process {process}, :f :{f}, :value {asked}")?;
@@ -203,7 +205,8 @@ impl Form {
         out: &mut impl Write,
     ) -> io::Result<()> {
         let operation = &history.operations[number];
-        let (process, member) = (processes[number], operation.member);
+        let process = processes[number];
+        let member = operation.member;
         let translated = self.translate(operation);
         let (ending, error) = match &operation.outcome {
             Outcome::Done(_) if translated.as_ref().is_some_and(|operation| operation.failed) => {
@@ -303,7 +306,8 @@ fn append(operation: &Operation) -> Option<Translated> {
         (Action::Txn(txn), _) => (txn.then.clone(), &[]),
         _ => return None,
     };
-    let (mut asked, mut result) = (Vec::new(), Vec::new());
+    let mut asked = Vec::new();
+    let mut result = Vec::new();
     for (place, request) in requests.iter().enumerate() {
         match request {
             Request::Put(put) => {

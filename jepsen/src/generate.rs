@@ -251,7 +251,8 @@ impl<'a> Play<'a> {
     /// The events that an observer receives, with some reconnections.
     fn observer(&mut self) -> Watch {
         let mut seen = vec![Seen { at: 0, member: 0, revision: 1, what: Notice::Created { start: 1 } }];
-        let (mut at, mut member) = (0, 0);
+        let mut at = 0;
+        let mut member = 0;
         for (time, events) in &self.store.log {
             at = (time + self.random.random_range(1..3 * MILLISECOND)).max(at + 1);
             let revision = events[0].pair.modified;

@@ -324,7 +324,8 @@ impl MatrixArgs {
             }
             return Ok(true);
         }
-        let (common, seconds) = (&self.common, matrix.seconds);
+        let common = &self.common;
+        let seconds = matrix.seconds;
         let settings =
             |workload: &str, nemesis: &str, seed| common.settings(workload, nemesis, seed, seconds);
         let way = Options {
@@ -354,7 +355,8 @@ impl MatrixArgs {
 
 impl SlownessArgs {
     async fn run(self) -> Result<bool> {
-        let (program, time) = (self.server.program()?, Duration::from_secs(self.seconds));
+        let program = self.server.program()?;
+        let time = Duration::from_secs(self.seconds);
         say(format!("{}\n\n{}", jepsen::run::version(&program)?, slowness::HEAD));
         let measurement = Measurement { program, time, kills: self.kills };
         for &round_trip in &self.round_trips {
@@ -371,7 +373,8 @@ impl SlownessArgs {
 impl MutantsArgs {
     async fn run(self) -> Result<bool> {
         let trials = Trials::of(&self.names, self.attempts, !self.no_control)?;
-        let (common, seconds) = (&self.common, self.seconds);
+        let common = &self.common;
+        let seconds = self.seconds;
         let settings =
             |workload: &str, nemesis: &str, seed| common.settings(workload, nemesis, seed, seconds);
         trials.run(common.seed(), settings, &self.out).await
@@ -380,8 +383,9 @@ impl MutantsArgs {
 
 /// Waits for a signal that ends this process, so that the process can print a message first.
 async fn signalled() -> Result<&'static str> {
-    let (mut interrupt, mut terminate, mut hangup) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
     Ok(tokio::select! {
         _ = interrupt.recv() => "SIGINT",
         _ = terminate.recv() => "SIGTERM",

@@ -70,7 +70,8 @@ async fn measure_stalls(
     clock: Stopwatch,
     stopped: watch::Receiver<bool>,
 ) -> Vec<(Nanos, Nanos)> {
-    let (mut stalls, mut before) = (Vec::new(), clock.now());
+    let mut stalls = Vec::new();
+    let mut before = clock.now();
     while stopped.has_changed().is_ok_and(|changed| !changed) {
         sleep(election_timeout / 25).await;
         let now = clock.now();

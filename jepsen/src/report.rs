@@ -54,7 +54,8 @@ mod tests {
     #[test]
     fn a_run_writes_all_files() {
         let dir = tempfile::tempdir().unwrap();
-        let (history, dir) = (sample::history(), dir.path().join("runs/1"));
+        let history = sample::history();
+        let dir = dir.path().join("runs/1");
         leave(&dir, &history, &Results::of(&history, sample::anomalies())).unwrap();
         let text = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
         assert_eq!(edn::load(&dir.join("history.json")).unwrap(), history);

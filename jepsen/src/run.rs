@@ -171,8 +171,8 @@ impl Settings {
         // Lasting faults are multiples of the election timeout, so short ones save time. Other workloads keep the
         // processor busy, and need longer ones.
         timing::choose(&mut shape, if probing { 500..=1000 } else { 800..=1200 })?;
-        let (members, heartbeat_ms) =
-            (shape.members + usize::from(shape.learner.is_some()), shape.heartbeat_ms);
+        let members = shape.members + usize::from(shape.learner.is_some());
+        let heartbeat_ms = shape.heartbeat_ms;
         let mut cluster = Cluster::start(shape).await.context("the cluster does not start")?;
         if let Some(why) = nemesis.unfit(&cluster) {
             bail!(Unfit(why));
@@ -197,7 +197,8 @@ impl Settings {
         sleep_until(ends.into()).await;
         driver.stop().await;
         let circumstances = OptionFuture::from(monitor.map(Monitor::finish)).await.map(|(roles, stalls)| {
-            let (election_timeout, conditions) = (nanos(election_timeout), cluster.conditions(clock.began()));
+            let election_timeout = nanos(election_timeout);
+            let conditions = cluster.conditions(clock.began());
             Circumstances { election_timeout, calls, conditions, roles, stalls }
         });
 
@@ -240,7 +241,8 @@ impl Settings {
             most: nanos(most),
         };
         let leaps = cluster.leaps().iter().map(leapt).collect();
-        let (run, faults) = (self.run_info(members)?, work.faults);
+        let run = self.run_info(members)?;
+        let faults = work.faults;
         let history = History { run, operations, watches, faults, compactions, leaps, ends, circumstances };
         let mut notes = vec![format!("network: {}", cluster.network())];
         notes.push(format!(

@@ -72,7 +72,8 @@ impl Measurement {
             bail!(Unfit(cluster.why_no_disks().to_owned()));
         }
         // The clients get their leases before the slowdown.
-        let (clock, load) = (Stopwatch::start(), probing_load(MEMBERS, cluster.election_timeout()));
+        let clock = Stopwatch::start();
+        let load = probing_load(MEMBERS, cluster.election_timeout());
         let driver =
             Driver::start(&*workload, load, Arc::from(cluster.endpoints()), clock, StdRng::seed_from_u64(1));
         sleep(Duration::from_secs(1)).await;
@@ -121,7 +122,8 @@ async fn first_leader(cluster: &Cluster, members: &[usize]) -> Instant {
 
 /// The time at which a write succeeds. New writes do not wait for earlier ones, which may be lost with the leader.
 async fn first_write(cluster: &Cluster, members: &[usize]) -> Instant {
-    let (mut writes, mut due) = (JoinSet::new(), tokio::time::interval(WRITE_EVERY));
+    let mut writes = JoinSet::new();
+    let mut due = tokio::time::interval(WRITE_EVERY);
     let mut turn = 0;
     loop {
         tokio::select! {
@@ -180,7 +182,8 @@ mod tests {
             writes: vec![None, None, ms(3000)],
         };
         assert_eq!(row.to_string(), "| 60 ms | 0 ms | 2001 | 99.9 % | 1980 ms | 2.5 s | over 30 s |");
-        (row.calls, row.elections) = (vec![None], Vec::new());
+        row.calls = vec![None];
+        row.elections = Vec::new();
         assert_eq!(row.to_string(), "| 60 ms | 0 ms | 1 | 0 % | – | – | over 30 s |");
     }
 }

@@ -55,7 +55,8 @@ impl Trials {
         out: &Path,
     ) -> Result<bool> {
         let began = Instant::now();
-        let (mut all, mut well) = (Vec::new(), true);
+        let mut all = Vec::new();
+        let mut well = true;
         for (workload, nemesis) in self.places() {
             let settings = Settings { control: true, ..settings(workload, nemesis, seed)? };
             seed += 1;

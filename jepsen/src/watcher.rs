@@ -147,7 +147,8 @@ impl Watcher {
         let ends = self.plan.life.map(|life| Instant::now() + life);
         let mut member = self.member;
         loop {
-            let (mut until, observes) = (self.until.clone(), self.observed.is_some());
+            let mut until = self.until.clone();
+            let observes = self.observed.is_some();
             let end = tokio::select! {
                 end = self.stream(member) => end,
                 () = must_end(&mut until, observes) => End::Finished,

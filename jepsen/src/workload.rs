@@ -253,7 +253,8 @@ mod tests {
                             assert!(put.insert(value.to_owned()), "{name} puts {value} twice: {action:?}");
                         }
                         let outcome = Outcome::Unknown("no answer".to_owned());
-                        let (invoked, returned) = (at, at + 1);
+                        let invoked = at;
+                        let returned = at + 1;
                         let operation =
                             Operation { client, member: 0, invoked, returned, action, outcome, token: None };
                         script.on_result(&operation);
@@ -269,7 +270,8 @@ mod tests {
         for name in NAMES {
             let steps = || {
                 let workload = by_name(name).expect("a name of the list");
-                let (mut rng, numbers) = (StdRng::seed_from_u64(7), Numbers::default());
+                let mut rng = StdRng::seed_from_u64(7);
+                let numbers = Numbers::default();
                 let mut script = workload.script(1);
                 let step =
                     |at| script.next(&mut World::new(&mut rng, 100, Duration::from_millis(at), &numbers));

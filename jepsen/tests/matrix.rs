@@ -11,7 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// A matrix of two cells, with a shell script as the server.
 fn matrix(dir: &std::path::Path, server: &str) -> Result<(Command, PathBuf)> {
-    let (program, out) = (dir.join("etcd"), dir.join("out"));
+    let program = dir.join("etcd");
+    let out = dir.join("out");
     std::fs::write(&program, format!("#!/bin/sh\n{server}\n"))?;
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))?;
     let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));

@@ -111,10 +111,13 @@ fn change_answer(answer: &mut Answer, values: &[String], random: &mut StdRng) ->
 #[test]
 fn single_keys_have_the_same_verdict() {
     let Some(porcupine) = Porcupine::build() else { return };
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for seed in 0..40 {
         let mut plan = Plan::new(Workload::Register, seed);
-        (plan.operations, plan.keys, plan.unknown) = (150, 3, 30);
+        plan.operations = 150;
+        plan.keys = 3;
+        plan.unknown = 30;
         let correct = history(&plan);
         let mut random = StdRng::seed_from_u64(seed);
         for changes in 0..5 {
@@ -164,10 +167,13 @@ fn is_good(history: &History) -> bool {
 #[test]
 fn the_whole_store_has_the_same_verdict() {
     let Some(porcupine) = Porcupine::build() else { return };
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for seed in 0..40 {
         let mut plan = Plan::new(Workload::Mix, seed);
-        (plan.operations, plan.leases, plan.unknown) = (150, false, 0);
+        plan.operations = 150;
+        plan.leases = false;
+        plan.unknown = 0;
         let mut correct = history(&plan);
         // Porcupine only uses responses, so our checkers must not use the observers either.
         correct.watches.clear();
@@ -190,10 +196,13 @@ fn the_whole_store_has_the_same_verdict() {
 #[test]
 fn all_anomalies_of_porcupine_are_found() {
     let Some(porcupine) = Porcupine::build() else { return };
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for seed in 100..140 {
         let mut plan = Plan::new(Workload::Mix, seed);
-        (plan.operations, plan.leases, plan.unknown) = (120, false, 60);
+        plan.operations = 120;
+        plan.leases = false;
+        plan.unknown = 60;
         let correct = history(&plan);
         let mut random = StdRng::seed_from_u64(seed);
         for changes in 0..4 {

@@ -218,7 +218,9 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     }
     tasks.start_checks(&config, &dir);
 
-    let (http, promotion, fence) = (peers.http.clone(), tasks.promotion(), node.raft().fence());
+    let http = peers.http.clone();
+    let promotion = tasks.promotion();
+    let fence = node.raft().fence();
     let mut member = ending::Running { node: node.clone(), dir, peers, tasks, dialer: dialer.clone() };
     let mut ended = pin!(ending::without_signal(cluster.clone(), &dialer, survival));
     // Without its password, a lone member that is stuck must not serve even old data.

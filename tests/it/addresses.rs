@@ -41,7 +41,8 @@ async fn a_wildcard_address_means_both_families() -> Result<()> {
 /// etcd refuses this combination, but our releases have offered it.
 #[tokio::test]
 async fn a_wildcard_address_leaves_room_for_an_address_of_ipv6() -> Result<()> {
-    let (port, loopbacks) = (free_port(), loopbacks());
+    let port = free_port();
+    let loopbacks = loopbacks();
     let second = if loopbacks.len() > 1 { format!(",http://[::1]:{port}") } else { String::new() };
     let flag = format!("--listen-metrics-urls=http://0.0.0.0:{port}{second}");
     let _member = Member::start_with(Options::new(Program::ours()).arg(flag)).await?;

@@ -48,7 +48,8 @@ async fn a_greedy_client_does_not_stop_others() -> Result<()> {
     let client = member.connect().await?;
     let greedy = raw::Connection::open(&member.client_url()).await?;
     let lists = (0..100).map(|_| {
-        let (greedy, all) = (greedy.clone(), all.clone());
+        let greedy = greedy.clone();
+        let all = all.clone();
         tokio::spawn(async move { greedy.begin(RANGE, &all, &[]).await })
     });
     let unread: Vec<_> = lists.collect();
@@ -95,7 +96,8 @@ async fn a_client_that_reads_is_never_refused() -> Result<()> {
 async fn clients_that_read_nothing_lose_their_memory_to_others() -> Result<()> {
     for uses_json in [false, true] {
         let (member, all) = start_with_long_list().await?;
-        let (mut streams, mut sockets) = (Vec::new(), Vec::new());
+        let mut streams = Vec::new();
+        let mut sockets = Vec::new();
         for _ in 0..8 {
             if uses_json {
                 let body = r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#;
@@ -169,9 +171,11 @@ async fn long_chunks_of_range_streams_wait_for_their_memory() -> Result<()> {
         client.put(format!("k/{at:03}"), vec![0; if at < 150 { 0 } else { 1 << 20 }]).await?;
     }
     let all = RangeRequest { key: "k/".into(), range_end: "k0".into(), ..RangeRequest::default() };
-    let (greedy, mut unread) = (raw::Connection::open(&member.client_url()).await?, JoinSet::new());
+    let greedy = raw::Connection::open(&member.client_url()).await?;
+    let mut unread = JoinSet::new();
     for _ in 0..30 {
-        let (greedy, all) = (greedy.clone(), all.clone());
+        let greedy = greedy.clone();
+        let all = all.clone();
         unread.spawn(async move { greedy.begin("/etcdserverpb.KV/RangeStream", &all, &[]).await });
     }
     await_metric(&member, WAITING, |waiting| waiting > 20.0).await?;
@@ -248,7 +252,8 @@ async fn watches_beyond_the_memory_are_refused_until_one_ends() -> Result<()> {
 async fn slow_requests_are_explained_once_in_a_second() -> Result<()> {
     let member =
         Member::start_with(Options::new(program()).arg("--warning-unary-request-duration=1us")).await?;
-    let (client, began) = (member.connect().await?, std::time::Instant::now());
+    let client = member.connect().await?;
+    let began = std::time::Instant::now();
     for at in 0..100 {
         client.put(format!("k/{at}"), vec![b'x'; 20_000]).await?;
     }
@@ -274,7 +279,8 @@ async fn slow_requests_are_explained_once_in_a_second() -> Result<()> {
 async fn a_long_write_waits_for_its_rate_and_short_ones_pass_it() -> Result<()> {
     // The second long write would begin after 17 minutes.
     let member = Member::start_with(Options::new(program()).arg("--long-write-rate=1KiB")).await?;
-    let (bulk, modest) = (member.connect().await?, member.connect().await?);
+    let bulk = member.connect().await?;
+    let modest = member.connect().await?;
     modest.put("short", "v").await?;
     let revision = bulk.put("long", vec![0; 1 << 20]).await?.revision;
     modest.put("short", "v").await?;

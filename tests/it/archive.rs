@@ -114,7 +114,8 @@ async fn the_archive_has_no_gap_after_faults() -> Result<()> {
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
-    let (archive, away) = (dir.path().join("archive"), dir.path().join("away"));
+    let archive = dir.path().join("archive");
+    let away = dir.path().join("away");
     fs::create_dir(&archive)?;
     let mut member = archiving_member(&archive).await?;
     archived(&archive, 1, put(&member.connect().await?, 20).await?).await?;
@@ -314,7 +315,8 @@ async fn an_encrypted_archive_needs_its_keys() -> Result<()> {
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
-    let (archive, key_file) = (dir.path().join("archive"), dir.path().join("keys"));
+    let archive = dir.path().join("archive");
+    let key_file = dir.path().join("keys");
     fs::create_dir(&archive)?;
     let [old, new] = ["old", "new"].map(|name| format!("{name} {}\n", "5a".repeat(32)));
     fs::write(&key_file, &old)?;

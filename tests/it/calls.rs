@@ -20,7 +20,8 @@ fn put(key: &str) -> pb::PutRequest {
 
 /// Enables authentication, and logs in as root.
 pub async fn enable_auth(client: &Client) -> Result<Caller> {
-    let (mut auth, name) = (client.auth.clone(), "root".to_owned());
+    let mut auth = client.auth.clone();
+    let name = "root".to_owned();
     auth.user_add(pb::AuthUserAddRequest { name: name.clone(), password: "pw".into(), ..Default::default() })
         .await?;
     auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;

@@ -35,8 +35,10 @@ fn load(
     let url = member.client_url();
     (0..WRITERS)
         .map(|writer| {
-            let (url, known, stop, count) =
-                (url.clone(), Arc::clone(known), Arc::clone(stop), Arc::clone(count));
+            let url = url.clone();
+            let known = Arc::clone(known);
+            let stop = Arc::clone(stop);
+            let count = Arc::clone(count);
             tokio::spawn(async move {
                 let Ok(client) = tests::Client::connect(&url, None).await else { return };
                 while !stop.load(Ordering::Relaxed) {
@@ -109,7 +111,8 @@ async fn check(member: &Member, known: &Known, highest: &mut i64) -> Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_to_kills_under_load() -> Result<()> {
     let mut member = Member::start(program()).await?;
-    let (known, count) = (Known::default(), Arc::new(AtomicU64::new(1)));
+    let known = Known::default();
+    let count = Arc::new(AtomicU64::new(1));
     let mut highest = 0;
     for round in 0..KILLS {
         let stop = Arc::new(AtomicBool::new(false));

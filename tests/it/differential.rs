@@ -101,7 +101,8 @@ async fn history(etcd: Program, ours: Program, mut generator: Generator, steps: 
     let mut left = differences;
     for number in 0..steps {
         let (user, step) = generator.turn();
-        (pair.etcd.user, pair.ours.user) = (user, user);
+        pair.etcd.user = user;
+        pair.ours.user = user;
         pair.last.push_back((number, user, step.clone()));
         if pair.last.len() > SHOWN {
             pair.last.pop_front();
@@ -209,7 +210,8 @@ impl Pair {
             (_, Ok(Answer::HashKv(etcd)), Ok(Answer::HashKv(ours)))
                 if self.compactions.contains(&etcd.hash_revision) =>
             {
-                (ours.hash, ours.compact_revision) = (etcd.hash, etcd.compact_revision);
+                ours.hash = etcd.hash;
+                ours.compact_revision = etcd.compact_revision;
             }
             // A later compaction has deleted the hashed records, so our server refuses the call.
             (_, Ok(Answer::HashKv(remembered)), Err(refused))
@@ -230,7 +232,8 @@ impl Pair {
     }
 
     async fn watch(&mut self, stream: usize, create: &WatchCreateRequest) -> Result<()> {
-        let (etcd, ours) = (&self.etcd.streams[stream], &self.ours.streams[stream]);
+        let etcd = &self.etcd.streams[stream];
+        let ours = &self.ours.streams[stream];
         let before = (etcd.answers_to_create(), ours.answers_to_create());
         etcd.create(create.clone()).await;
         ours.create(create.clone()).await;
@@ -248,7 +251,8 @@ impl Pair {
         }
         for (at, (etcd, ours)) in self.etcd.streams.iter().zip(&self.ours.streams).enumerate() {
             let equal = until("", || etcd.is_same_as(ours)).await;
-            let ((etcd, etcd_end, _), (ours, end, wrong)) = (etcd.history(), ours.history());
+            let (etcd, etcd_end, _) = etcd.history();
+            let (ours, end, wrong) = ours.history();
             ensure!(wrong.is_empty(), "stream {at}: {wrong:?}");
             ensure!(end == etcd_end, "stream {at} ended: etcd {etcd_end:?}, ours {end:?}");
             if equal.is_err() {
@@ -330,7 +334,8 @@ fn difference(etcd: &watches::History, ours: &watches::History) -> String {
     let empty = Vec::new();
     let ids: BTreeSet<_> = etcd.keys().chain(ours.keys()).collect();
     for id in ids {
-        let (a, b) = (etcd.get(id).unwrap_or(&empty), ours.get(id).unwrap_or(&empty));
+        let a = etcd.get(id).unwrap_or(&empty);
+        let b = ours.get(id).unwrap_or(&empty);
         if a == b {
             continue;
         }

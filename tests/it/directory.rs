@@ -152,8 +152,8 @@ async fn a_damaged_log_is_refused_with_file_and_offset() -> Result<()> {
     member.spawn()?;
     let status = member.wait_exit(REFUSAL_MAX).await?;
     assert!(!status.success());
-    let (log, name) =
-        (member.log(), damaged.file_name().expect("a file has a name").to_string_lossy().into_owned());
+    let log = member.log();
+    let name = damaged.file_name().expect("a file has a name").to_string_lossy().into_owned();
     assert!(log.contains(&name) && log.contains("offset"), "{name} and the offset are named: {log}");
     Ok(())
 }
@@ -192,7 +192,8 @@ async fn a_restored_directory_may_have_mount_points_in_it() -> Result<()> {
         let mut member = Member::prepare(Options::new(program()))?;
         let restored = member.restore(&Program::etcdutl(), &file).output()?;
         ensure!(restored.status.success(), "{restored:?}");
-        let (mounted, place) = (member.dir().join("disk"), member.data_dir().join(part));
+        let mounted = member.dir().join("disk");
+        let place = member.data_dir().join(part);
         std::fs::rename(&place, &mounted)?;
         std::fs::create_dir(&place)?;
         let mount = format!("mount --bind {} {} && exec \"$@\"", mounted.display(), place.display());

@@ -63,7 +63,8 @@ fn fill(path: &Path) -> Result<()> {
 /// Converts the directory to format 1 of an earlier release, which had the state in another place. The next start
 /// converts it back.
 fn to_format_1(member: &Path) -> Result<()> {
-    let (snap, identity) = (member.join("snap"), member.join("quorate-format"));
+    let snap = member.join("snap");
+    let identity = member.join("quorate-format");
     std::fs::remove_file(snap.join("db"))?;
     for entry in std::fs::read_dir(snap.join("state"))? {
         let entry = entry?;
@@ -183,7 +184,8 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
     let mut options = Options::new(program());
     options.data_dir = Some(disk.path());
     let member = Member::start_with(options).await?;
-    let (mut client, mut rng) = (member.connect().await?, StdRng::seed_from_u64(0));
+    let mut client = member.connect().await?;
+    let mut rng = StdRng::seed_from_u64(0);
     for _ in 0..1_000 {
         client.put(rng.random::<[u8; 4_000]>().to_vec(), "").await?;
     }
@@ -263,7 +265,8 @@ async fn a_full_disk_ends_a_first_start_that_waits_for_a_flush() -> Result<()> {
         return Ok(());
     };
     let source = Member::start(program()).await?;
-    let (mut client, mut rng) = (source.connect().await?, StdRng::seed_from_u64(0));
+    let mut client = source.connect().await?;
+    let mut rng = StdRng::seed_from_u64(0);
     // With a lease, more columns are written. So the write buffers fill sooner.
     let lease = client.lease.lease_grant(LeaseGrantRequest { ttl: 3_600, id: 0 }).await?.into_inner().id;
     for _ in 0..500 {

@@ -213,7 +213,8 @@ impl Start {
         };
         std::fs::write(dir.join("file"), fill(self.file))?;
         let log = File::create(dir.join("log"))?;
-        let (args, env) = (fill(self.args), fill(self.env));
+        let args = fill(self.args);
+        let env = fill(self.env);
         // The kernel kills the server when the thread that started it ends, even if the test crashes.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(program().path()).args(args.split_whitespace());

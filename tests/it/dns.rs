@@ -66,12 +66,14 @@ async fn serve(socket: UdpSocket, ports: Vec<(String, u16)>) -> Result<()> {
 
 /// The answer to a message with one question (RFC 1035). `None` if the message is incomplete.
 fn answer(message: &[u8], ports: &[(String, u16)]) -> Option<Vec<u8>> {
-    let (mut labels, mut at) = (Vec::new(), 12);
+    let mut labels = Vec::new();
+    let mut at = 12;
     while let length @ 1.. = usize::from(*message.get(at)?) {
         labels.push(String::from_utf8_lossy(message.get(at + 1..=at + length)?).to_lowercase());
         at += 1 + length;
     }
-    let (name, question) = (labels.join("."), message.get(12..at + 5)?);
+    let name = labels.join(".");
+    let question = message.get(12..at + 5)?;
     let kind = u16::from_be_bytes([message[at + 1], message[at + 2]]);
     let ports: Vec<u16> = ports.iter().filter(|(its, _)| *its == name).map(|(_, port)| *port).collect();
     let records = match kind {

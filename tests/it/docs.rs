@@ -158,7 +158,8 @@ fn anchors(page: &str) -> BTreeSet<String> {
     for heading in without_fences(page).lines().filter(|line| line.starts_with('#')) {
         let mut title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         title.retain(|c| c.is_alphanumeric() || "-_".contains(c));
-        let (mut anchor, mut repeats) = (title.clone(), 0);
+        let mut anchor = title.clone();
+        let mut repeats = 0;
         while !anchors.insert(anchor) {
             repeats += 1;
             anchor = format!("{title}-{repeats}");

@@ -152,7 +152,8 @@ async fn finds_certificates_that_end_soon() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finds_a_peer_port_that_bypasses_the_users() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (clients, peers) = (Authority::new(&dir.path().join("a"))?, Authority::new(&dir.path().join("b"))?);
+    let clients = Authority::new(&dir.path().join("a"))?;
+    let peers = Authority::new(&dir.path().join("b"))?;
     let root = clients.issue("root")?;
     let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
     let flags = [flag("cacert", &root.ca), flag("cert", &root.cert), flag("key", &root.key)];
@@ -163,7 +164,8 @@ async fn finds_a_peer_port_that_bypasses_the_users() -> Result<()> {
         (Some(peers.issue("peer")?), "--bcrypt-cost=4", None),
     ] {
         let mut options = Options::new(program()).arg("--client-cert-auth").arg(more);
-        (options.tls, options.peer_tls) = (Some(root.clone()), peer);
+        options.tls = Some(root.clone());
+        options.peer_tls = peer;
         let member = Member::start_with(options).await?;
         let report = || anyhow::Ok(examine(&member.client_url(), &flags)?.report.to_string());
         ensure!(!report()?.contains("peer-port"), "authentication is off");

@@ -43,7 +43,8 @@ async fn wait_for_versions(member: &Member, version: &str) -> Result<String> {
 /// Writes the storage version and the state of the downgrade that `Status` returns.
 async fn write_status(session: &mut Session) -> Result<()> {
     let status = session.client.status().await?;
-    let (storage, downgrade) = (status.storage_version, status.downgrade_info);
+    let storage = status.storage_version;
+    let downgrade = status.downgrade_info;
     session.write(format!("status: storage {storage:?}, {downgrade:?}"));
     Ok(())
 }

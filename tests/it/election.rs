@@ -27,7 +27,8 @@ fn start_campaign(
     lease: i64,
     value: &str,
 ) -> JoinHandle<Result<Response<CampaignResponse>, Status>> {
-    let (mut elections, request) = (elections.clone(), campaign("e", lease, value));
+    let mut elections = elections.clone();
+    let request = campaign("e", lease, value);
     tokio::spawn(async move { elections.campaign(request).await })
 }
 
@@ -178,7 +179,8 @@ async fn elections_continue_after_the_raft_leader_is_killed() -> Result<()> {
     let others = cluster.others(&[leader]);
     let client = cluster.client(others[0]);
     let elections = |at: usize| ElectionClient::new(cluster.client(at).channel.clone());
-    let (one, other) = (elections(others[0]), elections(others[1]));
+    let one = elections(others[0]);
+    let other = elections(others[1]);
     grant(&client, &[0x10, 0x20]).await?;
     let stood = || async { Ok(one.clone().campaign(campaign("e", 0x10, "one")).await?) };
     eventually("the first is elected", stood).await?;

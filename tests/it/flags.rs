@@ -127,7 +127,8 @@ fn the_page_of_flags_begins_with_those_that_etcd_lacks() -> Result<()> {
         let rests = text.lines().filter_map(|line| line.strip_prefix(before)?.split([' ', '`']).next());
         rests.map(str::to_owned).collect()
     };
-    let (ours, theirs) = (run(&program(), &["--help"])?.1, run(&etcd, &["--help"])?.1);
+    let ours = run(&program(), &["--help"])?.1;
+    let theirs = run(&etcd, &["--help"])?.1;
     let mut own = &flags(&ours, "  --") - &flags(&theirs, "  --");
     // etcd's help has these two only in its usage.
     own.retain(|flag| flag != "config-file" && flag != "version");

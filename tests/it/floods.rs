@@ -113,12 +113,14 @@ async fn unfinished_handshakes_keep_nobody_out() -> Result<()> {
     let mut options = Options::new(program());
     options.tls = Some(Authority::new(dir.path())?.issue("server")?);
     let member = Member::start_with(options).await?;
-    let (before, memory) = (descriptors(&member)?, member.resident_bytes()?);
+    let before = descriptors(&member)?;
+    let memory = member.resident_bytes()?;
 
     let mut flood = Flood::open(member.client_port(), count, TLS)?;
     flood.drip();
     writes(&member).await?;
-    let (open, more) = (descriptors(&member)?, member.resident_bytes()?.saturating_sub(memory));
+    let open = descriptors(&member)?;
+    let more = member.resident_bytes()?.saturating_sub(memory);
     ensure!(open < before + 5000, "the member keeps {open} of {count} connections");
     ensure!(more < 256 << 20, "{count} connections use {} MiB", more >> 20);
     drop(flood);

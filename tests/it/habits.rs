@@ -35,7 +35,8 @@ async fn a_job_that_clears_log_files_costs_no_write() -> Result<()> {
         "find . -ignore_readdir_race -type f -name '*.tmp' -delete".to_owned(),
     ];
     let mut member = Member::start_with(ours().arg("--snapshot-count=100")).await?;
-    let (mut writes, mut first) = (Writes::default(), 0);
+    let mut writes = Writes::default();
+    let mut first = 0;
     for (job, is_killed) in jobs.iter().flat_map(|job| [(job, true), (job, false)]) {
         let mut cleaner = Command::new("sh");
         cleaner.args(["-c", &format!("while [ ! -e ../end ]; do {job}; done; rm ../end")]);

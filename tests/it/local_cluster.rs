@@ -32,13 +32,15 @@ fn the_printed_commands_work() -> Result<()> {
         skipped("server/cluster", "its fixed ports need a network namespace");
         return Ok(());
     }
-    let (dir, programs) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let dir = tempfile::tempdir()?;
+    let programs = tempfile::tempdir()?;
     std::os::unix::fs::symlink(Program::ours().path(), programs.path().join("etcd"))?;
     std::os::unix::fs::symlink(Program::etcdctl(), programs.path().join("etcdctl"))?;
     let mut command = Command::new(network);
     command.args(["timeout", "300", "bash", "-ec", SCRIPT]).arg(root.join("server/cluster"));
     let output = command.env("PROGRAMS", programs.path()).current_dir(&dir).output()?;
-    let (printed, errors) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let printed = String::from_utf8(output.stdout)?;
+    let errors = String::from_utf8(output.stderr)?;
     ensure!(output.status.success(), "{printed}{errors}");
     ensure!(
         printed.starts_with("OK\ngreeting\nhello\n") && printed.contains("n3 does not answer"),

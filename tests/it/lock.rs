@@ -27,7 +27,8 @@ fn start_lock(
     name: &str,
     lease: i64,
 ) -> JoinHandle<Result<Response<LockResponse>, Status>> {
-    let (mut locks, request) = (locks.clone(), request(name, lease));
+    let mut locks = locks.clone();
+    let request = request(name, lease);
     tokio::spawn(async move { locks.lock(request).await })
 }
 
@@ -135,7 +136,8 @@ async fn a_lock_and_the_waiting_calls_survive_the_leader() -> Result<()> {
     let mut cluster = Cluster::start(three_members()).await?;
     let leader = cluster.leader().await?;
     let others = cluster.others(&[leader]);
-    let (one, other) = (cluster.client(others[0]), cluster.client(others[1]));
+    let one = cluster.client(others[0]);
+    let other = cluster.client(others[1]);
     let locks = |client: &Client| LockClient::new(client.channel.clone());
     grant(&one, &[0x10, 0x20, 0x30]).await?;
     eventually("the first", || async { Ok(locks(&one).lock(request("a", 0x10)).await?) }).await?;

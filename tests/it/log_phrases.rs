@@ -33,8 +33,10 @@ async fn a_member_logs_that_it_serves_and_whether_it_belongs_to_its_cluster() ->
     }
 
     // A member on an empty disk, with another token.
-    let (id, token) = (cluster.id(2).await?, cluster[2].options_mut().token.clone());
-    let (own, kept) = (cluster[2].data_dir().to_owned(), cluster.dir().join("kept"));
+    let id = cluster.id(2).await?;
+    let token = cluster[2].options_mut().token.clone();
+    let own = cluster[2].data_dir().to_owned();
+    let kept = cluster.dir().join("kept");
     cluster[2].terminate().await?;
     std::fs::rename(&own, &kept)?;
     cluster[2].options_mut().token = "another cluster".to_owned();
@@ -59,7 +61,8 @@ async fn a_member_logs_calls_for_another_one() -> Result<()> {
         cluster[at].terminate().await?;
     }
     // The volumes of two members are swapped.
-    let (first, second) = (cluster[1].data_dir().to_owned(), cluster[2].data_dir().to_owned());
+    let first = cluster[1].data_dir().to_owned();
+    let second = cluster[2].data_dir().to_owned();
     let between = cluster.dir().join("between");
     for (from, to) in [(&first, &between), (&second, &first), (&between, &second)] {
         std::fs::rename(from, to)?;

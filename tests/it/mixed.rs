@@ -54,7 +54,8 @@ async fn outrun(client: Client) -> Result<()> {
 /// Writes through the learner, and compares it with the first member.
 async fn agrees(cluster: &Cluster, learner: usize) -> Result<()> {
     eventually("the learner has etcd's data", || async {
-        let (ours, etcd) = (cluster.client(learner), cluster.client(0));
+        let ours = cluster.client(learner);
+        let etcd = cluster.client(0);
         let revision = ours.put("through", "the learner").await?.revision;
         ensure!(etcd.members(true).await?.members == ours.members(true).await?.members);
         ensure!(etcd.hash_kv(revision).await?.hash == ours.hash_kv(revision).await?.hash);
@@ -127,10 +128,12 @@ async fn a_quiet_learner_reports_and_archives_without_entries_of_its_own() -> Re
     let mut cluster = pair(shape, &flags).await?;
     let format = std::fs::read_to_string(cluster[1].data_dir().join("member/quorate-format"))?;
     ensure!(format.starts_with("format 6\nformat 3\n"), "{format}");
-    let (etcd, refusal) = (cluster.client(0), cluster.client(1).put("k", "v").await.unwrap_err());
+    let etcd = cluster.client(0);
+    let refusal = cluster.client(1).put("k", "v").await.unwrap_err();
     ensure!(refusal.message() == "etcdserver: rpc not supported for learner");
     let archived = async |cluster: &Cluster, value| {
-        let (before, revision) = (etcd.status().await?, etcd.put("k", value).await?.revision);
+        let before = etcd.status().await?;
+        let revision = etcd.put("k", value).await?.revision;
         let fact = format!("m1 follows etcd {}; same data at revision {revision}", before.version);
         let restored = eventually("the doctor and the archive have the put", || async {
             let examination = examine(&cluster[0].client_url(), &[])?;

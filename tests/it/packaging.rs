@@ -101,7 +101,8 @@ fn access(system: &Path, file: &str) -> Result<String> {
         let line = list.lines().find(|line| line.split(':').nth(2) == Some(&id.to_string()));
         Ok(line.and_then(|line| line.split(':').next()).context("an unknown owner")?.to_owned())
     };
-    let (user, group) = (name("etc/passwd", metadata.uid())?, name("etc/group", metadata.gid())?);
+    let user = name("etc/passwd", metadata.uid())?;
+    let group = name("etc/group", metadata.gid())?;
     Ok(format!("{user} {group} {:o}", metadata.mode() & 0o7777))
 }
 

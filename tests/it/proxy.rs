@@ -39,7 +39,8 @@ impl Proxy {
         endpoints: &str,
         flags: &[&str],
     ) -> Result<Proxy> {
-        let (dir, port) = (tempfile::tempdir()?, free_port());
+        let dir = tempfile::tempdir()?;
+        let port = free_port();
         let log = File::create(dir.path().join("log"))?;
         // The kernel kills the proxy when the thread that started it ends, even if the test crashes.
         let mut proxy = Command::new("setpriv");

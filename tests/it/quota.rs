@@ -171,7 +171,8 @@ async fn writes_through_other_members_raise_the_alarm() -> Result<()> {
         cluster[at].spawn()?;
     }
     cluster.ready().await?;
-    let (small, large) = (cluster.client(0), cluster.client(1));
+    let small = cluster.client(0);
+    let large = cluster.client(1);
     eventually("a small put fits", || async { Ok(small.put("k", "v").await?) }).await?;
     ensure!(alarms(&small).await?.is_empty(), "nothing is wrong yet");
     eventually("a large put", || async {

@@ -72,7 +72,8 @@ impl Load {
     }
 
     fn put(&mut self, lease: i64) -> pb::PutRequest {
-        let (key, len) = (self.rng.random_range(0..20), self.rng.random_range(0..2000));
+        let key = self.rng.random_range(0..20);
+        let len = self.rng.random_range(0..2000);
         pb::PutRequest {
             key: format!("k/{key:02}").into(),
             value: vec![b'v'; len].into(),
@@ -113,7 +114,8 @@ impl Load {
             }
             2 => {
                 let from = self.rng.random_range(0..20);
-                let (key, range_end) = (format!("k/{from:02}").into(), format!("k/{:02}", from + 3).into());
+                let key = format!("k/{from:02}").into();
+                let range_end = format!("k/{:02}", from + 3).into();
                 let delete = &pb::DeleteRangeRequest { key, range_end, prev_kv: false };
                 self.send(|client| async move { client.kv.clone().delete_range(delete.clone()).await })
                     .await?;
@@ -135,8 +137,8 @@ impl Load {
                 self.write(put).await?;
             }
             6 => {
-                let (name, options) =
-                    (format!("user-{}", self.count), Some(UserAddOptions { no_password: true }));
+                let name = format!("user-{}", self.count);
+                let options = Some(UserAddOptions { no_password: true });
                 let user = &pb::AuthUserAddRequest { name, options, ..Default::default() };
                 self.send(|client| async move { client.auth.clone().user_add(user.clone()).await }).await?;
             }
@@ -167,7 +169,9 @@ impl Load {
 
 /// Writes until `count` hashes are noted. Kills the leader from time to time.
 async fn run(cluster: &mut Cluster, load: &mut Load, count: usize) -> Result<Vec<Noted>> {
-    let (mut noted, mut killed, interval) = (Vec::new(), None, KILLED_AFTER.min(count / KILLS));
+    let mut noted = Vec::new();
+    let mut killed = None;
+    let interval = KILLED_AFTER.min(count / KILLS);
     while noted.len() < count {
         if noted.len() % interval == interval / 2 {
             if let Some(at) = killed.take() {
@@ -246,11 +250,13 @@ async fn the_archive_has_every_state_of_a_living_cluster() -> Result<()> {
     archived(&archive, 1, load.revision).await?;
     cluster.finish().await?;
 
-    let (mut missing, mut exact, mut before) =
-        (noted.iter().copied().collect::<BTreeSet<_>>(), Vec::new(), 0);
+    let mut missing = noted.iter().copied().collect::<BTreeSet<_>>();
+    let mut exact = Vec::new();
+    let mut before = 0;
     let store = Store::open(&format!("file://{}", archive.display()))?;
     let mut visit = |reader: &Reader| -> Result<()> {
-        let (revision, compacted) = (reader.view().revision(), reader.view().compacted().max(0));
+        let revision = reader.view().revision();
+        let compacted = reader.view().compacted().max(0);
         let now: Vec<_> =
             missing.iter().filter(|n| n.revision <= revision && n.compacted == compacted).copied().collect();
         for noted in now {

@@ -431,7 +431,8 @@ async fn three_members_start_on_one_snapshot() -> Result<()> {
     let revision = clients[0].hash_kv(0).await?.header.unwrap_or_default().revision;
     for (client, member) in clients.iter().zip(&members).take(2) {
         eventually("the same everywhere", || async {
-            let (a, b) = (clients[0].hash_kv(revision).await?, client.hash_kv(revision).await?);
+            let a = clients[0].hash_kv(revision).await?;
+            let b = client.hash_kv(revision).await?;
             ensure!(a.hash == b.hash, "{}", member.name());
             Ok(())
         })
@@ -439,7 +440,8 @@ async fn three_members_start_on_one_snapshot() -> Result<()> {
     }
     let last = members[2].connect().await?;
     eventually("the last one has it all", || async {
-        let (a, b) = (clients[0].hash_kv(revision).await?, last.hash_kv(revision).await?);
+        let a = clients[0].hash_kv(revision).await?;
+        let b = last.hash_kv(revision).await?;
         ensure!(a.hash == b.hash, "it differs");
         Ok(())
     })
@@ -535,7 +537,8 @@ async fn a_killed_restore_can_be_repeated() -> Result<()> {
         return Ok(());
     }
     let (_source, file) = source_of_pairs().await?;
-    let (mut refused, mut whole) = (0, 0);
+    let mut refused = 0;
+    let mut whole = 0;
     for wait_ms in [10, 50, 100, 200, 400, 1000, 3000] {
         let mut member = Member::prepare(Options::new(program()))?;
         let data_dir = member.data_dir();
@@ -570,7 +573,8 @@ async fn a_killed_first_start_can_be_repeated() -> Result<()> {
         return Ok(());
     }
     let (_source, file) = source_of_pairs().await?;
-    let (mut under_way, mut done) = (0, 0);
+    let mut under_way = 0;
+    let mut done = 0;
     for wait_ms in [30, 100, 200, 400, 1000] {
         let mut member = Member::prepare(Options::new(program()))?;
         restore_for(&member, &file, 0)?;

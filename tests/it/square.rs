@@ -154,7 +154,8 @@ async fn fill(client: &Client, keys: usize) -> Result<()> {
     for at in (50_000..50_100).filter(|at| *at < keys) {
         client.put(format!("key/{at:06}"), "back").await?;
     }
-    let (member_id, alarm) = (5, AlarmType::Corrupt.into());
+    let member_id = 5;
+    let alarm = AlarmType::Corrupt.into();
     let alarm = pb::AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm };
     client.maintenance.clone().alarm(alarm).await?;
     Ok(())
@@ -221,7 +222,9 @@ async fn check_restores(saved_by: &Side, ours: &Side, etcd: Option<&Side>, keys:
         for (tool, start) in sides().flat_map(|tool| sides().map(move |start| (tool, start))) {
             let restored = Member::prepare(member(&start.server))?;
             tool.restore(&file, &restored)?;
-            let (ctl, utl, ours) = (&by.etcdctl, &tool.etcdutl, start.server.is_ours());
+            let ctl = &by.etcdctl;
+            let utl = &tool.etcdutl;
+            let ours = start.server.is_ours();
             let way = format!("saved by {ctl:?}, restored by {utl:?}, started by ours: {ours}");
             serves(restored, &expected).await.context(way)?;
         }

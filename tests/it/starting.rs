@@ -76,16 +76,19 @@ fn signal_child(outside: Pid, signal: Signal) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tools_end_as_process_1() -> Result<()> {
     let Some(wrapper) = pid_namespace() else { return Ok(()) };
-    let (member, dir) = (Member::start(Program::ours()).await?, tempfile::tempdir()?);
+    let member = Member::start(Program::ours()).await?;
+    let dir = tempfile::tempdir()?;
     let pipe = dir.path().join("pipe");
     mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
-    let (url, file) = (member.client_url(), pipe.display().to_string());
+    let url = member.client_url();
+    let file = pipe.display().to_string();
     for (tool, words) in [
         (Program::etcdctl(), vec!["watch", "key", "--endpoints", &url]),
         (Program::etcdutl(), vec!["snapshot", "status", &file]),
     ] {
         let mut child = Command::new(&wrapper[0]).args(&wrapper[1..]).arg(tool).args(words).spawn()?;
-        let (outside, child) = (Pid::from_child(&child), std::sync::Mutex::new(&mut child));
+        let outside = Pid::from_child(&child);
+        let child = std::sync::Mutex::new(&mut child);
         // A signal before the first line of the tool is lost.
         let status = eventually("the end", || async {
             signal_child(outside, Signal::TERM).ok();

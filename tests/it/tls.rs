@@ -31,8 +31,10 @@ async fn connects(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_clients_with_a_certificate_of_the_authority_get_in() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (ours, other) = (Authority::new(&dir.path().join("a"))?, Authority::new(&dir.path().join("b"))?);
-    let (server, client) = (ours.issue("server")?, ours.issue("client")?);
+    let ours = Authority::new(&dir.path().join("a"))?;
+    let other = Authority::new(&dir.path().join("b"))?;
+    let server = ours.issue("server")?;
+    let client = ours.issue("client")?;
     let stranger = other.issue("stranger")?;
     let mut options = Options::new(program());
     options.tls = Some(server.clone());
@@ -56,7 +58,8 @@ async fn only_clients_with_a_certificate_of_the_authority_get_in() -> Result<()>
 async fn a_renewed_certificate_is_used_without_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let authority = Authority::new(dir.path())?;
-    let (server, client) = (authority.issue("server")?, authority.issue("client")?);
+    let server = authority.issue("server")?;
+    let client = authority.issue("client")?;
     let mut options = Options::new(program());
     options.tls = Some(server.clone());
     let member = Member::start_with(options).await?;
@@ -81,7 +84,8 @@ async fn a_renewed_certificate_is_used_without_a_restart() -> Result<()> {
 async fn connections_with_and_without_tls_share_a_port() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let authority = Authority::new(dir.path())?;
-    let (server, client) = (authority.issue("server")?, authority.issue("client")?);
+    let server = authority.issue("server")?;
+    let client = authority.issue("client")?;
     for both in [true, false] {
         let mut options = Options::new(program());
         options.tls = Some(server.clone());
@@ -108,8 +112,9 @@ async fn connections_with_and_without_tls_share_a_port() -> Result<()> {
 async fn a_revoked_certificate_is_refused_with_a_separate_http_port() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let authority = Authority::new(dir.path())?;
-    let (server, client, revoked) =
-        (authority.issue("server")?, authority.issue("client")?, authority.issue("revoked")?);
+    let server = authority.issue("server")?;
+    let client = authority.issue("client")?;
+    let revoked = authority.issue("revoked")?;
     let http_port = free_port();
     let mut options = Options::new(program())
         .arg(format!("--listen-client-http-urls=https://127.0.0.1:{http_port}"))

@@ -63,8 +63,8 @@ async fn odd_calls_get_the_responses_of_etcd() -> Result<()> {
     let keys = Authority::new(dir.path())?.issue("server")?;
     let mut differences = String::new();
     for port in PORTS {
-        let (ours, etcd) =
-            (start(Program::ours(), port, &keys).await?, start(etcd.clone(), port, &keys).await?);
+        let ours = start(Program::ours(), port, &keys).await?;
+        let etcd = start(etcd.clone(), port, &keys).await?;
         for (name, method, path, headers, body) in odd_calls() {
             let mut outcomes = Vec::new();
             for member in [&ours, &etcd] {
@@ -122,7 +122,8 @@ async fn connect(member: &Member) -> Result<(SendRequest<Bytes>, PingPong)> {
     let Some(keys) = &member.options().tls else { return handshake(socket).await };
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&keys.ca)?)?;
-    let (cert, key) = (CertificateDer::from_pem_file(&keys.cert)?, PrivateKeyDer::from_pem_file(&keys.key)?);
+    let cert = CertificateDer::from_pem_file(&keys.cert)?;
+    let key = PrivateKeyDer::from_pem_file(&keys.key)?;
     let mut config =
         ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(vec![cert], key)?;
     config.alpn_protocols = vec![b"h2".to_vec()];

@@ -34,7 +34,8 @@ fn document(url: &str) -> Result<Option<String>> {
 
 /// Enables authentication, with the user `root` and the password `secret`.
 async fn enable_auth(client: &Client) -> Result<()> {
-    let (name, password) = ("root".to_owned(), "secret".to_owned());
+    let name = "root".to_owned();
+    let password = "secret".to_owned();
     let mut auth = client.auth.clone();
     auth.user_add(AuthUserAddRequest { name: name.clone(), password, ..Default::default() }).await?;
     auth.user_grant_role(AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
@@ -91,7 +92,8 @@ async fn a_flag_turns_the_page_off() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logins_are_in_the_audit_log() -> Result<()> {
-    let (port, dir) = (free_port(), tempfile::tempdir()?);
+    let port = free_port();
+    let dir = tempfile::tempdir()?;
     let file = dir.path().join("audit.log");
     let options = Options::new(Program::ours())
         .arg(format!("--listen-metrics-urls=http://127.0.0.1:{port}"))

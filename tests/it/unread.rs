@@ -11,7 +11,9 @@ use crate::program;
 /// Regression test: our programs aborted and left a core file. etcd's programs end by SIGPIPE.
 #[test]
 fn a_closed_output_pipe_ends_a_program_by_sigpipe() -> Result<()> {
-    let (etcd, etcdctl, etcdutl) = (program().path().to_owned(), Program::etcdctl(), Program::etcdutl());
+    let etcd = program().path().to_owned();
+    let etcdctl = Program::etcdctl();
+    let etcdutl = Program::etcdutl();
     for (program, words) in [
         (&etcd, "--version"),
         (&etcd, "--help"),

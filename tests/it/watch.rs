@@ -99,7 +99,8 @@ async fn a_client_that_reads_late_uses_little_memory_and_loses_no_event() -> Res
     const EVENTS: usize = 2_000;
     const VALUE: usize = 32 * 1024;
     let member = Member::start(program()).await?;
-    let (client, slow) = (member.connect().await?, member.connect().await?);
+    let client = member.connect().await?;
+    let slow = member.connect().await?;
     let mut stream = Stream::open(&slow, watch("same")).await?;
     for _ in 1..WATCHES {
         stream.create(watch("same")).await?;
@@ -170,7 +171,8 @@ async fn large_responses_are_fragmented_on_request() -> Result<()> {
         RequestOp { request: Some(Request::RequestPut(put)) }
     });
     client.kv.clone().txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() }).await?;
-    let (mut events, mut parts) = (0, 0);
+    let mut events = 0;
+    let mut parts = 0;
     loop {
         let part = stream.next().await?;
         events += part.events.len();
@@ -218,7 +220,8 @@ async fn a_half_closed_stream_still_gets_events() -> Result<()> {
 #[tokio::test]
 async fn a_read_makes_the_watches_of_its_connection_report_their_progress() -> Result<()> {
     let member = Member::start(tests::Program::ours()).await?;
-    let (client, other) = (member.connect().await?, member.connect().await?);
+    let client = member.connect().await?;
+    let other = member.connect().await?;
     let pods = |progress_notify| WatchCreateRequest {
         range_end: "/pods0".into(),
         progress_notify,

@@ -30,7 +30,8 @@ impl BreakingLink {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
         let shared = Arc::new(Shared { distance, bytes: AtomicU64::new(0), breaks: Notify::new() });
-        let (mut accepting, link) = (JoinSet::new(), Arc::clone(&shared));
+        let mut accepting = JoinSet::new();
+        let link = Arc::clone(&shared);
         accepting.spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 // An error ends the connection. Both sides notice that.
@@ -55,7 +56,8 @@ impl Shared {
     async fn connect(self: Arc<Self>, mut client: TcpStream, server: u16) -> io::Result<()> {
         let broken = self.breaks.notified();
         let mut server = TcpStream::connect(("127.0.0.1", server)).await?;
-        let ((requests, to_client), (responses, to_server)) = (client.split(), server.split());
+        let (requests, to_client) = client.split();
+        let (responses, to_server) = server.split();
         tokio::select! {
             ended = async { tokio::try_join!(self.copy(requests, to_server), self.copy(responses, to_client)) } => ended.map(drop),
             () = broken => client.set_zero_linger().and(server.set_zero_linger()),

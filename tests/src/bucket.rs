@@ -69,7 +69,8 @@ impl Bucket {
         // This socket keeps the port while nobody listens.
         let holder = bind((Ipv4Addr::LOCALHOST, crate::free_port()).into())?;
         let address = holder.local_addr()?;
-        let (objects, rule) = (Mutex::new(objects), Mutex::new(Box::new(|_: &Request| None) as Rule));
+        let objects = Mutex::new(objects);
+        let rule = Mutex::new(Box::new(|_: &Request| None) as Rule);
         let shared = Arc::new(Shared { objects, rule, busy: AtomicUsize::new(0), goes_down: Notify::new() });
         let mut accepting = JoinSet::new();
         accepting.spawn(accept(bind(address)?.listen(128)?, holder, Arc::clone(&shared)));
@@ -120,7 +121,8 @@ async fn accept(mut listener: TcpListener, holder: TcpSocket, shared: Arc<Shared
     loop {
         tokio::select! {
             accepted = listener.accept() => {
-                let (stream, shared) = (BufReader::new(accepted?.0), Arc::clone(&shared));
+                let stream = BufReader::new(accepted?.0);
+                        let shared = Arc::clone(&shared);
                 shared.busy.fetch_add(1, Relaxed);
                 connections.spawn(async move {
                     // An error ends the connection. The client notices that.
@@ -145,7 +147,8 @@ impl Shared {
         while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await? > 0 {}
         let Some(request) = Request::parse(&head) else { return Ok(()) };
         let (fault, when) = lock(&self.rule)(&request).unzip();
-        let (is_early, is_late) = (when == Some(When::Early), when == Some(When::Late));
+        let is_early = when == Some(When::Early);
+        let is_late = when == Some(When::Late);
         if is_late {
             self.wait(sleep(LATE)).await;
         }
@@ -158,7 +161,8 @@ impl Shared {
         if let Some(Fault::Status(status, code)) = fault {
             response = Response::error(status, code);
         }
-        let (head, body) = (response.head(), if request.method == "HEAD" { &[][..] } else { &response.body });
+        let head = response.head();
+        let body = if request.method == "HEAD" { &[][..] } else { &response.body };
         if matches!(fault, None | Some(Fault::Status(..))) {
             stream.write_all(&[head.as_bytes(), body].concat()).await?;
             return stream.read(&mut [0]).await.map(drop);

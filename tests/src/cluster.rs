@@ -355,7 +355,8 @@ impl Cluster {
             seen.push((at, hash.hash, hash.compact_revision, hash.hash_revision, members.await?.members));
         }
         for pair in seen.windows(2) {
-            let (a, b) = (&pair[0], &pair[1]);
+            let a = &pair[0];
+            let b = &pair[1];
             ensure!(
                 // etcd 3.5 does not report the hashed revision.
                 (a.1, a.2) == (b.1, b.2) && (a.3 == b.3 || a.3.min(b.3) == 0),

@@ -59,7 +59,8 @@ impl FaultyProxy {
 
 fn serve(mut client: TcpStream, server: u16, state: &Mutex<(Fault, usize)>) -> io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", server))?;
-    let (mut answers, mut to_client) = (server.try_clone()?, client.try_clone()?);
+    let mut answers = server.try_clone()?;
+    let mut to_client = client.try_clone()?;
     thread::spawn(move || {
         io::copy(&mut answers, &mut to_client).ok();
         to_client.shutdown(Shutdown::Write)

@@ -251,7 +251,8 @@ impl Member {
     pub fn exited(&mut self) -> Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(Some(self.ended)) };
         let Some(status) = child.try_wait()? else { return Ok(None) };
-        (self.child, self.ended) = (None, status);
+        self.child = None;
+        self.ended = status;
         Ok(Some(status))
     }
 
@@ -409,7 +410,8 @@ impl Member {
 
     fn flags(&self) -> Vec<String> {
         let client = self.client_url();
-        let (name, peer) = (&self.options.name, self.peer_url());
+        let name = &self.options.name;
+        let peer = self.peer_url();
         let cluster = self.options.initial_cluster.clone().unwrap_or_else(|| format!("{name}={peer}"));
         let mut flags = vec![
             format!("--name={name}"),

@@ -229,7 +229,8 @@ impl Network {
         let Ok(outbound) = TcpStream::connect(("127.0.0.1", peer_port)).await else { return };
         inbound.set_nodelay(true).ok();
         outbound.set_nodelay(true).ok();
-        let ((in_read, in_write), (out_read, out_write)) = (inbound.into_split(), outbound.into_split());
+        let (in_read, in_write) = inbound.into_split();
+        let (out_read, out_write) = outbound.into_split();
         let forth = forward(in_read, out_write, self.ways.subscribe(), (from, to), &connection.sent);
         let received = AtomicUsize::new(0);
         let back = forward(out_read, in_write, self.ways.subscribe(), (to, from), &received);

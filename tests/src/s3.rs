@@ -63,7 +63,8 @@ impl S3 {
 
     /// Starts a proxy before the server, and returns it with the variables by which clients use it.
     pub fn behind_proxy(&self) -> Result<(FaultyProxy, [(&'static str, String); 4])> {
-        let (proxy, mut variables) = (FaultyProxy::start(self.port)?, self.variables());
+        let proxy = FaultyProxy::start(self.port)?;
+        let mut variables = self.variables();
         variables[0].1 = proxy.url();
         Ok((proxy, variables))
     }

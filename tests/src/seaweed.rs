@@ -52,7 +52,8 @@ impl Seaweed {
         });
         let log = File::create(dir.path().join("log"))?;
         let process = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        let (mut server, start) = (Self { process, port, ca: tls.ca, dir }, Instant::now());
+        let mut server = Self { process, port, ca: tls.ca, dir };
+        let start = Instant::now();
         // A bucket is a folder of the filer, which needs no signature.
         let has_bucket = || {
             let answer = http_with(filer, "POST", "/buckets/bucket/", "Content-Length: 0\r\n");

@@ -68,7 +68,8 @@ fn new_user(name: &str) -> pb::AuthUserAddRequest {
 /// Adds users, each with a role of its own.
 async fn add_users(probe: &Probe, users: u64) -> Result<()> {
     let add = async |number| {
-        let (mut auth, name) = (probe.client.auth.clone(), format!("other-{number}"));
+        let mut auth = probe.client.auth.clone();
+        let name = format!("other-{number}");
         auth.user_add(new_user(&name)).await?;
         auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await?;
         Ok(auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?)

@@ -57,7 +57,8 @@ pub struct SystemCalls {
 
 impl SystemCalls {
     pub fn begin(cluster: &Cluster) -> Result<Self> {
-        let (mut command, summary) = (Command::new("strace"), NamedTempFile::new()?);
+        let mut command = Command::new("strace");
+        let summary = NamedTempFile::new()?;
         command.args(["-qq", "-f", "-c", "-U", "calls", "-o"]).arg(summary.path());
         for at in 0..cluster.len() {
             command.arg(format!("--attach={}", pid(&cluster[at])?));

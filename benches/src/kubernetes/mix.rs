@@ -47,7 +47,8 @@ pub type Revisions = [Vec<Mutex<i64>>; 4];
 
 /// Creates `scale` times the objects of these nodes.
 pub async fn load(member: &Member, nodes: usize, scale: f64) -> Result<Revisions> {
-    let (server, mut revisions) = (ApiServer::connect(member).await?, Revisions::default());
+    let server = ApiServer::connect(member).await?;
+    let mut revisions = Revisions::default();
     for kind in Kind::CACHED {
         let count = nodes.max(((nodes * STORED[kind as usize]) as f64 * scale) as usize);
         revisions[kind as usize] = load_kind(&server, kind, count).await?;
@@ -100,7 +101,8 @@ impl Mix {
         let mut client = self.servers[0].client(Kind::Event);
         let lease =
             client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 3_660, id: 0 }).await?.into_inner().id;
-        let (revision, began) = (self.servers[0].revision(Kind::Pod).await?, Instant::now());
+        let revision = self.servers[0].revision(Kind::Pod).await?;
+        let began = Instant::now();
         let compaction = async {
             sleep_until(began + length / 4).await;
             anyhow::Ok(client.kv.compact(pb::CompactionRequest { revision, physical: true }).await?)
@@ -109,7 +111,8 @@ impl Mix {
         let lists = async { if lists { self.lists(length).await } else { Ok(()) } };
         let (latencies, (), _) = tokio::try_join!(futures::future::try_join_all(calls), lists, compaction)?;
         let wall = began.elapsed();
-        let (written, mut delays) = (std::mem::take(&mut *self.watched_writes.lock()), Vec::new());
+        let written = std::mem::take(&mut *self.watched_writes.lock());
+        let mut delays = Vec::new();
         for server in &self.servers {
             eventually("the watches have all events", || async {
                 let seen = server.events.lock().len();
@@ -132,11 +135,14 @@ impl Mix {
         length: Duration,
         lease: i64,
     ) -> Result<Vec<u32>> {
-        let (began, mut calls, mut latencies) = (Instant::now(), JoinSet::new(), Vec::new());
+        let began = Instant::now();
+        let mut calls = JoinSet::new();
+        let mut latencies = Vec::new();
         for at in 0..(rate * length.as_secs_f64()) as u32 {
             let due = began + Duration::from_secs_f64((f64::from(at) + rand::random::<f64>()) / rate);
             sleep_until(due).await;
-            let (mix, number) = (Arc::clone(self), self.begun[call as usize].fetch_add(1, Ordering::Relaxed));
+            let mix = Arc::clone(self);
+            let number = self.begun[call as usize].fetch_add(1, Ordering::Relaxed);
             calls.spawn(async move {
                 mix.call(call, number, lease).await.map(|()| due.elapsed().as_micros() as u32)
             });
@@ -167,7 +173,8 @@ impl Mix {
         };
         let object = object % self.revisions[kind as usize].len();
         let mut revision = self.revisions[kind as usize][object].lock().await;
-        let (began, deletes) = (Instant::now(), deletes && *revision != 0);
+        let began = Instant::now();
+        let deletes = deletes && *revision != 0;
         let written = match deletes {
             true => server.delete(kind, object, *revision).await?,
             false => server.write(kind, object, *revision, 0).await?,
@@ -197,10 +204,12 @@ impl Mix {
 /// Creates objects, and returns their revisions.
 async fn load_kind(server: &ApiServer, kind: Kind, count: usize) -> Result<Vec<Mutex<i64>>> {
     let revisions = Arc::new(parking_lot::Mutex::new(vec![0; count]));
-    let (client, written) = (server.client(kind).kv, Arc::clone(&revisions));
+    let client = server.client(kind).kv;
+    let written = Arc::clone(&revisions);
     closed_loop(8, count.div_ceil(LOADED_AT_ONCE) as u64, move |_, batch| {
-        let (mut client, written, first) =
-            (client.clone(), Arc::clone(&written), batch as usize * LOADED_AT_ONCE);
+        let mut client = client.clone();
+        let written = Arc::clone(&written);
+        let first = batch as usize * LOADED_AT_ONCE;
         let numbers = first..count.min(first + LOADED_AT_ONCE);
         let put = |number| pb::PutRequest {
             key: kind.key(number),

@@ -65,13 +65,16 @@ impl Kind {
     fn specification(self, workload: usize) -> String {
         // The leases of all nodes have the same fields.
         let seed = if self == Self::Lease { 0 } else { workload * Self::ALL.len() + self as usize };
-        let (mut random, words) = (SmallRng::seed_from_u64(seed as u64), Vec::from_iter(WORDS.split(' ')));
+        let mut random = SmallRng::seed_from_u64(seed as u64);
+        let words = Vec::from_iter(WORDS.split(' '));
         let len = [380, random.random_range(9_600..19_600), 580, 980][self as usize];
-        let (mut settings, mut fields) = (String::new(), String::from("FieldsV1:{\"f:spec\":{\"f:env\":{"));
+        let mut settings = String::new();
+        let mut fields = String::from("FieldsV1:{\"f:spec\":{\"f:env\":{");
         while settings.len() + fields.len() < len {
             let mut phrase =
                 |separator| Vec::from_iter(words.sample(&mut random, 3).copied()).join(separator);
-            let (name, text) = (phrase("_").to_uppercase(), phrase("-"));
+            let name = phrase("_").to_uppercase();
+            let text = phrase("-");
             let value = match random.random_range(0..8) {
                 0 => format!("sha256:{:032x}{:032x}", random.random::<u128>(), random.random::<u128>()),
                 1..3 => random.random::<u16>().to_string(),

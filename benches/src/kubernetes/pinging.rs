@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn data_needs_a_ping_unless_one_is_under_way() {
-        let (data, ack) = (b"\0\0\x02\0\0\0\0\0\x01\x06\x01", b"\0\0\x08\x06\x01\0\0\0\0 window ");
+        let data = b"\0\0\x02\0\0\0\0\0\x01\x06\x01";
+        let ack = b"\0\0\x08\x06\x01\0\0\0\0 window ";
         let mut frames = Frames { ping: Ping::Sent, ..Frames::default() };
         for (frame, ping) in [(&data[..], Ping::Sent), (ack, Ping::None), (data, Ping::Due)] {
             frame.chunks(4).for_each(|piece| frames.follow(piece));

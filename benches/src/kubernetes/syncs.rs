@@ -14,7 +14,8 @@ const PAGE: [u8; 4096] = [1; _];
 pub async fn run(length: Duration) -> Result<Seen> {
     let syncing = move || {
         let file = tempfile::tempfile()?;
-        let (began, mut latencies_us) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut latencies_us = Vec::new();
         for at in 0..length.div_duration_f64(INTERVAL) as u32 {
             let due = began + INTERVAL * at;
             std::thread::sleep(due.saturating_duration_since(Instant::now()));

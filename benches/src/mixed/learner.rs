@@ -68,21 +68,26 @@ async fn pause() -> Result<()> {
 
 /// Puts at a fixed rate until the phase ends, and describes the latencies.
 async fn puts_during(client: &Client, phase: impl Future<Output = Result<()>>) -> Result<String> {
-    let (began, mut ticks, mut puts) = (Instant::now(), interval(PERIOD), JoinSet::new());
+    let began = Instant::now();
+    let mut ticks = interval(PERIOD);
+    let mut puts = JoinSet::new();
     tokio::pin!(phase);
     loop {
         let due = tokio::select! {
             due = ticks.tick() => due,
             ended = &mut phase => break ended?,
         };
-        let (client, key) = (client.clone(), format!("busy/{}", puts.len() % 10_000));
+        let client = client.clone();
+        let key = format!("busy/{}", puts.len() % 10_000);
         puts.spawn(async move {
             (client.put(key, random_bytes(PUT_BYTES)).await.is_ok(), due.elapsed().as_micros() as u32)
         });
     }
-    let (wall, puts) = (began.elapsed(), puts.join_all().await);
+    let wall = began.elapsed();
+    let puts = puts.join_all().await;
     let failed = puts.iter().filter(|(is_done, _)| !is_done).count();
     let seen = Seen::of(puts.iter().map(|(_, latency)| *latency).collect(), wall);
-    let (p50, p99) = (seen.percentile(0.5) / 1e3, seen.percentile(0.99) / 1e3);
+    let p50 = seen.percentile(0.5) / 1e3;
+    let p99 = seen.percentile(0.99) / 1e3;
     Ok(format!("{wall:.1?}, put p50 {p50:.1} ms, p99 {p99:.1} ms, {failed} of {} failed", seen.requests))
 }

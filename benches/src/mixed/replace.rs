@@ -35,7 +35,8 @@ pub async fn run(etcd: Program, keys: u64, value_bytes: usize, pairs: usize) -> 
         for at in 0..cluster.len() {
             let role = if cluster.leader().await? == at { "leader" } else { "follower" };
             let others = (0..cluster.len()).filter(|other| *other != at).map(|other| cluster.client(other));
-            let (others, (stop, stopped)) = (others.collect(), oneshot::channel());
+            let others = others.collect();
+            let (stop, stopped) = oneshot::channel();
             let puts = tokio::spawn(puts_until(others, stopped));
             sleep(MARGIN).await;
             let times = replace(&mut cluster[at], program.clone()).await?;
@@ -61,7 +62,8 @@ async fn replace(member: &mut Member, program: Program) -> Result<String> {
     member.signal(Signal::TERM)?;
     member.wait_exit(STOP_TIME_MAX).await?;
     member.change_program(program)?;
-    let (prepared, started) = (began.elapsed(), Instant::now());
+    let prepared = began.elapsed();
+    let started = Instant::now();
     member.spawn()?;
     // Both servers answer this only when their Raft runs.
     until(member, |member| http(member.peer_port(), "GET", "/version").is_ok_and(|answer| answer.0 == 200))
@@ -74,7 +76,8 @@ async fn replace(member: &mut Member, program: Program) -> Result<String> {
 
 /// Puts at a fixed rate, and describes the longest time between two successes.
 async fn puts_until(clients: Vec<Client>, mut stopped: oneshot::Receiver<()>) -> Result<String> {
-    let (mut ticks, mut puts) = (interval(PERIOD), JoinSet::new());
+    let mut ticks = interval(PERIOD);
+    let mut puts = JoinSet::new();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for client in clients.into_iter().cycle() {
         tokio::select! {
@@ -85,7 +88,8 @@ async fn puts_until(clients: Vec<Client>, mut stopped: oneshot::Receiver<()>) ->
             timeout(PUT_TIME_MAX, client.put("busy", "")).await.ok()?.ok().map(|_| Instant::now())
         });
     }
-    let (sent, end) = (puts.len(), Instant::now());
+    let sent = puts.len();
+    let end = Instant::now();
     let mut done: Vec<Instant> = puts.join_all().await.into_iter().flatten().collect();
     let failed = sent - done.len();
     done.push(end);

@@ -41,7 +41,8 @@ const RESOURCES: [Resource; 3] = [
 ];
 
 pub(super) async fn run(recorder: &Recorder, url: &str, time: Duration) -> Result<()> {
-    let (mut clients, events) = (Background::default(), Arc::<AtomicU64>::default());
+    let mut clients = Background::default();
+    let events = Arc::<AtomicU64>::default();
     for resource in RESOURCES {
         let client = Client::connect(url, None).await?;
         for object in 0..resource.objects {
@@ -107,7 +108,8 @@ impl Resource {
     }
 
     async fn list(self, mut client: Client) -> Result<()> {
-        let (key, range_end) = (self.prefix.into(), self.range_end().into());
+        let key = self.prefix.into();
+        let range_end = self.range_end().into();
         let mut request = pb::RangeRequest { key, range_end, limit: PAGE, ..Default::default() };
         loop {
             let page = client.kv.range(request.clone()).await?.into_inner();

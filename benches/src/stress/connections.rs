@@ -15,7 +15,8 @@ pub(super) async fn run(recorder: &Recorder, url: &str, connections: u64) -> Res
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     quiet(recorder, "quiet").await;
     recorder.phase("connect");
-    let (mut channels, mut watches) = (Vec::new(), Vec::new());
+    let mut channels = Vec::new();
+    let mut watches = Vec::new();
     for _ in 0..connections {
         let channel = connect(url, 1).await?.remove(0);
         watches.push(watch(&channel, KEY.into()).await?);
@@ -23,7 +24,8 @@ pub(super) async fn run(recorder: &Recorder, url: &str, connections: u64) -> Res
     }
 
     recorder.phase("reads");
-    let (mut readers, writer) = (Background::default(), Client::on(channels[0].clone()));
+    let mut readers = Background::default();
+    let writer = Client::on(channels[0].clone());
     readers.at_rate(connections as f64 / 5.0, move |number| {
         let client = Client::on(channels[number as usize % channels.len()].clone());
         async move { Ok(client.get(KEY).await.map(drop)?) }

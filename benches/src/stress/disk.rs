@@ -37,7 +37,8 @@ struct Counts {
 }
 
 pub(super) async fn run(recorder: &Recorder, url: &str, disk: &Disk, stall: Duration) -> Result<()> {
-    let (mut clients, counts) = (Background::default(), Arc::<Counts>::default());
+    let mut clients = Background::default();
+    let counts = Arc::<Counts>::default();
     let mut connections = connect(url, 50).await?.into_iter().map(Client::on).cycle();
     for client in connections.by_ref().take(READERS) {
         clients.add(read(client, Arc::clone(&counts)));
@@ -45,7 +46,8 @@ pub(super) async fn run(recorder: &Recorder, url: &str, disk: &Disk, stall: Dura
     for client in connections.take(KEEP_ALIVE_STREAMS) {
         clients.add(keep_alive(client, Arc::clone(&counts)));
     }
-    let (writer, of_writer) = (Client::connect(url, None).await?, Arc::clone(&counts));
+    let writer = Client::connect(url, None).await?;
+    let of_writer = Arc::clone(&counts);
     clients.at_rate(PUTS_PER_SECOND, move |number| put(writer.clone(), number, Arc::clone(&of_writer)));
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
 

@@ -18,7 +18,8 @@ const PUTS_PER_SECOND: f64 = 1000.0;
 const MEASURED: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(recorder: &Recorder, url: &str, data: Data) -> Result<()> {
-    let (channels, mut loaded) = (connect(url, 10).await?, 0);
+    let channels = connect(url, 10).await?;
+    let mut loaded = 0;
     let client = Client::on(channels[0].clone());
     for keys in [data.keys / 100, data.keys / 10, data.keys] {
         ensure!(keys > 0, "this scenario needs at least 100 keys");
@@ -30,9 +31,11 @@ pub(super) async fn run(recorder: &Recorder, url: &str, data: Data) -> Result<()
         loaded = keys;
 
         recorder.phase("after the load");
-        let (mut writers, client) = (Background::default(), client.clone());
+        let mut writers = Background::default();
+        let client = client.clone();
         writers.at_rate(PUTS_PER_SECOND, move |_| {
-            let (client, key) = (client.clone(), loaded_key(data.number(rand::random_range(0..keys))));
+            let client = client.clone();
+            let key = loaded_key(data.number(rand::random_range(0..keys)));
             async move { Ok(client.put(key, value(data.value)).await.map(drop)?) }
         });
         writers.run_for(AFTER_LOAD).await?;

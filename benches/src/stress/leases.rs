@@ -48,7 +48,8 @@ pub(super) async fn run(recorder: &Recorder, url: &str, leases: u64) -> Result<(
 async fn grant(channels: &[Channel], prefix: &'static str, numbers: Range<u64>, end: Instant) -> Result<()> {
     let clients: Vec<_> = channels.iter().cloned().map(Client::on).collect();
     closed_loop(clients.len(), (numbers.end - numbers.start).div_ceil(TXN_PUTS), move |at, batch| {
-        let (mut client, first) = (clients[at].clone(), numbers.start + batch * TXN_PUTS);
+        let mut client = clients[at].clone();
+        let first = numbers.start + batch * TXN_PUTS;
         let numbers = first..numbers.end.min(first + TXN_PUTS);
         async move {
             let ttl = end.saturating_duration_since(Instant::now()).as_secs().cast_signed() + 1;

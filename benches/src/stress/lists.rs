@@ -29,7 +29,8 @@ pub(super) async fn run(recorder: &Recorder, url: &str, data: Data, lists: u64) 
     let mut settings = h2::client::Builder::new();
     settings.initial_window_size(4 << 20).initial_connection_window_size(16 << 20);
     let (client, connection) = settings.handshake(stream).await?;
-    let (mut clients, received) = (Background::default(), Arc::<AtomicU64>::default());
+    let mut clients = Background::default();
+    let received = Arc::<AtomicU64>::default();
     clients.add(async { Ok(connection.await?) });
     for _ in 0..lists {
         clients.add(list_again_and_again(client.clone(), url.to_owned(), Arc::clone(&received)));

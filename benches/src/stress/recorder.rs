@@ -72,7 +72,8 @@ impl Recorder {
     /// than `resident_max` bytes of resident memory.
     pub(super) fn start(member: &Member, per_second: u32, resident_max: u64) -> Result<Self> {
         let shared = Arc::new(Shared { began: Instant::now(), recording: Mutex::default() });
-        let (url, pid) = (member.client_url(), member.pid().context("the member has ended")?);
+        let url = member.client_url();
+        let pid = member.pid().context("the member has ended")?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
         runtime.spawn(Arc::clone(&shared).sample_memory(pid, resident_max));
@@ -107,13 +108,15 @@ impl Shared {
     ) -> Result<()> {
         let mut client = Client::connect(&url, None).await?;
         let lease = client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await?.into_inner().id;
-        let (mut ticks, mut open) = (interval(Duration::from_secs(1) / (2 * per_second)), JoinSet::new());
+        let mut ticks = interval(Duration::from_secs(1) / (2 * per_second));
+        let mut open = JoinSet::new();
         for number in 0_u64.. {
             tokio::select! {
                 _ = ticks.tick() => {}
                 _ = &mut stopped => break,
             }
-            let (shared, client) = (Arc::clone(&self), client.clone());
+            let shared = Arc::clone(&self);
+            let client = client.clone();
             open.spawn(async move {
                 if number.is_multiple_of(2) {
                     let probe = shared.probe(client.put(format!("probe/{}", number % 1000), [0; 256])).await;

@@ -41,17 +41,21 @@ pub(super) async fn run(recorder: &Recorder, url: &str, program: &Program, strea
     for (phase, url) in [("direct", url.to_owned()), ("through a proxy", format!("http://{address}"))] {
         let honest = eventually("a connection", || Client::connect(&url, None)).await?;
         recorder.phase(phase);
-        let (mut clients, reads) = (Background::default(), Arc::new(Mutex::new((0, Duration::ZERO))));
+        let mut clients = Background::default();
+        let reads = Arc::new(Mutex::new((0, Duration::ZERO)));
         let crowd = Crowd { seed, connections: CONNECTIONS, streams_max, life_max: LIFE_MAX };
         let _bad = crowd.start(&url)?;
         let seen = Arc::clone(&reads);
         clients.at_rate(10.0, move |_| {
-            let (honest, seen, began) = (honest.clone(), Arc::clone(&seen), Instant::now());
+            let honest = honest.clone();
+            let seen = Arc::clone(&seen);
+            let began = Instant::now();
             async move {
                 let failed =
                     !matches!(timeout(FLOOD / 3, honest.get(unruly::HONEST_KEY)).await, Ok(Ok(Some(_))));
                 let (failures, longest) = &mut *seen.lock();
-                (*failures, *longest) = (*failures + u32::from(failed), began.elapsed().max(*longest));
+                *failures = *failures + u32::from(failed);
+                *longest = began.elapsed().max(*longest);
                 Ok(())
             }
         });

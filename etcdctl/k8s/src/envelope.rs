@@ -85,9 +85,11 @@ fn plain(value: &[u8]) -> Result<Decoded, DecodeError> {
 fn unknown(envelope: &[u8]) -> Result<Decoded, DecodeError> {
     let type_meta = wire::last_bytes(envelope, 1)?;
     let text = |message, number| Ok(String::from_utf8_lossy(wire::last_bytes(message, number)?).into_owned());
-    let (api_version, kind) = (text(type_meta, 1)?, text(type_meta, 2)?);
+    let api_version = text(type_meta, 1)?;
+    let kind = text(type_meta, 2)?;
     let raw = wire::last_bytes(envelope, 2)?;
-    let (encoding, content): (String, String) = (text(envelope, 3)?, text(envelope, 4)?);
+    let encoding: String = text(envelope, 3)?;
+    let content: String = text(envelope, 4)?;
     let (form, mut object) = if !encoding.is_empty() {
         // Apiservers do not use encodings. The bytes must not be decoded as something that they are not.
         let raw = json!({ "$contentEncoding": encoding, "$bytes": STANDARD.encode(raw) });

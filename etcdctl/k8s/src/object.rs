@@ -122,7 +122,8 @@ impl Reader<'_> {
 
     /// Decodes an entry of a map: a message with the fields key and value.
     fn map_entry(self, of: Type, entry: &[u8]) -> Result<(String, Json), DecodeError> {
-        let (mut key, mut value) = (String::new(), None);
+        let mut key = String::new();
+        let mut value = None;
         for field in wire::fields(entry) {
             match field? {
                 (1, Value::Bytes(text)) => key = String::from_utf8_lossy(text).into_owned(),

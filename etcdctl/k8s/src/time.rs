@@ -2,9 +2,12 @@
 
 /// Formats seconds since 1970 as UTC in RFC 3339 format, with microseconds if they are given.
 pub fn rfc3339(seconds: i64, micros: Option<i64>) -> String {
-    let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+    let days = seconds.div_euclid(86_400);
+    let second = seconds.rem_euclid(86_400);
     let (year, month, day) = date(days);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
+    let hour = second / 3_600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     let fraction = micros.map(|micros| format!(".{:06}", micros.rem_euclid(1_000_000))).unwrap_or_default();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
 }
@@ -16,7 +19,8 @@ fn date(days: i64) -> (i64, i64, i64) {
     const DAYS_OF_400_YEARS: i64 = 146_097;
     const MARCH_OF_YEAR_0: i64 = -719_468;
     let days = days - MARCH_OF_YEAR_0;
-    let (era, day) = (days.div_euclid(DAYS_OF_400_YEARS), days.rem_euclid(DAYS_OF_400_YEARS));
+    let era = days.div_euclid(DAYS_OF_400_YEARS);
+    let day = days.rem_euclid(DAYS_OF_400_YEARS);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;
@@ -31,7 +35,9 @@ mod tests {
 
     #[test]
     fn consecutive_days() {
-        let (mut year, mut month, mut day) = (1600, 1, 1);
+        let mut year = 1600;
+        let mut month = 1;
+        let mut day = 1;
         for days in -135_140..200_000 {
             assert_eq!(date(days), (year, month, day), "day {days}");
             let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);

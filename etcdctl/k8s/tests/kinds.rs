@@ -73,7 +73,8 @@ fn show_and_read(value: &[u8]) {
 
 fn show(value: &[u8], options: Options) -> (String, String) {
     let entry = Entry { key: b"k", create_revision: 1, mod_revision: 1, version: 1, lease: 0, value };
-    let (yaml, line) = (entry.yaml(options), entry.json(options));
+    let yaml = entry.yaml(options);
+    let line = entry.json(options);
     assert_eq!(yaml.1, line.1);
     (yaml.0, line.0)
 }
@@ -105,7 +106,8 @@ proptest! {
 /// An attacker could overflow the stack with deeply nested messages.
 #[test]
 fn nesting_depth_is_limited() {
-    let (mut nested, number) = (Vec::new(), 0x0a);
+    let mut nested = Vec::new();
+    let number = 0x0a;
     for _ in 0..10_000 {
         let mut outer = vec![number];
         let mut length = nested.len();

@@ -66,7 +66,9 @@ pub(super) fn render(
             line!(out, "lease {} already expired", hex16(reply.id));
         }
         Reply::TimeToLive { reply, keys } => {
-            let (id, granted, left) = (hex16(reply.id), reply.granted_ttl, reply.ttl);
+            let id = hex16(reply.id);
+            let granted = reply.granted_ttl;
+            let left = reply.ttl;
             let text = format!("lease {id} granted with TTL({granted}s), remaining({left}s)");
             out.extend_from_slice(text.as_bytes());
             if *keys {
@@ -184,7 +186,8 @@ fn role(out: &mut Vec<u8>, name: &str, permissions: &[Permission]) {
 
 /// The key range of a permission, without escaping.
 fn keys(out: &mut Vec<u8>, permission: &Permission) {
-    let (key, end) = (&permission.key[..], &permission.range_end[..]);
+    let key = &permission.key[..];
+    let end = &permission.range_end[..];
     let mut parts: Vec<&[u8]> = match end {
         b"" => vec![b"\t", key],
         b"\0" => vec![b"\t[", key, b", <open ended>"],

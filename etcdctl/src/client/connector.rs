@@ -275,8 +275,9 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (connector, endpoint, outcome) =
-            (self.connector.clone(), self.endpoint.clone(), self.outcome.take());
+        let connector = self.connector.clone();
+        let endpoint = self.endpoint.clone();
+        let outcome = self.outcome.take();
         Box::pin(async move {
             match (connector.dial(&endpoint).await, outcome) {
                 (Ok(stream), outcome) => Ok(TokioIo::new(FirstReadReporter { stream, connector, outcome })),

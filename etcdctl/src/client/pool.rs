@@ -74,7 +74,8 @@ impl Pool {
         }
         let mut attempts = JoinSet::new();
         for (index, (name, endpoint)) in self.endpoints.iter().cloned().enumerate() {
-            let (connector, state) = (self.connector.clone(), self.state.clone());
+            let connector = self.connector.clone();
+            let state = self.state.clone();
             let delay = (Some(index) == avoid && self.len() > 1).then_some(PAUSE_MIN);
             attempts.spawn(async move {
                 sleep(delay.unwrap_or_default()).await;

@@ -38,7 +38,9 @@ pub fn config(settings: &Settings) -> Result<Arc<ClientConfig>, Failure> {
         (Some(cert), Some(key)) => {
             let certified = trust::certified_key(certificates(cert)?, private_key(key)?, &provider);
             let certified = certified.map_err(|error| {
-                let (cert, key, reason) = (cert.display(), key.display(), trust::describe(&error));
+                let cert = cert.display();
+                let key = key.display();
+                let reason = trust::describe(&error);
                 Failure::args(format!("certificate {cert} with key {key}: {reason}"))
             })?;
             let certified = SingleCertAndKey::from(certified);
@@ -48,7 +50,8 @@ pub fn config(settings: &Settings) -> Result<Arc<ClientConfig>, Failure> {
             let shown = |path: &Option<_>| {
                 path.as_deref().map(Path::display).map(|d| d.to_string()).unwrap_or_default()
             };
-            let (key, cert) = (shown(key), shown(cert));
+            let key = shown(key);
+            let cert = shown(cert);
             let text = "KeyFile and CertFile must both be present";
             return Err(Failure::args(format!("{text}[key: {key}, cert: {cert}]")));
         }

@@ -126,7 +126,9 @@ impl Load {
         // `run` reads the outcomes. If it is too slow, the clients wait.
         let (results, outcomes) = mpsc::channel(clients * 4);
         for _ in 0..clients {
-            let (client, queue, results) = (Client::open(settings).await?, queue.clone(), results.clone());
+            let client = Client::open(settings).await?;
+            let queue = queue.clone();
+            let results = results.clone();
             tokio::spawn(async move {
                 loop {
                     let Some(request) = queue.lock().await.recv().await else { return };

@@ -133,7 +133,8 @@ async fn check_health(settings: &Settings, endpoint: String) -> Result<Health, F
 }
 
 async fn status(settings: &Settings, endpoints: Vec<String>) -> Result<(), Failure> {
-    let (mut list, mut failed) = (Vec::new(), false);
+    let mut list = Vec::new();
+    let mut failed = false;
     for endpoint in endpoints {
         let client = Client::open_to(settings, std::slice::from_ref(&endpoint)).await?;
         match client.status(client.deadline(), pb::StatusRequest {}).await {
@@ -149,7 +150,8 @@ async fn status(settings: &Settings, endpoints: Vec<String>) -> Result<(), Failu
 }
 
 async fn hash(settings: &Settings, endpoints: Vec<String>, revision: i64) -> Result<(), Failure> {
-    let (mut list, mut failure) = (Vec::new(), None);
+    let mut list = Vec::new();
+    let mut failure = None;
     for endpoint in endpoints {
         let client = Client::open_to(settings, std::slice::from_ref(&endpoint)).await?;
         match client.hash_kv(client.deadline(), pb::HashKvRequest { revision }).await {

@@ -26,7 +26,8 @@ impl FinishAdoption {
     pub async fn run(self, globals: Globals) -> Result<(), Failure> {
         let settings = globals.into_settings(&[])?;
         let client = Client::open(&settings).await?;
-        let (request, mut has_waited) = (FinishAdoptionRequest { dry_run: !self.yes }, false);
+        let request = FinishAdoptionRequest { dry_run: !self.yes };
+        let mut has_waited = false;
         let response = loop {
             match client.finish_adoption(client.deadline(), request).await {
                 Err(CallError::Status(status)) if status.message().ends_with(STILL_COMPARING) => {

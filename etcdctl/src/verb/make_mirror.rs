@@ -186,7 +186,8 @@ impl Mirror {
                 if puts.len() >= PUTS_MAX {
                     self.count_put(puts.join_next().await)?;
                 }
-                let (key, value) = (self.prefixes.destination_key(&kv.key), kv.value);
+                let key = self.prefixes.destination_key(&kv.key);
+                let value = kv.value;
                 let destination = self.destination.clone();
                 let put = pb::PutRequest { key, value, ..Default::default() };
                 puts.spawn(

@@ -88,7 +88,8 @@ fn confirmation(bytes: i64, typed: &str) -> String {
 }
 
 async fn status(settings: &Settings, cluster: bool) -> Result<(), Failure> {
-    let (mut list, mut failed) = (Vec::new(), false);
+    let mut list = Vec::new();
+    let mut failed = false;
     for endpoint in endpoint::targets(settings, cluster).await? {
         let client = Client::open_to(settings, std::slice::from_ref(&endpoint)).await?;
         match client.status(client.deadline(), pb::StatusRequest {}).await {
@@ -109,7 +110,8 @@ async fn status(settings: &Settings, cluster: bool) -> Result<(), Failure> {
 }
 
 fn line(endpoint: &str, status: &pb::StatusResponse) -> String {
-    let (used, quota) = (status.db_size_in_use.max(0), status.db_size_quota);
+    let used = status.db_size_in_use.max(0);
+    let quota = status.db_size_quota;
     let size = |bytes: i64| gotext::size(bytes.unsigned_abs());
     match quota {
         ..=0 => format!("{endpoint}: {} in use, no quota", size(used)),

@@ -147,7 +147,8 @@ async fn revoke(globals: Globals, range: &Range, words: Vec<OsString>) -> Result
         let message = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::args(message));
     };
-    let (role, shown) = (text(&role), text(&key));
+    let role = text(&role);
+    let shown = text(&key);
     let (key, range_end) = range.of(bytes(key), words.next().map(bytes))?;
     let (settings, client) = open(globals).await?;
     let message = match &range_end[..] {

@@ -164,7 +164,8 @@ fn compare(line: &[u8]) -> Result<Compare, Failure> {
     let operator = if spaced { take_word(&mut rest) } else { String::new() };
     let value = if operator.is_empty() { None } else { take_quoted(&mut rest) };
     let (Some(key), Some(value)) = (key.clone(), value) else {
-        let (key, op) = (quote(&key.unwrap_or_default()), &operator);
+        let key = quote(&key.unwrap_or_default());
+        let op = &operator;
         return Err(Failure::input(format!("{}; got {target}({key}) {op} \"\"", malformed())));
     };
     let number = |base| {

@@ -33,7 +33,8 @@ impl Drill {
     /// Starts the cluster, and turns authentication on as `access.md` does.
     fn begin() -> Self {
         let mut hosts = Hosts::install("ETCD_ARCHIVE=file:///archive\nETCD_ARCHIVE_INTERVAL=1s\n");
-        let (guide, access) = (Guide::read("emergencies.md"), Guide::read("access.md"));
+        let guide = Guide::read("emergencies.md");
+        let access = Guide::read("access.md");
         hosts.run(1, "mkdir /archive");
         hosts.profile = guide.block("before-you-begin", 0);
         // The machine of the tests may be busy.

@@ -21,7 +21,8 @@ impl Guide {
     /// Reads a page.
     pub fn read(page: &str) -> Self {
         let text = fs::read_to_string(root().join("server/docs").join(page)).expect("the guide exists");
-        let (mut blocks, mut chapter) = (Vec::new(), String::new());
+        let mut blocks = Vec::new();
+        let mut chapter = String::new();
         for paragraph in text.split("\n\n") {
             if paragraph.starts_with('#') {
                 chapter = anchor(paragraph);

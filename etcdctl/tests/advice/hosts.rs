@@ -157,7 +157,8 @@ impl Hosts {
         }
         for path in ["etc/etcd", "var/lib/etcd", "root/"] {
             // A printed command has the real path already.
-            let (plain, real) = (format!("/{path}"), self.path(host, path).display().to_string());
+            let plain = format!("/{path}");
+            let real = self.path(host, path).display().to_string();
             text = text.replace(&real, &plain).replace(&plain, &real);
         }
         // All hosts share one store.

@@ -35,8 +35,8 @@ fn the_commands_of_the_doctor_end_the_fault_with_variables_and_with_flags() {
     let variables = std::mem::take(&mut hosts.profile);
     for (profile, flags) in [("", FLAGS), (variables.as_str(), "")] {
         hosts.profile = profile.to_owned();
-        let (doctor, fill) =
-            (format!("etcdctl doctor {flags}"), "head -c 300000 /dev/urandom | etcdctl put large");
+        let doctor = format!("etcdctl doctor {flags}");
+        let fill = "head -c 300000 /dev/urandom | etcdctl put large";
         hosts.run(1, &format!("etcdctl quota set 1MiB {flags}"));
         let refusal = hosts.until(1, &format!("{fill} {flags}"), |ran| ran.status != Some(0));
         assert!(refusal.stderr.contains("`etcdctl doctor`"), "{refusal:?}");

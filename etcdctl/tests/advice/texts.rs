@@ -74,11 +74,13 @@ fn all_commands_and_flags_exist_and_collide_with_no_variable() {
         };
         helps.entry(words.iter().map(|word| (*word).to_owned()).collect()).or_insert_with(ask).clone()
     };
-    let (mut wrong, mut checked) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut checked = 0;
     for (path, text) in texts() {
         for words in commands(&path, &text) {
             // Each word after a group of commands must be one of its commands.
-            let (mut depth, mut text) = (1, help(&words[..1]));
+            let mut depth = 1;
+            let mut text = help(&words[..1]);
             // The flags of a group also belong to its commands.
             let mut helps = String::new();
             while text.contains(" [command]")

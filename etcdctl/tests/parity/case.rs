@@ -198,7 +198,8 @@ impl Runner<'_> {
         if case.lines == 0 {
             drop(stdin.take());
         }
-        let (out, err) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
+        let out = child.stdout.take().expect("piped");
+        let err = child.stderr.take().expect("piped");
         let (lines, received) = mpsc::channel();
         let reader = std::thread::spawn(move || {
             let mut out = BufReader::new(out);
@@ -215,7 +216,9 @@ impl Runner<'_> {
             BufReader::new(err).read_to_end(&mut text).ok();
             String::from_utf8_lossy(&text).into_owned()
         });
-        let (mut stdout, mut count, mut killed) = (Vec::new(), 0, false);
+        let mut stdout = Vec::new();
+        let mut count = 0;
+        let mut killed = false;
         loop {
             match received.recv_timeout(LIMIT) {
                 Ok(line) if line.is_empty() => break,

@@ -71,7 +71,8 @@ fn compare_on(
         let mut runner = Runner { program: Path::new(tool), port, lease: String::new() };
         cases.iter().map(|case| runner.run(case)).collect()
     };
-    let (expected, found) = (run(&official), run(&other));
+    let expected = run(&official);
+    let found = run(&other);
     let mut different = 0;
     let equal = |expected: &Outcome, found: &Outcome| match same_terms {
         true => expected == found,

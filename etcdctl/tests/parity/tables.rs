@@ -504,9 +504,12 @@ pub fn encrypted_connections(folder: &Path) -> (Vec<Case>, Vec<String>) {
         );
         write(&format!("{authority}-leaf.key"), leaf_key.serialize_pem());
     }
-    let (ca, cert, key) = (path("right.crt"), path("right-leaf.crt"), path("right-leaf.key"));
-    let (wrong_ca, wrong_cert, wrong_key) =
-        (path("wrong.crt"), path("wrong-leaf.crt"), path("wrong-leaf.key"));
+    let ca = path("right.crt");
+    let cert = path("right-leaf.crt");
+    let key = path("right-leaf.key");
+    let wrong_ca = path("wrong.crt");
+    let wrong_cert = path("wrong-leaf.crt");
+    let wrong_key = path("wrong-leaf.key");
     let server = "--endpoints https://127.0.0.1:{port} --command-timeout 30s";
     let refused = "--endpoints https://127.0.0.1:{port} --command-timeout 1s";
     let cases: Vec<Case> = [

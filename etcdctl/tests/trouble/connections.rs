@@ -127,15 +127,16 @@ fn proxy(target: String) -> (String, mpsc::Receiver<String>) {
     let (heads, receiver) = mpsc::channel();
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let (mut head, mut byte) = (Vec::new(), [0]);
+            let mut head = Vec::new();
+            let mut byte = [0];
             while !head.ends_with(b"\r\n\r\n") && client.read_exact(&mut byte).is_ok() {
                 head.extend(byte);
             }
             heads.send(String::from_utf8(head).expect("text")).expect("the test goes on");
             let mut server = TcpStream::connect(&target).expect("a member");
             client.write_all(b"HTTP/1.1 200 Connection established\r\n\r\n").expect("a client");
-            let (mut from, mut to) =
-                (client.try_clone().expect("a socket"), server.try_clone().expect("a socket"));
+            let mut from = client.try_clone().expect("a socket");
+            let mut to = server.try_clone().expect("a socket");
             // Both threads end with the connection.
             thread::spawn(move || std::io::copy(&mut from, &mut to));
             thread::spawn(move || std::io::copy(&mut server, &mut client));

@@ -175,7 +175,8 @@ pub(crate) mod commands {
             finish(state).map(|content| (restored, content))
         })?
         .map_err(Failure::general)?;
-        let (at, branch) = (restored.at, restored.branch.to_string());
+        let at = restored.at;
+        let branch = restored.branch.to_string();
         let time = time::show(at.time);
         let fields = [
             ("url", Value::Text(store.url())),
@@ -238,7 +239,8 @@ pub(crate) mod commands {
     /// A new temporary directory.
     pub(crate) fn workspace(parent: &Path) -> Result<Workspace, Failure> {
         Workspace::new(parent).map_err(|error| {
-            let (parent, error) = (parent.display(), gotext::io_error(&error));
+            let parent = parent.display();
+            let error = gotext::io_error(&error);
             Failure::general(format!("cannot create a temporary directory in {parent}: {error}"))
         })
     }

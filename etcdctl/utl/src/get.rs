@@ -62,7 +62,9 @@ impl Get {
         let Self { selection, mut past, keys, words } = self;
         let mut words = words.into_iter();
         let bytes = |word: OsString| Bytes::from(word.into_encoded_bytes());
-        let (path, key, end) = (words.next(), words.next().map(bytes), words.next().map(bytes));
+        let path = words.next();
+        let key = words.next().map(bytes);
+        let end = words.next().map(bytes);
         let Some(path) = path.filter(|_| words.next().is_none()) else {
             let message = "snapshot get needs a file, and accepts a key and a range_end";
             return Err(Failure::args(message));
@@ -71,7 +73,8 @@ impl Get {
         let all = key.is_none();
         let mut request = selection.request(key.unwrap_or_default(), end)?;
         if all {
-            (request.key, request.range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+            request.key = Bytes::from_static(b"\0");
+            request.range_end = Bytes::from_static(b"\0");
         }
         let mut printer = printer()?;
         let decoder = selection.decoder(printer.format)?;
@@ -82,7 +85,8 @@ impl Get {
         }
         let path = file::path(&path);
         file::must_exist(path)?;
-        let (keys, timeout) = (keys.read()?, Settings::default().lock_timeout);
+        let keys = keys.read()?;
+        let timeout = Settings::default().lock_timeout;
         if request.revision > 0 && (past.is_given() || is_archive(path)) {
             past.default_to_revision(request.revision.cast_unsigned());
         }
@@ -142,10 +146,8 @@ fn filter_and_sort(found: &mut Keys<'_>, request: &RangeRequest) -> Result<bool,
     let limit = usize::try_from(request.limit).unwrap_or(0);
     let within =
         |revision: i64, min: i64, max: i64| (min == 0 || revision >= min) && (max == 0 || revision <= max);
-    let (modified, created) = (
-        (request.min_mod_revision, request.max_mod_revision),
-        (request.min_create_revision, request.max_create_revision),
-    );
+    let modified = (request.min_mod_revision, request.max_mod_revision);
+    let created = (request.min_create_revision, request.max_create_revision);
     let filtered = (modified, created) != ((0, 0), (0, 0));
     keys.retain(|key| {
         within(key.modified.main, modified.0, modified.1) && within(key.created, created.0, created.1)

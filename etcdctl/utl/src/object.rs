@@ -90,7 +90,8 @@ impl LocalCopy {
 
 async fn download(url: &str, directory: &Path, keys: Option<Keys>) -> Result<temporary::File, Failure> {
     let failed = |error: io::Error| {
-        let (directory, error) = (directory.display(), gotext::io_error(&error));
+        let directory = directory.display();
+        let error = gotext::io_error(&error);
         Failure::general(format!("cannot copy {url} to {directory}: {error}"))
     };
     let (store, name) = Store::of_object(url).map_err(Failure::general)?;

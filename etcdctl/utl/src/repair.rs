@@ -31,7 +31,8 @@ impl Repair {
         let [dir] = &self.words[..] else {
             return Err(Failure::args("repair needs exactly one data directory"));
         };
-        let (member, dir) = (Path::new(dir).join("member"), Path::new(dir).display());
+        let member = Path::new(dir).join("member");
+        let dir = Path::new(dir).display();
         if !member.is_dir() {
             return Err(Failure::general(format!(
                 "{dir} is not a data directory: name the directory that contains the folder member"

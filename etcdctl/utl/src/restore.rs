@@ -111,7 +111,8 @@ impl Restore {
             mark_compacted: self.mark_compacted,
             archive_owner: given(self.archive).map_or(Ok(None), |url| crate::archive::owner(&url))?,
         };
-        let (mut past, mut copy) = (None, None);
+        let mut past = None;
+        let mut copy = None;
         let keys = self.keys.read()?;
         let source = object::source(path, keys.as_ref());
         if self.past.is_given() || source.is_some() {

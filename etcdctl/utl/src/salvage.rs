@@ -44,13 +44,15 @@ impl Salvage {
         let [dir, to] = &self.words[..] else {
             return Err(Failure::args("snapshot salvage needs a data directory and the name of a new file"));
         };
-        let (dir, to) = (Path::new(dir), Path::new(to));
+        let dir = Path::new(dir);
+        let to = Path::new(to);
         if to.exists() {
             return Err(Failure::general(format!("{} exists already", to.display())));
         }
         let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let saved = save(dir, self.wal_dir, parent)?;
-        let (file, recovery::Salvage { revision, keys, losses }) = (saved.file(), &saved.content);
+        let file = saved.file();
+        let recovery::Salvage { revision, keys, losses } = &saved.content;
         let mut out = Vec::new();
         losses.iter().for_each(|loss| line!(out, "lost: {loss}"));
         line!(out, "left: {keys} keys at revision {revision}");

@@ -37,7 +37,8 @@ impl UndoAdoption {
                 "required flag(s) \"data-dir\" not set",
             ));
         };
-        let (member, shown) = (dir.join("member"), dir.display());
+        let member = dir.join("member");
+        let shown = dir.display();
         // The conversion takes the lock itself, and explains a failure.
         wait_until_free(&member.join("lock"), settings.lock_timeout).ok();
         adoption::undo(&dir, &self.wal_dir.unwrap_or_else(|| member.join("wal")))

@@ -88,7 +88,8 @@ fn remove_abandoned(parent: &Path) -> io::Result<()> {
     let prefix = prefix();
     for entry in fs::read_dir(parent)? {
         let entry = entry?;
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
         // The random text has no dash. So the names of a host whose name is longer do not match.
         let is_ours =
             name.to_str().and_then(|name| name.strip_prefix(&prefix)).is_some_and(|rest| !rest.contains('-'));

@@ -216,7 +216,8 @@ impl Host {
         if let Some((dir, rules)) = &parts.mixed {
             let founders = std::mem::take(&mut parts.raft.initial_members);
             if self.run == 0 && !founders.is_empty() {
-                let (disk, observer) = (Arc::new(self.disk.clone()), Arc::new(raftlog::NoObserver));
+                let disk = Arc::new(self.disk.clone());
+                let observer = Arc::new(raftlog::NoObserver);
                 let log = raftlog::Log::open_manual(disk, parts.log.clone(), observer)?;
                 etcd::simulated::found(&log, dir, &founders, rules)?;
             }
@@ -224,7 +225,10 @@ impl Host {
         let member = Arc::new(Mutex::new(None));
         parts.observer.member = Arc::downgrade(&member);
         let failed = Arc::new(Mutex::new(None));
-        let (id, net, slot, fault) = (self.id, common.net.clone(), member.clone(), failed.clone());
+        let id = self.id;
+        let net = common.net.clone();
+        let slot = member.clone();
+        let fault = failed.clone();
         runtime.spawn(async move {
             let member = match simulated::start(parts).await {
                 Ok(member) => member,
@@ -399,7 +403,8 @@ impl Host {
             Death::Kill => common.net.close(self.id),
             Death::PowerCut => common.net.silence(self.id),
         }
-        let (old, new) = (self.dir.join(self.run.to_string()), self.dir.join((self.run + 1).to_string()));
+        let old = self.dir.join(self.run.to_string());
+        let new = self.dir.join((self.run + 1).to_string());
         copy_state(&old, &new).context("copy the state of a crashed member")?;
         self.run += 1;
         interpose::set_now(self.local);
@@ -411,7 +416,8 @@ impl Host {
             Death::Kill => End::Kill,
             Death::PowerCut => End::PowerCut,
         });
-        (self.paused_until, self.disk_busy_until) = (0, 0);
+        self.paused_until = 0;
+        self.disk_busy_until = 0;
         fs::remove_dir_all(old).context("remove the state of a crashed member")
     }
 

@@ -381,7 +381,8 @@ impl Inner {
             let hangs =
                 routes.get(&(dialler, listener)).is_some_and(|route| matches!(route.dial, Dial::Hangs(_)));
             for side in 0..2 {
-                let (from, to) = (connection.ends[side], connection.ends[1 - side]);
+                let from = connection.ends[side];
+                let to = connection.ends[1 - side];
                 let route = routes.get(&(from, to)).copied().unwrap_or_default();
                 if route.cut || hangs {
                     continue;

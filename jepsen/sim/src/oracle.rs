@@ -170,7 +170,8 @@ impl Oracle {
 
     /// `got` returns the member's result. It takes the parts that the member does not compute from the expected one.
     fn decide(&mut self, id: Id, entry: &Entry, got: impl Fn(&Outcome) -> Outcome) {
-        let (index, term) = (entry.log_id.index, entry.log_id.term);
+        let index = entry.log_id.index;
+        let term = entry.log_id.term;
         let body = body_hash(&entry.body);
         self.trace((id, "applied", index, term, body));
         if index == self.decided() + 1 {
@@ -199,7 +200,8 @@ impl Oracle {
                     "m{id} applies entry {index} of term {term}, but others applied another entry (term {first})"
                 ));
             } else if known.outcome != got(&known.outcome) {
-                let (first, got) = (known.outcome.clone(), got(&known.outcome));
+                let first = known.outcome.clone();
+                let got = got(&known.outcome);
                 self.violated(format!(
                     "m{id}: entry {index} has the result {got:?}, on another member {first:?}"
                 ));
@@ -284,8 +286,10 @@ impl Oracle {
     /// A member reports its term and commit index.
     pub fn status(&mut self, id: Id, term: u64, committed: u64) {
         let seen = self.members.entry(id).or_default();
-        let (term_before, committed_before) = (seen.term, seen.committed);
-        (seen.term, seen.committed) = (term.max(term_before), committed.max(committed_before));
+        let term_before = seen.term;
+        let committed_before = seen.committed;
+        seen.term = term.max(term_before);
+        seen.committed = committed.max(committed_before);
         if term < term_before {
             self.violated(format!("m{id} goes back from term {term_before} to {term}"));
         }

@@ -93,7 +93,9 @@ impl Watcher {
             fragment: self.name % 2 == 1,
             small_responses: false,
         };
-        let (number, pause, arrived) = (self.stream, self.pause, self.arrived.clone());
+        let number = self.stream;
+        let pause = self.pause;
+        let arrived = self.arrived.clone();
         async move {
             let mut stream = node.hub().open();
             stream.create(&create);

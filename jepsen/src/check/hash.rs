@@ -13,7 +13,9 @@ pub fn check(history: &History) -> Check {
     let mut first: BTreeMap<i64, &crate::history::End> = BTreeMap::new();
     for end in &history.ends {
         let one = *first.entry(end.revision).or_insert(end);
-        let (member, other, revision) = (one.member, end.member, end.revision);
+        let member = one.member;
+        let other = end.member;
+        let revision = end.revision;
         if one.compacted != end.compacted {
             check.add("compaction-differs", Vec::new(), || {
                 format!(

@@ -333,7 +333,8 @@ fn check_locks(history: &History, leases: &BTreeMap<i64, Lease>, check: &mut Che
         holds.sort_by_key(|hold| hold.from);
         check.count("times a lock was held", holds.len());
         for pair in holds.windows(2) {
-            let (one, other) = (&pair[0], &pair[1]);
+            let one = &pair[0];
+            let other = &pair[1];
             if other.from < one.to {
                 check.add("lock-shared", vec![one.index, other.index], || {
                     format!(

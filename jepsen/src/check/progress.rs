@@ -33,7 +33,8 @@ const CONTESTED: u32 = 3;
 pub fn check(history: &History, circumstances: &Circumstances) -> Check {
     let mut check = Check::new("progress");
     let judge = Judge { history, circumstances, reigns: periods::reigns(&circumstances.roles) };
-    let (mut checked, mut longest) = (0, 0);
+    let mut checked = 0;
+    let mut longest = 0;
     for period in periods::of(circumstances, history.run.duration) {
         for member in (0..history.run.members).filter(|&member| period.has_majority_with(&[member])) {
             longest = longest.max(judge.check_waits(&period, member, &mut check));

@@ -32,7 +32,10 @@ fn an_empty_history_has_no_anomalies() {
 fn a_long_history() {
     for workload in WORKLOADS {
         let mut plan = Plan::new(workload, 1);
-        (plan.operations, plan.clients, plan.keys, plan.unknown) = (100_000, 10, 50, 10);
+        plan.operations = 100_000;
+        plan.clients = 10;
+        plan.keys = 50;
+        plan.unknown = 10;
         if workload == Workload::Append {
             // Every append writes the whole list, so lists must stay short.
             plan.keys = 200;
@@ -353,7 +356,8 @@ fn acknowledged_writes_that_are_lost() {
             (0..history.operations.len()).find(|index| timeline.revision_of(*index) == Some(number))
         };
         let (Some(early), Some(late)) = (writer(number), writer(timeline.last())) else { return false };
-        let (mut events, mut last) = (None, None);
+        let mut events = None;
+        let mut last = None;
         for told in observer_events(history) {
             if told[0].pair.modified == number {
                 events = Some(told);
@@ -588,7 +592,9 @@ fn locks_that_two_hold() {
         for operation in &mut history.operations {
             let Action::Txn(txn) = &operation.action else { continue };
             let Some(Request::Put(put)) = txn.then.first() else { continue };
-            let (key, returned, invoked) = (put.key.clone(), operation.returned, operation.invoked);
+            let key = put.key.clone();
+            let returned = operation.returned;
+            let invoked = operation.invoked;
             let Some(Answer { body: Body::Txn { succeeded, answers }, .. }) = answer(operation) else {
                 continue;
             };

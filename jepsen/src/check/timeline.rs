@@ -216,8 +216,8 @@ impl Timeline {
             attached.note(change);
             self.keys.entry(change.key.clone()).or_default().push(change.clone());
         }
-        let (writer, observed) =
-            (claim.map_or(Writer::Unknown, Writer::Operation), observed.map(|observed| observed.at));
+        let writer = claim.map_or(Writer::Unknown, Writer::Operation);
+        let observed = observed.map(|observed| observed.at);
         if let Some(index) = claim {
             self.made.insert(index, number);
         }

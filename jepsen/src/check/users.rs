@@ -55,7 +55,8 @@ fn check_request(
     operation: &Operation,
     token: &Token,
 ) {
-    let (user, moment) = (&token.user, Moment::of(operation));
+    let user = &token.user;
+    let moment = Moment::of(operation);
     let needs = needs(&operation.action);
     match &operation.outcome {
         Outcome::Done(_) => {

@@ -141,7 +141,8 @@ impl<'a> WatcherCheck<'a> {
             }
             let Notice::Events(events) = &seen.what else { continue };
             for event in events {
-                let (revision, key) = (event.pair.modified, event.pair.key.as_str());
+                let revision = event.pair.modified;
+                let key = event.pair.key.as_str();
                 let it = format!("revision {revision} of {key:?}");
                 if arrived.contains_key(&(revision, key)) {
                     self.report("watch-repeat", revision, format!("{it} arrived twice"));
@@ -177,7 +178,9 @@ impl<'a> WatcherCheck<'a> {
     }
 
     fn check_missing(&mut self, session: &Session<'a>, arrived: &BTreeMap<(i64, &'a str), usize>) {
-        let (truth, watch, start) = (self.truth, self.watch, session.start);
+        let truth = self.truth;
+        let watch = self.watch;
+        let start = session.start;
         let last = arrived.keys().next_back().map_or(0, |&(revision, _)| revision);
         let notified = session.seen.iter().filter(|seen| matches!(seen.what, Notice::Progress));
         let progress = notified.map(|seen| seen.revision).max().unwrap_or(0);
@@ -226,7 +229,8 @@ impl<'a> WatcherCheck<'a> {
     fn check_headers(&mut self) {
         let mut latest: HashMap<usize, i64> = HashMap::new();
         for seen in self.watch.seen.iter().filter(|seen| seen.revision > 0) {
-            let (header, member) = (seen.revision, seen.member);
+            let header = seen.revision;
+            let member = seen.member;
             let newest = match &seen.what {
                 Notice::Events(events) => events.iter().map(|event| event.pair.modified).max().unwrap_or(0),
                 Notice::Created { .. } | Notice::Progress => 0,
@@ -247,8 +251,10 @@ impl<'a> WatcherCheck<'a> {
 
     /// Compares an event with the real change, independent of its position.
     fn check_event(&mut self, seen: &Seen, event: &Event) {
-        let (pair, truth) = (&event.pair, self.truth);
-        let (revision, key) = (pair.modified, pair.key.as_str());
+        let pair = &event.pair;
+        let truth = self.truth;
+        let revision = pair.modified;
+        let key = pair.key.as_str();
         let it = format!("revision {revision} of {key:?}");
         if !covers(&self.watch.keys, key) {
             self.report("watch-unfiltered", revision, format!("{it} arrived, but that key is not watched"));
@@ -261,7 +267,8 @@ impl<'a> WatcherCheck<'a> {
             }
         };
         if !counted {
-            let (created, version) = (pair.created, pair.version);
+            let created = pair.created;
+            let version = pair.version;
             let why = format!("{it} has the impossible counts created {created}, version {version}");
             self.report("watch-wrong-count", revision, why);
         }
@@ -277,7 +284,8 @@ impl<'a> WatcherCheck<'a> {
     }
 
     fn check_pair(&mut self, it: &str, event: &Event, change: &Change) {
-        let (pair, after) = (&event.pair, &change.after);
+        let pair = &event.pair;
+        let after = &change.after;
         let revision = pair.modified;
         let never_there = event.deleted && change.before == Some(None);
         if event.deleted != change.deleted || never_there {
@@ -328,10 +336,12 @@ impl<'a> WatcherCheck<'a> {
     }
 
     fn report(&mut self, name: &'static str, revision: i64, why: String) {
-        let (number, watch) = (self.number, self.watch);
+        let number = self.number;
+        let watch = self.watch;
         let (anomaly, count) = self.found.entry(name).or_insert_with(|| {
             let explanation = format!("watch {number} of client {}: {why}", watch.client);
-            let (checker, name) = ("watch".to_owned(), name.to_owned());
+            let checker = "watch".to_owned();
+            let name = name.to_owned();
             (Anomaly { checker, name, explanation, operations: Vec::new(), watch: Some(number) }, 0)
         });
         *count += 1;

@@ -84,7 +84,9 @@ mod tests {
     fn lost_answers_do_not_make_the_search_endless() {
         for seed in 0..10 {
             let mut plan = Plan::new(Workload::Lock, seed);
-            (plan.unknown, plan.operations, plan.keys) = (300, 1_000, 1);
+            plan.unknown = 300;
+            plan.operations = 1_000;
+            plan.keys = 1;
             assert_eq!(check(&history(&plan)).anomalies, &[], "seed {seed}");
         }
     }

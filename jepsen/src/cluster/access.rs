@@ -14,7 +14,8 @@ use crate::history::AccessEnd;
 pub async fn of_member(client: &Client) -> Result<AccessEnd> {
     let mut auth = client.auth.clone();
     let status = auth.auth_status(AuthStatusRequest {}).await?.into_inner();
-    let (mut users, mut roles) = (BTreeMap::new(), BTreeMap::new());
+    let mut users = BTreeMap::new();
+    let mut roles = BTreeMap::new();
     for name in auth.user_list(AuthUserListRequest {}).await?.into_inner().users {
         let user = auth.user_get(AuthUserGetRequest { name: name.clone() }).await?.into_inner();
         users.insert(name, user.roles);

@@ -103,7 +103,8 @@ impl Content {
             }
         }
         file.set_len(size)?;
-        (self.size, self.synced_size) = (size, size);
+        self.size = size;
+        self.synced_size = size;
         Ok(true)
     }
 
@@ -143,7 +144,8 @@ mod tests {
         for seed in 0..60 {
             let mut rng = StdRng::seed_from_u64(seed);
             let mut content = Content::create(dir.path().join(seed.to_string()))?;
-            let (mut now, mut synced) = (Vec::new(), Vec::new());
+            let mut now = Vec::new();
+            let mut synced = Vec::new();
             for _ in 0..rng.random_range(1..60) {
                 match rng.random_range(0..6) {
                     0 => {
@@ -160,7 +162,8 @@ mod tests {
                         now.clone_from(&synced);
                     }
                     _ => {
-                        let (at, length) = (rng.random_range(0..16_000), rng.random_range(1..9_000));
+                        let at = rng.random_range(0..16_000);
+                        let length = rng.random_range(1..9_000);
                         let bytes = vec![rng.random::<u8>(); length];
                         content.write(at as u64, &bytes)?;
                         now.resize(now.len().max(at + length), 0);

@@ -102,7 +102,8 @@ impl Served {
         mode: u32,
         answer: impl FnOnce(Result<FileAttr>) + Send + 'static,
     ) {
-        let (name, owner) = (name.to_owned(), (request.uid(), request.gid()));
+        let name = name.to_owned();
+        let owner = (request.uid(), request.gid());
         self.write(
             move |shared, tree| {
                 if is_directory {
@@ -277,7 +278,8 @@ impl Filesystem for Served {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        let (name, newname) = (name.to_owned(), newname.to_owned());
+        let name = name.to_owned();
+        let newname = newname.to_owned();
         let rename = move |shared: &Shared, tree: &mut Tree| {
             if flags.contains(RenameFlags::RENAME_EXCHANGE) {
                 return Err(Errno::EINVAL);
@@ -347,7 +349,8 @@ impl Filesystem for Served {
         let data = data.to_vec();
         let synced = OFlags::from_bits_retain(flags.0 as u32).intersects(OFlags::DSYNC | OFlags::SYNC);
         let write = move |shared: &Shared, tree: &mut Tree| {
-            let (size, end) = (tree.content(ino.0)?.size(), offset + data.len() as u64);
+            let size = tree.content(ino.0)?.size();
+            let end = offset + data.len() as u64;
             let growth = end.saturating_sub(size.max(offset));
             let missing = growth - shared.switches.take_space(growth);
             if missing > 0 && !tree.has_name(ino.0, DIAGNOSTICS) {

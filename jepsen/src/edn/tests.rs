@@ -31,7 +31,8 @@ fn done(revision: i64, body: Body) -> Outcome {
 /// Operations of clients 3 and 4 in turn. Each takes 9 ns, and one begins every 5 ns.
 fn history(workload: &str, operations: Vec<(Action, Outcome)>) -> History {
     let operations = operations.into_iter().enumerate().map(|(number, (action, outcome))| {
-        let (client, invoked) = (3 + number as u32 % 2, number as u64 * 5);
+        let client = 3 + number as u32 % 2;
+        let invoked = number as u64 * 5;
         Operation { client, member: number % 3, invoked, returned: invoked + 9, action, outcome, token: None }
     });
     let run = Run { workload: workload.to_owned(), ..Run::default() };

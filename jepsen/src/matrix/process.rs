@@ -26,7 +26,8 @@ const OTHER_TIME_MAX: Duration = Duration::from_secs(900);
 /// If the cell has no results: [`Unfit`], or the reason why its process ended.
 pub async fn run(jepsen: &Path, settings: &Settings, dir: &Path) -> Result<Results> {
     fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
-    let (results, printed) = (dir.join("results.json"), dir.join(PRINTED));
+    let results = dir.join("results.json");
+    let printed = dir.join(PRINTED);
     // Results of an earlier run must not count for this one.
     remove(&results)?;
     let output = File::create(&printed).with_context(|| format!("cannot write {}", printed.display()))?;

@@ -103,7 +103,8 @@ impl Stage {
     fn succeeds(&self, workload: &str, nemesis: &str, seed: u64) {
         let settings = self.settings(workload, nemesis, seed);
         let program = version(&settings.program).expect("it says");
-        let (workload, nemesis) = (workload.to_owned(), nemesis.to_owned());
+        let workload = workload.to_owned();
+        let nemesis = nemesis.to_owned();
         let name = format!("{workload}-{nemesis}.json");
         let run = Run { seed, command: settings.command(), workload, nemesis, program, ..Run::default() };
         let results = Results { run, ..Results::default() };
@@ -117,7 +118,8 @@ impl Stage {
         let nemeses: Vec<String> = nemeses.iter().map(|name| (*name).to_owned()).collect();
         matrix.choose(&["set".to_owned()], &nemeses).expect("they exist");
         let settings = |workload: &str, nemesis: &str, seed| Ok(self.settings(workload, nemesis, seed));
-        let (jepsen, out) = (self.path("jepsen"), self.path("out"));
+        let jepsen = self.path("jepsen");
+        let out = self.path("out");
         let way = Options { jepsen, out, jobs, resume, histories: false };
         let well = matrix.run(5, settings, &way).await;
         let calls = std::fs::read_to_string(self.path("calls")).unwrap_or_default();
@@ -198,7 +200,8 @@ fn consecutive_seeds_share_the_cells_out() {
         matrix.keep_part(seed, NonZeroU64::new(4).expect("4 is not 0"));
         matrix.cells
     };
-    let (mut parts, mut all): (Vec<_>, _) = ((7..11).flat_map(part).collect(), Matrix::short().cells);
+    let mut parts: Vec<_> = (7..11).flat_map(part).collect();
+    let mut all = Matrix::short().cells;
     parts.sort();
     all.sort();
     assert_eq!(parts, all);

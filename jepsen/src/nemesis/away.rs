@@ -108,7 +108,8 @@ pub async fn fill_until_removed(cluster: &Cluster, some: &[usize], bytes: usize)
             firsts.push(first.clone());
         }
     }
-    let (deadline, mut entries) = (Instant::now() + KEPT_TIME_MAX, 0);
+    let deadline = Instant::now() + KEPT_TIME_MAX;
+    let mut entries = 0;
     while let Some(first) = firsts.iter().find(|first| first.exists()) {
         if Instant::now() > deadline {
             ensure!(

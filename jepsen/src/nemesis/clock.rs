@@ -141,7 +141,8 @@ impl Clock {
     ) {
         let every = Duration::from_millis(*one_of(&[5, 40, 200], rng));
         for &at in &self.moved {
-            let (site, mut tick) = (cluster.site(), tick.clone());
+            let site = cluster.site();
+            let mut tick = tick.clone();
             self.strobes.spawn(async move {
                 loop {
                     tokio::time::sleep(every).await;

@@ -89,7 +89,8 @@ impl Corrupt {
         found.sort();
         let turn = self.turn.get_or_insert_with(|| rng.random_range(0..KINDS.len()));
         for _ in KINDS {
-            let (kind, torn) = (KINDS[*turn % KINDS.len()], (*turn / KINDS.len()) % 2 == 1);
+            let kind = KINDS[*turn % KINDS.len()];
+            let torn = (*turn / KINDS.len()) % 2 == 1;
             *turn += 1;
             let is_one = |path: &&PathBuf| {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -142,7 +143,8 @@ impl Corrupt {
             return Ok(Some(format!("sector at {start} zeroed")));
         }
         let set: Vec<usize> = sector.filter(|&at| bytes[at] != 0).collect();
-        let (at, bit) = (*one_of(&set, rng), rng.random_range(0..8));
+        let at = *one_of(&set, rng);
+        let bit = rng.random_range(0..8);
         file.write_all_at(&[bytes[at] ^ (1 << bit)], at as u64)?;
         Ok(Some(format!("bit {bit} of byte {at} flipped")))
     }
@@ -185,7 +187,8 @@ impl Nemesis for Corrupt {
             }
         }
         ensure!(!broken.is_empty(), "member {at} has no file to damage");
-        let (before, is_table) = (list_of_repairs(cluster, at), broken[0].contains(".sst"));
+        let before = list_of_repairs(cluster, at);
+        let is_table = broken[0].contains(".sst");
         self.hit = Some(Hit { at, repairs, before, is_table });
         if repairs {
             let flags = &mut cluster.member_mut(at).options_mut().args;

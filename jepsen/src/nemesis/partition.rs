@@ -79,12 +79,14 @@ impl Nemesis for Partition {
             }
             Shape::Ring => (format!("ring in the order {order:?}"), ring(&order)),
             Shape::Bridge => {
-                let (bridge, rest) = (order[0], &order[1..]);
+                let bridge = order[0];
+                let rest = &order[1..];
                 let (left, right) = rest.split_at(rest.len() / 2);
                 (format!("{} | {bridge} | {}", list(left), list(right)), between(left, right))
             }
             Shape::OneWay => {
-                let (one, others) = (order[0], &order[1..]);
+                let one = order[0];
+                let others = &order[1..];
                 match rng.random::<bool>() {
                     true => (
                         format!("member {one} receives no messages"),

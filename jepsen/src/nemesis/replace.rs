@@ -24,7 +24,8 @@ impl Nemesis for Replace {
 
     async fn begin(&mut self, cluster: &mut Cluster, rng: &mut StdRng) -> Result<Injected> {
         let whom = *one_of(&[Whom::One, Whom::Leader], rng);
-        let (at, kills) = (whom.choose(cluster, rng).await?[0], rng.random());
+        let at = whom.choose(cluster, rng).await?[0];
+        let kills = rng.random();
         cluster.swap(at, kills).await?;
         let kind = if cluster.member(at).options().program.is_ours() {
             "replace-by-quorate"

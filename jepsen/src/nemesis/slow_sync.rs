@@ -74,7 +74,8 @@ impl Nemesis for SlowFailover {
         sleep(election_timeout).await;
         self.down = Whom::Leader.choose(cluster, rng).await?;
         cluster.kill(self.down[0]).await?;
-        let (round_trip, sync_time) = (round_trip.as_millis(), sync_time.as_millis());
+        let round_trip = round_trip.as_millis();
+        let sync_time = sync_time.as_millis();
         let what =
             format!("member {}; round trips of {round_trip} ms, syncs of {sync_time} ms", self.down[0]);
         Ok(Injected::new("slow-failover", what))

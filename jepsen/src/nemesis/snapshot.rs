@@ -107,7 +107,8 @@ pub async fn fill_until_snapshot(cluster: &Cluster) -> Result<Range<u64>> {
     let kept = if cluster.program().is_ours() { KEPT_MIN } else { CATCH_UP };
     // Members count the kept entries from their last durable snapshot, which can be several snapshot intervals old.
     let until = from + kept + 15 * COUNT;
-    let (mut leader, mut now) = (None, from);
+    let mut leader = None;
+    let mut now = from;
     // The leader keeps the entries that it is sending to a member until it gives up on that member. It removes them
     // only later, and only while the log grows.
     let mut more = 12;

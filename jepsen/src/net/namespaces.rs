@@ -58,7 +58,8 @@ impl Namespaces {
 
     fn make(&self, at: usize) -> Result<()> {
         ensure!(at < 200, "a subnet has no address for member {at}");
-        let (name, device) = (self.name(at), format!("{}.{at}", device_name(self.subnet)));
+        let name = self.name(at);
+        let device = format!("{}.{at}", device_name(self.subnet));
         if Path::new(DIRECTORY).join(&name).exists() {
             // This process owns the subnet, so an earlier process with the same id left this namespace behind.
             ip(&["netns", "del", &name])?;

@@ -155,7 +155,8 @@ fn details(cells: &Cells) -> String {
 
 /// The table of mutants. Each row combines all runs of one mutant.
 pub fn mutants(results: &[Results]) -> String {
-    let (mut mutants, mut control): (BTreeMap<&str, Vec<&Results>>, _) = (BTreeMap::new(), Vec::new());
+    let mut mutants: BTreeMap<&str, Vec<&Results>> = BTreeMap::new();
+    let mut control = Vec::new();
     for results in results {
         match &results.mutant {
             Some(mutant) if mutant.name.is_empty() => control.push(results),
@@ -352,7 +353,8 @@ mod tests {
     #[test]
     fn new_results_replace_only_the_tables_of_their_server() {
         let dir = tempfile::tempdir().unwrap();
-        let (page, [begin, end]) = (dir.path().join("RESULTS.md"), marks("results"));
+        let page = dir.path().join("RESULTS.md");
+        let [begin, end] = marks("results");
         let kept = format!("{begin}\n\n### etcd 3.7.3, 3 members\n\nkept\n\n");
         fs::write(&page, format!("{kept}### quorate 0.0.9, 5 members\n\nold\n\n{end}")).unwrap();
         let text = serde_json::to_string(&results("set", "none", &[])).unwrap();

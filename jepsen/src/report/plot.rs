@@ -55,7 +55,8 @@ pub fn latency(history: &History) -> String {
 
     let mut points: BTreeMap<Class, BTreeSet<(i64, i64)>> = BTreeMap::new();
     for operation in &history.operations {
-        let (x, y) = (frame.x(operation.invoked) / POINT, y(latency(operation)) / POINT);
+        let x = frame.x(operation.invoked) / POINT;
+        let y = y(latency(operation)) / POINT;
         points.entry(Class::of(operation)).or_default().insert((x.round() as i64, y.round() as i64));
     }
     let decades = (low as i32..=high as i32).map(|decade| (y(f64::from(decade)), decade_text(decade)));

@@ -32,7 +32,8 @@ pub(super) fn history() -> History {
             3 => {
                 let operand = Operand::Value(format!("<v{}>", number - 1));
                 let compare = Compare { key: keys.key.clone(), relation: Relation::Equal, operand };
-                let (compares, then) = (vec![compare], vec![Request::Put(put), Request::Range(range)]);
+                let compares = vec![compare];
+                let then = vec![Request::Put(put), Request::Range(range)];
                 let body =
                     Body::Txn { succeeded: true, answers: vec![Body::Put { previous: None }, answers] };
                 (Action::Txn(Txn { compares, then, otherwise: Vec::new() }), body)
@@ -116,7 +117,7 @@ fn watch(operations: &[Operation], observer: bool) -> Watch {
         seen.push(Seen { at: operation.returned + MS, member: 1, revision: answer.revision, what });
     }
     seen.push(Seen { at: 19_000 * MS, member: 1, revision: 0, what: Notice::Lost("reset".to_owned()) });
-    let (client, keys) =
-        (if observer { 10 } else { 11 }, Keys { key: "\0".to_owned(), end: "\0".to_owned() });
+    let client = if observer { 10 } else { 11 };
+    let keys = Keys { key: "\0".to_owned(), end: "\0".to_owned() };
     Watch { client, keys, start: 1, observer, seen, ..Watch::default() }
 }

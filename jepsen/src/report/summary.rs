@@ -100,7 +100,8 @@ impl Results {
         for fault in &history.faults {
             *faults.entry(fault.kind.clone()).or_default() += 1;
         }
-        let (run, unavailable) = (history.run.clone(), availability::measure(history).into());
+        let run = history.run.clone();
+        let unavailable = availability::measure(history).into();
         Results { run, operations, events, faults, unavailable, anomalies, ..Results::default() }
     }
 

@@ -61,7 +61,8 @@ pub fn page(history: &History, anomalies: &[Anomaly]) -> String {
     page.push_str(&head(&history.run));
     page.push_str(&index(anomalies));
     for (number, anomaly) in anomalies.iter().enumerate() {
-        let (name, checker) = (escape(&anomaly.name), escape(&anomaly.checker));
+        let name = escape(&anomaly.name);
+        let checker = escape(&anomaly.checker);
         write!(
             page,
             "<section id=\"a{number}\">\n<h2>{name} <small>{checker}</small></h2>\n<p class=\"why\">{}</p>\n",
@@ -489,7 +490,8 @@ mod tests {
 
     /// Checks that all tags are closed in the right order.
     fn check_nesting(html: &str) {
-        let (mut open, mut rest) = (Vec::new(), html);
+        let mut open = Vec::new();
+        let mut rest = html;
         while let Some((_, after)) = rest.split_once('<') {
             let (tag, after) = after.split_once('>').expect("every tag ends");
             rest = after;

@@ -85,7 +85,8 @@ impl Script for Controller {
         };
         match (&answer.body, txn.then.first()) {
             (Body::Txn { succeeded: true, .. }, Some(Request::Put(put))) => {
-                let (value, modified) = (put.value.clone(), answer.revision);
+                let value = put.value.clone();
+                let modified = answer.revision;
                 self.known.insert(key.clone(), Pair { key: key.clone(), value, modified, ..Pair::default() });
             }
             (body, _) => match pairs_in(body).first() {

@@ -49,7 +49,8 @@ impl Script for Holder {
         self.leases.retain(|lease| now < lease.kept.max(lease.granted) + Duration::from_secs(10));
         let key = format!("lease/{}", world.rng.random_range(0..KEYS));
         let Some(lease) = self.leases.choose(world.rng) else { return self.grant(world) };
-        let (id, kept) = (lease.id, now < lease.kept);
+        let id = lease.id;
+        let kept = now < lease.kept;
         Step::Ask(match world.rng.random_range(0..100) {
             0..10 if self.leases.len() < LEASES_MAX => return self.grant(world),
             0..40 => {

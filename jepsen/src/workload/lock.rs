@@ -58,7 +58,8 @@ struct Contender {
 
 impl Script for Contender {
     fn next(&mut self, world: &mut World<'_>) -> Step {
-        let (key, account) = (format!("lock/{}", self.lock), format!("account/{}", self.lock));
+        let key = format!("lock/{}", self.lock);
+        let account = format!("account/{}", self.lock);
         Step::Ask(match self.at {
             Stage::Idle => {
                 self.id = world.number();

@@ -61,7 +61,8 @@ impl Workload for Probes {
     }
 
     fn script(&self, client: u32) -> Box<dyn Script> {
-        let (member, kind) = (client as usize / CLIENTS.len(), client as usize % CLIENTS.len());
+        let member = client as usize / CLIENTS.len();
+        let kind = client as usize % CLIENTS.len();
         let call = if self.writes || CLIENTS[kind] != Call::Write { CLIENTS[kind] } else { Call::Read };
         Box::new(Prober { member, call, watches: false, lease: None })
     }

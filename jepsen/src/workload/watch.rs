@@ -104,7 +104,8 @@ impl Script for Starter {
         };
         let life = seconds(2..LIFE_MAX, world);
         let reconnect = world.rng.random_bool(0.4).then(|| seconds(1..4, world));
-        let (previous, progress) = (world.rng.random_bool(0.5), world.rng.random_bool(0.5));
+        let previous = world.rng.random_bool(0.5);
+        let progress = world.rng.random_bool(0.5);
         Step::Watch(Plan { keys, start, previous, progress, life: Some(life), reconnect, member: None })
     }
 

@@ -11,7 +11,8 @@ pub static TURN: Mutex<()> = Mutex::const_new(());
 /// Waits for its turn, then starts a cluster with short election timeouts.
 pub async fn start(mut shape: Shape) -> Result<(MutexGuard<'static, ()>, Cluster)> {
     let turn = TURN.lock().await;
-    (shape.heartbeat_ms, shape.election_ms) = (50, 500);
+    shape.heartbeat_ms = 50;
+    shape.election_ms = 500;
     Ok((turn, Cluster::start(shape).await?))
 }
 

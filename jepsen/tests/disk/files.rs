@@ -72,7 +72,8 @@ fn synchronous_writes_are_kept() -> Result<()> {
 #[test]
 fn names_are_lost_without_a_sync_of_their_directory() -> Result<()> {
     let Some(mut disk) = disk(NameSync::Posix) else { return Ok(()) };
-    let (root, dir) = (disk.path(), disk.path().join("dir"));
+    let root = disk.path();
+    let dir = disk.path().join("dir");
     fs::create_dir(&dir)?;
     sync_dir(&root)?;
     safe_file(&dir.join("old"), b"1")?;
@@ -105,7 +106,9 @@ fn names_are_lost_without_a_sync_of_their_directory() -> Result<()> {
 #[test]
 fn a_rename_across_directories_is_atomic() -> Result<()> {
     let Some(mut disk) = disk(NameSync::Posix) else { return Ok(()) };
-    let (root, a, b) = (disk.path(), disk.path().join("a"), disk.path().join("b"));
+    let root = disk.path();
+    let a = disk.path().join("a");
+    let b = disk.path().join("b");
     fs::create_dir(&a)?;
     fs::create_dir(&b)?;
     sync_dir(&root)?;

@@ -28,7 +28,8 @@ async fn write_for(member: &Member, acknowledged: &Acknowledged, how_long: Durat
     let mut tasks = Vec::new();
     for writer in 0..8 {
         let client = member.connect().await?;
-        let (acknowledged, stop) = (Arc::clone(acknowledged), Arc::clone(&stop));
+        let acknowledged = Arc::clone(acknowledged);
+        let stop = Arc::clone(&stop);
         tasks.push(tokio::spawn(async move {
             let key = format!("w/{writer}");
             let mut number =

@@ -27,7 +27,8 @@ async fn cut_after_each_sync(
     for syncs in 0.. {
         let Some(mut disk) = disk(NameSync::Posix) else { return Ok(()) };
         let options = member.options_mut();
-        (options.data_dir, options.program) = (Some(disk.path().join("data")), program.clone());
+        options.data_dir = Some(disk.path().join("data"));
+        options.program = program.clone();
         before.map_or(Ok(()), |before| files::copy(before, &member.data_dir()))?;
         disk.fail_after(syncs);
         let power_fails = async {
@@ -172,7 +173,8 @@ async fn a_received_state() -> Result<()> {
     cluster[at].terminate().await?;
     fill(&cluster.client(0), 3000).await?;
     cluster[0].terminate().await?;
-    let (before, mut learner) = (cluster[at].data_dir(), Member::prepare(cluster[at].options().clone())?);
+    let before = cluster[at].data_dir();
+    let mut learner = Member::prepare(cluster[at].options().clone())?;
     std::mem::swap(&mut learner, &mut cluster[at]);
     let leader = tokio::sync::Mutex::new(&mut cluster[0]);
     // A new term makes the leader forget what the learner had acknowledged in the last round.

@@ -38,7 +38,8 @@ async fn wall_clocks_can_be_set() -> Result<()> {
         return Ok(());
     }
     let id = leases(&cluster, 1000).await?;
-    let (now, decade) = (year(&cluster, 1).await?, 3653 * 86_400 * 1_000_000_000);
+    let now = year(&cluster, 1).await?;
+    let decade = 3653 * 86_400 * 1_000_000_000;
     cluster.with_clock(1, |clock| clock.set_wall(decade))??;
     // A decade has 3,652 or 3,653 days. So around New Year, the jump can end in another year.
     ensure!(year(&cluster, 1).await?.abs_diff(now + 10) <= 1 && year(&cluster, 0).await? == now);

@@ -69,7 +69,8 @@ async fn one_direction_can_be_cut() -> Result<()> {
     }
     let counts = |from, to| cluster.link_counts(from, to).unwrap_or_default();
     cluster.set_link(0, 1, Link::CUT)?;
-    let (cut, back) = (counts(0, 1), counts(1, 0));
+    let cut = counts(0, 1);
+    let back = counts(1, 0);
     tokio::time::sleep(Duration::from_millis(500)).await;
     ensure!(counts(0, 1).cut > cut.cut && counts(0, 1).passed == cut.passed, "{:?}", counts(0, 1));
     ensure!(counts(1, 0).passed > back.passed && counts(1, 0).cut == 0, "{:?}", counts(1, 0));

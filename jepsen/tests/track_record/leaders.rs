@@ -25,7 +25,8 @@ async fn read(client: Client) -> Option<u64> {
 async fn a_leader_that_was_paused_serves_old_values() -> Result<()> {
     run_scenario(three, async |cluster| {
         for round in 0..6 {
-            let (before, after) = (2 * round, 2 * round + 1);
+            let before = 2 * round;
+            let after = 2 * round + 1;
             let old = leader(cluster).await?;
             put(&cluster.client(old), "r", &before.to_string()).await?;
             let under_way: Vec<_> =

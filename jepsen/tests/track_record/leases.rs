@@ -157,7 +157,8 @@ async fn a_leader_with_a_hung_disk_revokes_a_living_lease() -> Result<()> {
             let stuck = cluster.client(old);
             let stuck = tokio::spawn(async move { timeout(AWAY, stuck.put("stuck", "1")).await });
             let new = next_leader(cluster, old).await?;
-            let (client, began) = (cluster.client(old), Instant::now());
+            let client = cluster.client(old);
+            let began = Instant::now();
             let promises = tokio::spawn(async move {
                 let mut last = None;
                 while began.elapsed() < AWAY {
@@ -326,7 +327,8 @@ async fn checkpoint(cluster: &Cluster, at: usize) -> Result<()> {
 async fn a_lease_takes_keys_that_are_not_its_own_after_a_restart() -> Result<()> {
     run_scenario(one, async |cluster| {
         let client = cluster.client(0);
-        let (first, second) = (grant(&client, 600).await?, grant(&client, 600).await?);
+        let first = grant(&client, 600).await?;
+        let second = grant(&client, 600).await?;
         for key in ["stays", "moved", "free", "deleted"] {
             put_with(&client, key, first).await?;
         }

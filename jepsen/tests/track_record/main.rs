@@ -64,7 +64,8 @@ async fn run_scenario(
 }
 
 async fn run_once(shape: Shape, scenario: &impl AsyncFn(&mut Cluster) -> Result<()>) -> Result<()> {
-    let (disks, clocks) = (shape.disks.is_some(), shape.clocks);
+    let disks = shape.disks.is_some();
+    let clocks = shape.clocks;
     let (_turn, mut cluster) = start(shape).await?;
     if disks && !cluster.has_disks() {
         skipped("a scenario with disks", cluster.why_no_disks());

@@ -149,13 +149,15 @@ async fn an_ended_token_works_on_a_member_that_catches_up() -> Result<()> {
                 let behind = cluster.client(at);
                 let caller = behind.log_in("user", PASSWORD).await?;
                 cluster.pause(at).await?;
-                let (user, password) = ("user".to_owned(), PASSWORD.to_owned());
+                let user = "user".to_owned();
+                let password = PASSWORD.to_owned();
                 make(&via, [AccessChange::ChangePassword { user, password }]).await?;
                 try_join_all((0..1_000).map(|n| via.put(format!("later/{n}"), "x".repeat(2_000)))).await?;
                 cluster.resume(at)?;
                 let mut writes = JoinSet::new();
                 for n in 0..300 {
-                    let (channel, caller) = (behind.channel.clone(), caller.clone());
+                    let channel = behind.channel.clone();
+                    let caller = caller.clone();
                     writes.spawn(async move {
                         let put = Put { key: format!("k/{n}"), value: "1".to_owned(), ..Put::default() };
                         ask(channel, &caller, &Action::Put(put)).await.is_ok()

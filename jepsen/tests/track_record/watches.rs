@@ -195,7 +195,8 @@ async fn progress_overtakes_events() -> Result<()> {
         let writer = write_meanwhile(cluster, 0, 500);
         let client = cluster.client(0);
         let mut stream = Stream::open(&client, watch_prefix("k/", 2)).await?;
-        let (mut received, mut progress) = (Received { next: 2 }, 0);
+        let mut received = Received { next: 2 };
+        let mut progress = 0;
         while received.next <= 501 {
             let answer = stream.next().await?;
             received.check(&answer)?;
@@ -236,7 +237,8 @@ async fn a_watch_from_minus_one_takes_others_their_events() -> Result<()> {
             // Both requests arrive together, so both watches catch up together if the first one is accepted.
             let mut stream = Stream::open(&client, watch_prefix("k/", -1)).await?;
             stream.create(watch_prefix("k/", 2)).await?;
-            let (mut received, mut second) = (Received { next: 2 }, None);
+            let mut received = Received { next: 2 };
+            let mut second = None;
             let mut created = 0;
             while received.next <= last {
                 let answer = stream.next().await?;

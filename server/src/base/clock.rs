@@ -22,7 +22,8 @@ pub fn unix_time() -> Duration {
 pub fn date(unix_seconds: u64) -> Date {
     // Days since 0000-03-01, in cycles of 400 years of 146,097 days.
     let days = unix_seconds / 86_400 + 719_468;
-    let (cycle, day_of_cycle) = (days / 146_097, days % 146_097);
+    let cycle = days / 146_097;
+    let day_of_cycle = days % 146_097;
     let year_of_cycle =
         (day_of_cycle - day_of_cycle / 1_460 + day_of_cycle / 36_524 - day_of_cycle / 146_096) / 365;
     let day_of_year = day_of_cycle - (365 * year_of_cycle + year_of_cycle / 4 - year_of_cycle / 100);
@@ -40,7 +41,9 @@ pub fn timestamp(moment: SystemTime) -> String {
     let since = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
     let seconds = since.as_secs();
     let Date { year, month, day } = date(seconds);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:06}Z", since.subsec_micros())
 }
 

@@ -40,7 +40,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn jitter_adds_at_most_a_tenth() {
         for period in [100, 777, 5_000, 600_000].repeat(20).into_iter().map(Duration::from_millis) {
-            let (mut last, mut ticks) = (Instant::now(), jittered(period));
+            let mut last = Instant::now();
+            let mut ticks = jittered(period);
             for _ in 0..3 {
                 let tick = ticks.tick().await;
                 assert!(

@@ -40,7 +40,8 @@ const PAGE: &str = include_str!("ui/page.html");
 /// Allows only the script and the style of the page, which are identified by their hashes, and requests to this member.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     let hash = |tag: &str| {
-        let (open, close) = (format!("<{tag}>"), format!("</{tag}>"));
+        let open = format!("<{tag}>");
+        let close = format!("</{tag}>");
         let inside = PAGE.split_once(&open).and_then(|(_, rest)| rest.split_once(&close));
         let (inside, _) = inside.expect("the page has one script and one style");
         format!("'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(inside)))

@@ -35,7 +35,8 @@ fn available(root: &Path) -> Option<u64> {
     let groups = read(Path::new("proc/self/cgroup")).unwrap_or_default();
     let limits = groups.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, group) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let controllers = parts.next().unwrap_or_default();
+        let group = parts.next().unwrap_or_default();
         // Version 2 of control groups has a single hierarchy, without names of controllers.
         let (mount, file) = match controllers {
             "" => ("sys/fs/cgroup", "memory.max"),

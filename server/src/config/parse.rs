@@ -498,7 +498,8 @@ mod tests {
 
     #[test]
     fn gates_of_the_command_line_win_over_the_environment() {
-        let (old, new) = ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "ETCD_FEATURE_GATES");
+        let old = "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK";
+        let new = "ETCD_FEATURE_GATES";
         for (variable, value, line, on) in [
             (old, "true", "--feature-gates=InitialCorruptCheck=false", false),
             (old, "true", "--feature-gates=LeaseCheckpoint=true", true),

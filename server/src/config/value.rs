@@ -229,7 +229,8 @@ impl std::fmt::Display for GoDuration {
             1_000_000..1_000_000_000 => write!(f, "{}ms", trimmed(nanoseconds as f64 / 1e6)),
             _ => {
                 let seconds = nanoseconds / 1_000_000_000;
-                let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+                let hours = seconds / 3600;
+                let minutes = seconds / 60 % 60;
                 if hours > 0 {
                     write!(f, "{hours}h")?;
                 }

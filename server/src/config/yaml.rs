@@ -191,7 +191,8 @@ impl<'de> Visitor<'de> for &mut Reader {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Yaml, A::Error> {
-        let (mut map, mut inherited) = (BTreeMap::new(), Vec::new());
+        let mut map = BTreeMap::new();
+        let mut inherited = Vec::new();
         while let Some(key) = entries.next_key_seed(&mut *self)? {
             match (key.into_key(), entries.next_value_seed(&mut *self)?) {
                 (key, Yaml::Map(more)) if key == "<<" => inherited.push(more),

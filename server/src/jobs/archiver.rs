@@ -73,7 +73,8 @@ pub async fn run(
     finishing: oneshot::Receiver<()>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (moments, findings) = (RevisionTimes::default(), Findings::default());
+    let moments = RevisionTimes::default();
+    let findings = Findings::default();
     let archiving = async {
         let Some(settings) = &settings else { return std::future::pending().await };
         // The rehearsal and the uploads of the log are repeated anyway, and their failures must show soon.

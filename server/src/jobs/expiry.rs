@@ -167,7 +167,8 @@ mod tests {
     #[tokio::test]
     async fn an_expired_lease_is_revoked_and_its_successor_is_not() {
         let member = TestMember::leading(|_| {}).await;
-        let (node, lessor) = (&member.node, member.node.lessor());
+        let node = &member.node;
+        let lessor = member.node.lessor();
         lessor.promote(node.status().term, Duration::ZERO);
         node.propose(grant(5)).await.expect("granted");
         let lease = node.reader().leases()[0];

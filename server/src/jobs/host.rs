@@ -61,7 +61,8 @@ pub async fn run(host: Host, raft: Raft, reader: Reader, mut stop: watch::Receiv
     loop {
         // A disk that hangs must not stop the loop. Until it answers, the last known condition stays.
         if reading.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
-            let (host, raft) = (Arc::clone(&host), raft.clone());
+            let host = Arc::clone(&host);
+            let raft = raft.clone();
             let read = move || {
                 forget_needless_request(&raft);
                 host.condition()

@@ -18,9 +18,11 @@ const REPEAT: Duration = Duration::from_secs(600);
 
 /// Measures the sizes regularly, and keeps the published limits current.
 pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
-    let (mut measured, logged) = (None, Repeats::every(REPEAT));
+    let mut measured = None;
+    let logged = Repeats::every(REPEAT);
     loop {
-        let (revision, began) = (node.revision(), Instant::now());
+        let revision = node.revision();
+        let began = Instant::now();
         if measured != Some(revision) && !node.prefixes().is_empty() {
             let prefixes = node.prefixes().clone();
             match node.read_whole(move |reader| prefixes.measure(reader)).await {

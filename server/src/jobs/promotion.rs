@@ -17,7 +17,8 @@ const REPEAT: Duration = Duration::from_secs(60);
 
 /// Ends when this member is a voter. Its state must contain the member already.
 pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
-    let (id, logged) = (node.member_id(), Repeats::every(REPEAT));
+    let id = node.member_id();
+    let logged = Repeats::every(REPEAT);
     let asking = async {
         while node.reader().members().iter().any(|member| member.id == id && member.is_learner) {
             if let Err(failure) = cluster::promote(&node, pb::MemberPromoteRequest { id }).await

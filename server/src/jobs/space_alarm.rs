@@ -35,8 +35,11 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
     let mut ticks = ticks::every(INTERVAL);
     // An operator may disarm the alarm while the quota is exceeded, in order to delete keys. Deletes need space too,
     // until they are compacted. So only another put raises the alarm again.
-    let (mut checked_size, mut checked_puts) = (quota.in_use(), METRICS.storage.puts.get());
-    let (mut logged, mut recovery, mut warned) = (Vec::new(), Recovery::default(), 0);
+    let mut checked_size = quota.in_use();
+    let mut checked_puts = METRICS.storage.puts.get();
+    let mut logged = Vec::new();
+    let mut recovery = Recovery::default();
+    let mut warned = 0;
     // Without an alarm or an open question, only a later entry can change anything.
     let mut next_entry = 0;
     loop {
@@ -75,7 +78,8 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
                 continue;
             }
         }
-        (checked_size, checked_puts) = (in_use, puts);
+        checked_size = in_use;
+        checked_puts = puts;
         next_entry = if logged.is_empty() { applied + 1 } else { 0 };
     }
 }
@@ -100,7 +104,8 @@ async fn end_no_space(node: &Node, members: Vec<u64>) {
 /// that do not answer. Such a member raises its alarm again if it still lacks space.
 fn ended_by_this_member(node: &Node, alarms: &[pb::AlarmMember]) -> Vec<u64> {
     let alarms = alarms.iter().filter(|alarm| alarm.alarm() == pb::AlarmType::Nospace);
-    let (own, members) = (node.member_id(), node.reader().members());
+    let own = node.member_id();
+    let members = node.reader().members();
     let silent = node.raft().silent_peers();
     let is_absent =
         |id: u64| members.iter().all(|member| member.id != id) || silent.iter().any(|(peer, _)| *peer == id);
@@ -197,7 +202,8 @@ mod tests {
 
     #[test]
     fn the_alarm_ends_only_after_some_time_with_space() {
-        let (start, mut recovery) = (Instant::now(), Recovery::default());
+        let start = Instant::now();
+        let mut recovery = Recovery::default();
         assert!(!recovery.is_complete(true, Some(SPACE_PERCENT), start + SPACE_TIME));
         assert!(!recovery.is_complete(false, Some(0), start + SPACE_TIME));
         recovery.is_complete(true, Some(SPACE_PERCENT - 1), start);

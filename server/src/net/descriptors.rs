@@ -113,7 +113,8 @@ mod tests {
     #[test]
     fn clients_leave_descriptors_for_peers_and_own_files() {
         for limit in [150, 300, 1024, 20_000, i64::MAX] {
-            let (clients, peers) = (Caller::Client.bound(limit), Caller::Peer.bound(limit));
+            let clients = Caller::Client.bound(limit);
+            let peers = Caller::Peer.bound(limit);
             assert!(clients >= limit / 2, "{limit}: {clients}");
             assert!(peers - clients >= 24 && limit - peers >= 42, "{limit}: {clients}, {peers}");
         }

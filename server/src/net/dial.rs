@@ -402,7 +402,8 @@ impl ChannelConnector {
     }
 
     async fn connect(&self) -> io::Result<Stream> {
-        let (connection_errors, url) = (&self.dialer.connection_errors, self.url.as_str());
+        let connection_errors = &self.dialer.connection_errors;
+        let url = self.url.as_str();
         let skips_pause = std::mem::take(&mut *self.progress.skips_pause.lock());
         if !skips_pause && let Some(reason) = connection_errors.recent_connection_error(url, RETRY_PAUSE) {
             return Err(io::Error::other(format!("connect to {url}: {reason}")));
@@ -458,7 +459,8 @@ mod tests {
     #[tokio::test]
     async fn a_peer_is_reached_at_the_address_of_its_calls_while_its_name_leads_elsewhere() {
         let listener = tokio::net::TcpListener::bind("127.0.0.9:0").await.unwrap();
-        let (address, dialer) = (listener.local_addr().unwrap(), Dialer::default());
+        let address = listener.local_addr().unwrap();
+        let dialer = Dialer::default();
         let url = Url::parse(&format!("http://localhost:{}", address.port())).unwrap();
         dialer.connect_tcp(&url).await.unwrap_err();
         let old = "127.0.0.1".parse().unwrap();

@@ -325,7 +325,8 @@ async fn get<B>(
 }
 
 fn version(health: &dyn Health) -> Response<Full<Bytes>> {
-    let (cluster, storage) = (health.cluster_version(), health.storage_version());
+    let cluster = health.cluster_version();
+    let storage = health.storage_version();
     respond(StatusCode::OK, "application/json", version_body(cluster.as_deref(), storage.as_deref()))
 }
 

@@ -208,8 +208,8 @@ impl PeerFiles {
     fn of(config: &Config) -> anyhow::Result<Option<PeerFiles>> {
         let flags = &config.flags;
         if !flags.peer_cert_file.is_empty() || !flags.peer_key_file.is_empty() {
-            let (certificate, key) =
-                (PathBuf::from(&flags.peer_cert_file), PathBuf::from(&flags.peer_key_file));
+            let certificate = PathBuf::from(&flags.peer_cert_file);
+            let key = PathBuf::from(&flags.peer_key_file);
             return Ok(Some(PeerFiles { certificate, key, self_signed: false }));
         }
         if !flags.peer_auto_tls {
@@ -225,7 +225,8 @@ impl PeerFiles {
 
 fn peer_names(config: &Config) -> anyhow::Result<verify::AllowedNames> {
     let flags = &config.flags;
-    let (common, hosts) = (&flags.peer_cert_allowed_cn.0, &flags.peer_cert_allowed_hostname.0);
+    let common = &flags.peer_cert_allowed_cn.0;
+    let hosts = &flags.peer_cert_allowed_hostname.0;
     verify::AllowedNames::new(common, hosts, "peer-cert-allowed-hostname")
 }
 

@@ -92,8 +92,8 @@ impl Pools {
             METRICS.own.requests_refused.with_label_values(&[name]);
             Pool::new(least.max(bytes / 8 * eighths), MODEST_BYTES, Some(Gauges { taken, waiting }))
         });
-        let (snapshots, passwords) =
-            (Pool::of_threads(SNAPSHOTS_MAX), Pool::of_threads(Passwords::threads()));
+        let snapshots = Pool::of_threads(SNAPSHOTS_MAX);
+        let passwords = Pool::of_threads(Passwords::threads());
         Arc::new(Self { memory, snapshots, passwords, pace: WriteRate::default() })
     }
 

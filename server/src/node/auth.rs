@@ -35,7 +35,8 @@ impl Auth {
     /// # Errors
     /// When the kind of token is unknown, or its options are not valid. The text is etcd's.
     pub fn new(tokens: &str, ttl: Duration, cost: u32, audit: Option<AuditLog>) -> Result<Self, String> {
-        let (tokens, passwords) = (Tokens::new(tokens, ttl)?, Passwords::new(cost));
+        let tokens = Tokens::new(tokens, ttl)?;
+        let passwords = Passwords::new(cost);
         Ok(Self(Arc::new(Parts { tokens, passwords, audit })))
     }
 }

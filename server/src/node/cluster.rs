@@ -145,7 +145,8 @@ pub(super) async fn add_here(
 ) -> Result<pb::MemberAddResponse, Failure> {
     let turn = ChangeLock::take(node).await?;
     let members = &turn.members;
-    let (settings, strict) = (node.settings(), method != Method::MemberAddUnchecked);
+    let settings = node.settings();
+    let strict = method != Method::MemberAddUnchecked;
     if strict && let Err(why) = ClusterView::of(node, members).may_add(request.is_learner) {
         warn!("requested-member-add" = ?request.peer_ur_ls, error = %why, "rejecting member add request");
         return Err(why.into());

@@ -184,7 +184,8 @@ impl Insight {
             Some(at) => at,
             None if viewers.len() == VIEWERS_MAX => return None,
             None => {
-                let (changed, read) = (Sketch::new(PREFIXES_MAX), Sketch::new(PREFIXES_MAX));
+                let changed = Sketch::new(PREFIXES_MAX);
+                let read = Sketch::new(PREFIXES_MAX);
                 viewers.push(Viewer {
                     split: split.clone(),
                     since: now,

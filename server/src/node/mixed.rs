@@ -162,7 +162,8 @@ impl Node {
     async fn check_revisions(&self, request: &pb::TxnRequest) -> Result<(), Failure> {
         if txn::ranges(&request.success).chain(txn::ranges(&request.failure)).any(|range| range.revision != 0)
         {
-            let (view, request) = (self.linearizable_view().await?, request.clone());
+            let view = self.linearizable_view().await?;
+            let request = request.clone();
             self.connection()
                 .blocking(move || response_limit::len_after(&view, &request))
                 .await

@@ -74,7 +74,8 @@ impl Node {
         action: AlarmAction,
         member_id: u64,
     ) -> Result<Applied, Failure> {
-        let (action, alarm) = (action as i32, pb::AlarmType::Nospace as i32);
+        let action = action as i32;
+        let alarm = pb::AlarmType::Nospace as i32;
         self.propose(Encoded::new(Op::Alarm(pb::AlarmRequest { action, member_id, alarm }))).await
     }
 

@@ -56,7 +56,9 @@ impl ApplySink for Sink {
 
 /// Counts the changes of a whole batch at once, so that the counters are rarely updated.
 fn count(blocks: &[Block]) {
-    let (mut puts, mut put_bytes, mut deletes) = (0, 0, 0);
+    let mut puts = 0;
+    let mut put_bytes = 0;
+    let mut deletes = 0;
     for event in blocks.iter().flat_map(|block| &block.events) {
         if event.delete {
             deletes += 1;
@@ -102,7 +104,8 @@ mod tests {
     async fn watchers_and_the_lessor_follow_a_replaced_state() {
         let dir = tempfile::tempdir().expect("a folder");
         let open = |name| State::open(Options::new(dir.path().join(name))).expect("a state");
-        let ((mut ours, reader), (mut theirs, their_reader)) = (open("ours"), open("theirs"));
+        let (mut ours, reader) = open("ours");
+        let (mut theirs, their_reader) = open("theirs");
         let lessor = Lessor::new([]);
         let views = reader.clone();
         let hub = Hub::start(Arc::new(move || views.view()), crate::watch::Options::default());

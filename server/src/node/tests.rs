@@ -34,8 +34,10 @@ async fn watchers_and_lessor_are_told_before_the_proposer() {
 #[tokio::test]
 async fn a_read_sees_every_write_acknowledged_before_it() {
     let member = TestMember::with_learner().await;
-    let (node, raft) = (&member.node, member.node.raft());
-    let (first_hold, second_hold) = (member.hold_apply(), member.hold_apply());
+    let node = &member.node;
+    let raft = member.node.raft();
+    let first_hold = member.hold_apply();
+    let second_hold = member.hold_apply();
     let first_put = raft.propose(put("1").into_bytes());
     first_hold.reached();
     let mut first_read = Box::pin(node.linearizable_view());

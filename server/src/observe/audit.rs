@@ -255,7 +255,8 @@ mod tests {
         let (lines, waiting) = channel();
         (0..5).for_each(|number| lines.send((format!("{{\"n\":{number}}}"), ())).expect("open"));
         drop(lines);
-        let (mut has_space, mut written) = ([true, false, false, true, true].into_iter(), String::new());
+        let mut has_space = [true, false, false, true, true].into_iter();
+        let mut written = String::new();
         write(&waiting, &Lost::default(), |line| {
             let has_space = has_space.next().expect("five lines");
             has_space.then(|| written.push_str(line)).ok_or(io::ErrorKind::StorageFull.into())

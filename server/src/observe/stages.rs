@@ -57,7 +57,8 @@ impl Stages {
     pub fn enter(&mut self, next: Stage, now: Instant) {
         let micros = &mut self.micros[self.current as usize];
         *micros = micros.saturating_add(u32::try_from((now - self.since).as_micros()).unwrap_or(u32::MAX));
-        (self.current, self.since) = (next, now);
+        self.current = next;
+        self.since = now;
     }
 
     /// Calls `poll`. Meanwhile [`enter`] changes these stages.
@@ -83,7 +84,8 @@ mod tests {
 
     #[test]
     fn the_times_of_a_stage_add_up() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let mut stages = Stages::new(start);
         for (stage, at) in [(Stage::Queue, 1), (Stage::Handling, 3), (Stage::Queue, 7), (Stage::Sending, 15)]
         {

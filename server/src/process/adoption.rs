@@ -97,7 +97,10 @@ fn stopped_cluster(dir: &DataDir, is_forced: bool) -> anyhow::Result<Option<Stop
         info!("hashing the database, to compare it with those of the other members");
         let image = Database::open(&left.db)?;
         match accused(&image, &end.requests).and_then(|accused| Ok((accused, Digest::of(&image)?))) {
-            Ok((accused, digest)) => (evidence.accused, evidence.digest) = (accused, Some(digest)),
+            Ok((accused, digest)) => {
+                evidence.accused = accused;
+                evidence.digest = Some(digest);
+            }
             Err(error) => {
                 warn!(error = format!("{error:#}"), "cannot read the database of etcd");
                 evidence.is_unreadable = true;

@@ -125,7 +125,8 @@ async fn attempt(
 ) -> anyhow::Result<Beginning> {
     let others = new.founders.iter().filter(|member| member.id != new.identity.member_id);
     let asked = others.map(|member| async move { (member, ask(member, offer(config, new), dialer).await) });
-    let (mut missing, mut running) = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut running = Vec::new();
     for (member, answer) in join_all(asked).await {
         match answer {
             Ok(None) => {}

@@ -207,7 +207,8 @@ pub(super) async fn fetch_members_from(url: &str, dialer: &Dialer) -> anyhow::Re
     let mut members: Vec<Member> = serde_json::from_slice(got.body())?;
     anyhow::ensure!(!members.is_empty(), "the answer lists no members");
     members.sort_by_key(|member| member.id);
-    let (quorate, is_serving) = (header(PROGRAM).is_some(), header(SERVING).is_some());
+    let quorate = header(PROGRAM).is_some();
+    let is_serving = header(SERVING).is_some();
     let log_end = header(LOG_END).and_then(|end| end.split_once(' '));
     let log_end = log_end.and_then(|(term, index)| term.parse().ok().zip(index.parse().ok()));
     Ok(RunningCluster { cluster_id, members, quorate, is_serving, log_end })

@@ -68,12 +68,14 @@ pub(super) async fn follow(
     connection_errors: ConnectionErrors,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (logged, logged_waiting) = (Repeats::every(REPEAT), Repeats::every(REPEAT_WAITING));
+    let logged = Repeats::every(REPEAT);
+    let logged_waiting = Repeats::every(REPEAT_WAITING);
     let logged_gone = Repeats::every(REPEAT_GONE);
     let mut before = BTreeMap::new();
     // `None` until there is a first leader: before that, `wait` reports the members.
     let mut checks_without_leader = None;
-    let (mut waited_for, mut ticks) = (String::new(), ticks::every(POLL_INTERVAL));
+    let mut waited_for = String::new();
+    let mut ticks = ticks::every(POLL_INTERVAL);
     // The first two ticks may be close together.
     ticks.tick().await;
     loop {
@@ -98,7 +100,8 @@ pub(super) async fn follow(
             waited_for = without_current_time(&text).to_owned();
         }
         for Missing { member, url, reason } in missing {
-            let (id, name) = (format!("{:x}", member.id), name(&member));
+            let id = format!("{:x}", member.id);
+            let name = name(&member);
             let key = format!("{id} {url} {}", without_current_time(&reason));
             if before.get(&member.id) == Some(&key) && logged.allow(&key) {
                 warn!("remote-peer-id" = id, error = reason, "peer {name} ({url}): {reason}");
@@ -121,7 +124,8 @@ pub(super) async fn follow(
 
 /// Reports the members for which this one waits, until the future is dropped.
 pub(super) async fn wait(cluster: PeerView, connection_errors: ConnectionErrors) -> Infallible {
-    let (began, logged) = (Instant::now(), Repeats::every(REPEAT_WAITING));
+    let began = Instant::now();
+    let logged = Repeats::every(REPEAT_WAITING);
     let mut reported = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

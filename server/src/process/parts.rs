@@ -59,7 +59,8 @@ pub(super) struct Stored {
 /// Reads the stored data, and changes nothing. The error has no advice yet.
 pub(super) fn inspect(config: &Config, founding: &Founding, repairs: Repairs) -> anyhow::Result<Stored> {
     let places = repairs.places();
-    let (started, observer) = (Instant::now(), Arc::new(StateObserver::default()));
+    let started = Instant::now();
+    let observer = Arc::new(StateObserver::default());
     let mut options = state::Options::new(&places.state);
     options.memory_budget = usize::try_from(config.flags.memory_budget.0).unwrap_or(usize::MAX);
     options.compaction_batch_limit = config.compaction_batch_limit;

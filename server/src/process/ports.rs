@@ -92,7 +92,8 @@ pub(super) struct PeerPort {
 
 impl PeerPort {
     pub(super) fn open(sockets: &mut Sockets, limits: Limits) -> anyhow::Result<PeerPort> {
-        let (grpc, http) = (DeferredService::default(), PeerHttp::default());
+        let grpc = DeferredService::default();
+        let http = PeerHttp::default();
         let (stop, stopping) = tokio::sync::watch::channel(false);
         let peers = std::mem::take(&mut sockets.peers);
         let thread =

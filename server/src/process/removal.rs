@@ -32,7 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns once this member's state says that it was removed, or a peer does: the entry may never reach this member.
 pub(super) async fn until_reported(node: &Node) {
-    let (mut refused, mut ticks) = (node.raft().refused(), ticks::every(POLL_INTERVAL));
+    let mut refused = node.raft().refused();
+    let mut ticks = ticks::every(POLL_INTERVAL);
     loop {
         let applied = node.status().applied;
         if has_applied(node) {

@@ -42,7 +42,8 @@ pub(super) async fn retire(
     let (Some(NeedsNewId { history, .. }), Some(founding)) = (refusal.downcast_ref(), dir.founding()) else {
         return Err(with_advice(refusal));
     };
-    let (Identity { member_id, .. }, places) = (founding.identity, dir.places());
+    let Identity { member_id, .. } = founding.identity;
+    let places = dir.places();
     let covered = Covered::read(&places.member, member_id);
     let mut rejoin = as_stored(config, founding, covered.as_ref(), format!("{refusal:#}"));
     if let Err(obstacle) = allow(config, founding, covered.as_ref(), &rejoin, repairs) {
@@ -52,7 +53,8 @@ pub(super) async fn retire(
     }
     error!(reason = rejoin.reason, "this member's data is damaged: it asks the others for a new id");
     let request = RetireRequest { member_id, history: Some(history.clone()) };
-    let (logged, salvage) = (Repeats::every(REPEAT), places.salvage_command());
+    let logged = Repeats::every(REPEAT);
+    let salvage = places.salvage_command();
     while let Err(obstacle) = remove(config, &dir, &mut rejoin, &request, dialer).await {
         if mutants::breaks(Rule::RetireFirst) {
             break;
@@ -138,7 +140,8 @@ async fn remove(
     let (own, others): (Vec<_>, Vec<_>) =
         find(rejoin, dialer).await?.members.into_iter().partition(|member| member.id == request.member_id);
     if let Some(own) = own.into_iter().next() {
-        (rejoin.is_learner, rejoin.own_urls) = (own.is_learner, own.peer_urls);
+        rejoin.is_learner = own.is_learner;
+        rejoin.own_urls = own.peer_urls;
     }
     for url in others.iter().flat_map(|member| &member.peer_urls) {
         if !rejoin.peer_urls.contains(url) {

@@ -75,7 +75,8 @@ pub(super) async fn until_safe_to_begin(
             let matching = others.iter().zip(&answers).filter(|(_, given)| **given == answer);
             matching.map(|(other, _)| other.peer_urls.join(",")).collect::<Vec<_>>().join(", ")
         };
-        let (with_data, silent) = (names(Some(true)), names(None));
+        let with_data = names(Some(true));
+        let silent = names(None);
         ensure!(with_data.is_empty(), "{}, but {with_data} has its data; {}", finding(dir), steps());
         if silent.is_empty() {
             return Ok(());

@@ -88,7 +88,8 @@ pub struct Member {
 /// # Errors
 /// When the data on its disks does not fit together.
 pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Member> {
-    let (places, observer) = (&parts.places, Arc::new(StateObserver::default()));
+    let places = &parts.places;
+    let observer = Arc::new(StateObserver::default());
     parts.state.observer = observer.clone();
     let usable =
         recovery::inspect_on(parts.disk.clone(), places, parts.raft.member_id, parts.state, Accepts::Damage)?;

@@ -83,7 +83,8 @@ impl Tasks {
             peer_access: PeerAccess::of(config),
         };
         tokio::spawn(host::run(files, node.raft().clone(), node.reader().clone(), stopping.clone()));
-        let ((finish, finishing), has_archive) = (oneshot::channel(), archive.is_some());
+        let (finish, finishing) = oneshot::channel();
+        let has_archive = archive.is_some();
         let archiver = tokio::spawn(archiver::run(node.clone(), archive, finishing, stopping.clone()));
         let archiver = has_archive.then_some((archiver, finish));
         tokio::spawn(full_disk::refuse_writes(reserves, node.clone(), stopping.clone()));
@@ -117,7 +118,8 @@ impl Tasks {
             compacted: unless_zero(flags.compact_hash_check_time)
                 .filter(|_| config.feature(Gate::CompactHashCheck)),
         };
-        let (node, stop) = (self.node.clone(), self.stop.subscribe());
+        let node = self.node.clone();
+        let stop = self.stop.subscribe();
         let interval = flags.data_check_interval.0;
         if !interval.is_zero() {
             node.set_index_checked(false);

@@ -146,8 +146,10 @@ async fn accept(port: Port, transport: Arc<Transport>, proxy: Arc<Proxy>) -> Res
     let (_stop, stopping) = signal::channel(false);
     loop {
         let accepted = listener.accept().await;
-        let (tls, transport, proxy, stopping) =
-            (tls.clone(), Arc::clone(&transport), Arc::clone(&proxy), stopping.clone());
+        let tls = tls.clone();
+        let transport = Arc::clone(&transport);
+        let proxy = Arc::clone(&proxy);
+        let stopping = stopping.clone();
         tokio::spawn(async move {
             let answer = move |request| {
                 let proxy = Arc::clone(&proxy);
@@ -281,7 +283,8 @@ impl Proxy {
     /// Forwards a call with one request message to a member.
     async fn forward(&self, mut head: Parts, mut messages: Messages) -> Result<Response<Body>, Status> {
         let message = messages.next().await.unwrap_or(Err(Invalid::Truncated))?;
-        let (length, max) = (message.len(), self.request_bytes_max);
+        let length = message.len();
+        let max = self.request_bytes_max;
         if length > max {
             let reason = format!("trying to send message larger than max ({length} vs. {max})");
             return Err(Status::resource_exhausted(reason));
@@ -290,7 +293,8 @@ impl Proxy {
         let (message, convert) = match namespace.conversions(head.uri.path()) {
             None => (keep(namespace, message)?, None),
             Some((request, response)) => {
-                let (message, namespace) = (request(namespace, message)?, Arc::clone(namespace));
+                let message = request(namespace, message)?;
+                let namespace = Arc::clone(namespace);
                 let convert: Convert = Box::new(move |message| response(&namespace, message));
                 (message, Some(convert))
             }
@@ -329,7 +333,8 @@ impl Proxy {
             Some((message, messages))
         });
         let responses = requests.map(move |message| {
-            let (renewals, caller) = (Arc::clone(&renewals), caller.clone());
+            let renewals = Arc::clone(&renewals);
+            let caller = caller.clone();
             async move {
                 let request = pb::LeaseKeepAliveRequest::decode(message?);
                 let request = request.map_err(|error| Status::internal(error.to_string()))?;

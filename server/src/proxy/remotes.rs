@@ -94,7 +94,8 @@ impl Remotes {
     }
 
     async fn activate(&self, remote: &Remote) {
-        let (address, interval) = (remote.address(), gotext::duration(self.retry_delay));
+        let address = remote.address();
+        let interval = gotext::duration(self.retry_delay);
         match remote.connect().await {
             Ok(_) => {
                 remote.failed.store(false, Ordering::Relaxed);

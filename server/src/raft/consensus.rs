@@ -78,7 +78,8 @@ impl Consensus {
 
     /// Starts openraft, as a follower unless this member is the only voter.
     pub async fn start_openraft(&self, machine: StateMachine) -> anyhow::Result<()> {
-        let (config, id) = (&self.config, self.config.member_id);
+        let config = &self.config;
+        let id = self.config.member_id;
         let network = Network::new(Parts {
             transports: Arc::clone(&self.transports),
             peers: self.peers.clone(),

@@ -89,7 +89,8 @@ impl Elections {
 
     fn decide(&self, facts: &Facts) -> Output {
         let mut engine = self.engine.lock();
-        let (before, output) = (engine.first_election(), engine.step(facts));
+        let before = engine.first_election();
+        let output = engine.step(facts);
         if let (First::AwaitsPeers, First::Early(at, _)) = (before, engine.first_election()) {
             let remaining_ms = (at - facts.now).as_millis() as u64;
             tracing::info!(remaining_ms, "initialized peer connections; fast-forwarding election ticks");
@@ -116,7 +117,8 @@ impl Elections {
             return Ok(self.vote_response(false));
         }
         self.engine.lock().asked_in(candidate.vote.leader_id.term);
-        let (core, own) = (self.consensus.core(), self.consensus.status.vote());
+        let core = self.consensus.core();
+        let own = self.consensus.status.vote();
         forged::vote_despite_lease(&core, own, candidate.vote, candidate.last_log_id).await
     }
 
@@ -146,7 +148,8 @@ impl Elections {
 }
 
 async fn start_election(consensus: &Consensus, pre_vote: bool) {
-    let (core, transport) = (consensus.core(), consensus.transport());
+    let core = consensus.core();
+    let transport = consensus.transport();
     let _log = transport.hold_log().await;
     if transport.may_campaign() {
         let released = forged::end_lease(&core, consensus.status.vote()).await;
@@ -158,12 +161,14 @@ async fn start_election(consensus: &Consensus, pre_vote: bool) {
 
 fn facts(consensus: &Consensus) -> Facts {
     let Consensus { config, status, peers, heartbeats, log, .. } = consensus;
-    let (transport, progress) = (consensus.transport(), status.status());
+    let transport = consensus.transport();
+    let progress = status.status();
     let metrics = consensus.core().metrics().borrow_watched().clone();
     let term = metrics.vote.leader_id.term;
     let accepted = heartbeats.accepted(term);
     let peer = |link: &Arc<Link>| {
-        let (id, probed) = (link.id, *link.probed.lock());
+        let id = link.id;
+        let probed = *link.probed.lock();
         let peer = Peer {
             answering: probed.active_since.zip(probed.last),
             has_stream: transport.has_stream_from(id),

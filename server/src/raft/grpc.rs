@@ -53,7 +53,8 @@ impl Grpc {
         snapshots: Arc<SendState>,
     ) -> Self {
         let to_leader = |kind| Arc::new(ToLeader::new(peers.clone(), Arc::clone(status), kind));
-        let (proposals, reads) = (to_leader(ConnectionKind::Append), to_leader(ConnectionKind::Control));
+        let proposals = to_leader(ConnectionKind::Append);
+        let reads = to_leader(ConnectionKind::Control);
         Self { peers, heartbeats, snapshots, proposals, reads }
     }
 }
@@ -69,7 +70,8 @@ impl Transport for Grpc {
     }
 
     async fn calls_both_ways(&self, peer: u64) -> bool {
-        let (request, limit) = (pb::ProbeRequest { call_back: true }, self.peers.timeouts().request());
+        let request = pb::ProbeRequest { call_back: true };
+        let limit = self.peers.timeouts().request();
         let answer =
             self.peers.control(peer, limit, request, |mut client, r| async move { client.probe(r).await });
         answer.await.is_ok_and(|answer| !answer.cannot_call_back)
@@ -105,7 +107,8 @@ impl Transport for Grpc {
         request: VoteRequest<TypeConfig>,
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, Status> {
-        let (request, limit) = (wire::vote_request(&request), self.peers.timeouts().request());
+        let request = wire::vote_request(&request);
+        let limit = self.peers.timeouts().request();
         let answer = self.peers.control(to, limit, request, |mut client, r| async move {
             if is_pre_vote { client.pre_vote(r).await } else { client.vote(r).await }
         });
@@ -117,7 +120,8 @@ impl Transport for Grpc {
         to: u64,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Status> {
-        let (request, limit) = (wire::transfer_request(&request), self.peers.timeouts().request());
+        let request = wire::transfer_request(&request);
+        let limit = self.peers.timeouts().request();
         let answer = self
             .peers
             .control(to, limit, request, |mut client, r| async move { client.transfer_leader(r).await });

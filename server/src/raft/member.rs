@@ -195,7 +195,8 @@ impl Raft {
     /// When the log cannot be read.
     pub async fn committed(&self, after: u64, last: u64, bytes_max: usize) -> io::Result<Vec<state::Entry>> {
         // An index in the log is lower by one than in this interface.
-        let (log, range) = (self.consensus().log.clone(), after..last.min(self.status().committed));
+        let log = self.consensus().log.clone();
+        let range = after..last.min(self.status().committed);
         let read = threads::blocking(move || log.read(range, bytes_max)).await.map_err(io::Error::other)?;
         let entries = read.map_err(raftlog::Error::into_io)?;
         let for_archive =

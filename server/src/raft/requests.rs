@@ -226,7 +226,8 @@ pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensu
                     (term, Some(origin), ResultSender::Callback(Box::new(answer)))
                 }
             };
-            let (core, command) = (consensus.core(), Command::new(origin, command));
+            let core = consensus.core();
+            let command = Command::new(origin, command);
             // An error drops the answer's sender. So the client learns that the member stops.
             if let Err(error) = core.write(command).with_leader(Term::new(term)).responder(answer).await {
                 tracing::debug!(%error, "a proposal was dropped, because the raft core has ended");
@@ -251,7 +252,8 @@ async fn next_group(
     if Instant::now() < due.time {
         timeout_at(due.time, queue.wait_for(due.size)).await.ok();
     }
-    let (group, last) = (queue.take(), log.state().last.map_or(0, |last| state_index(last.index)));
+    let group = queue.take();
+    let last = log.state().last.map_or(0, |last| state_index(last.index));
     // The client of a committed entry may have its response from a follower, and be in this group again.
     grouping.leaves(group.len() + last.saturating_sub(status.status().committed) as usize, Instant::now());
     group
@@ -266,7 +268,8 @@ fn forward_all(
     proposals: impl Iterator<Item = (Bytes, oneshot::Sender<Written>, OwnedSemaphorePermit)>,
 ) {
     let mut message = pb::ProposeRequest { proposals: Vec::new(), term };
-    let (mut bytes, mut permits) = (0, Vec::new());
+    let mut bytes = 0;
+    let mut permits = Vec::new();
     for (command, answer, permit) in proposals {
         bytes += command.len();
         permits.push(permit);

@@ -61,8 +61,8 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn surroundings(status: Arc<Shared>, log: &Log) -> Surroundings {
-    let (peers, timing) =
-        (Peers::new(9, 7, Dialer::default(), Default::default()), Timing::new(Duration::ZERO));
+    let peers = Peers::new(9, 7, Dialer::default(), Default::default());
+    let timing = Timing::new(Duration::ZERO);
     Surroundings { status, peers, log: log.clone(), timing, record: Record::new(None, 7), repairs: None }
 }
 
@@ -451,7 +451,8 @@ fn the_sink_is_told_of_an_installed_state() {
     let dir = tempfile::tempdir().expect("a folder");
     let disk = Arc::new(RealDisk::open(&dir.path().join("wal")).expect("a folder"));
     let log = Log::open(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
-    let (sent, sink) = (Memory::default(), Sink::default());
+    let sent = Memory::default();
+    let sink = Sink::default();
     let applied = LogId { term: 3, index: 9 };
     sent.disk.lock().written.applied = applied;
     let files = dir.path().join("files");

@@ -141,7 +141,8 @@ impl Changes {
     /// Frees the encoded events of one change.
     pub fn forget_encoded(&mut self, at: usize) {
         let change = &mut self.list[at];
-        (change.plain, change.full) = (None, None);
+        change.plain = None;
+        change.full = None;
     }
 
     /// The encoded event of one change, as part of a response.

@@ -76,7 +76,8 @@ impl Hub {
     /// asked for progress before, and does not ask now.
     pub fn prompt(&self, listeners: &Listeners, key: &[u8], revision: i64) {
         for (watcher, origin) in listeners.of(key) {
-            let (read, asking) = (Instant::now(), *origin.asking.lock());
+            let read = Instant::now();
+            let asking = *origin.asking.lock();
             if asking == Asking::Never {
                 continue;
             }

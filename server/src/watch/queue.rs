@@ -196,7 +196,8 @@ impl Queue {
             }
             self.release(&mut inner, &item);
         }
-        (inner.watchers_wait, inner.waits_since) = (true, now);
+        inner.watchers_wait = true;
+        inner.waits_since = now;
         positions
     }
 

@@ -112,7 +112,8 @@ impl Table {
 
     /// Updates the metrics. They are the sum over all tables of the process, so only the difference is added.
     fn update_metrics(&mut self) {
-        let (reported, counts) = (self.reported, self.counts());
+        let reported = self.reported;
+        let counts = self.counts();
         if reported == counts {
             return;
         }

@@ -142,8 +142,8 @@ impl TestStore {
                 history.rows.range(..Revision { main, sub: 0 }).rev().find(|(_, (_, kv))| kv.key == key);
             let before = before.filter(|(_, (tombstone, _))| !tombstone).map(|(_, (_, kv))| kv.clone());
             let prev_kv = before.filter(|_| delete || kv.create_revision < main);
-            let (row, previous_len) =
-                (kv.encode_to_vec().into(), live.map_or(0, |(_, kv)| kv.encoded_len() as u32));
+            let row = kv.encode_to_vec().into();
+            let previous_len = live.map_or(0, |(_, kv)| kv.encoded_len() as u32);
             events.push(state::Event { key: key.clone(), kv: row, delete, previous, previous_len });
             history.rows.insert(revision, (delete, kv.clone()));
             let event = Event { r#type, kv: Some(kv), prev_kv };

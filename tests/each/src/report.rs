@@ -90,7 +90,9 @@ impl Report {
     /// Prints the counts. Returns whether a test ran and none failed.
     pub fn finish(self) -> bool {
         let count = |word| self.counts.get(word).copied().unwrap_or(0);
-        let (passed, failed, skipped) = (count("ok") + count("FLAKY"), count("FAILED"), count("skipped"));
+        let passed = count("ok") + count("FLAKY");
+        let failed = count("FAILED");
+        let skipped = count("skipped");
         println!("{passed} passed, {failed} failed, {skipped} skipped");
         if passed + failed + skipped == 0 {
             println!("error: no test ran");

@@ -51,8 +51,10 @@ struct Batch<'a> {
 impl Batch<'_> {
     /// Returns the tests that get a second try.
     fn run<'t>(&mut self, tests: Vec<&'t Test>, jobs_max: usize, is_second: bool) -> Result<Vec<&'t Test>> {
-        let (mut waiting, mut cores) = (tests.into_iter(), Cores::new());
-        let (mut running, mut again) = (Vec::<Process<'t>>::new(), Vec::new());
+        let mut waiting = tests.into_iter();
+        let mut cores = Cores::new();
+        let mut running = Vec::<Process<'t>>::new();
+        let mut again = Vec::new();
         while waiting.len() + running.len() > 0 {
             let names = || running.iter().map(|process| &*process.test.name).collect::<Vec<_>>().join(", ");
             ensure!(!self.stop.load(Ordering::Relaxed), "a signal ended these tests: {}", names());

@@ -62,12 +62,14 @@ async fn the_majority_replaces_the_data_of_a_damaged_member() -> Result<()> {
     let Some(etcd) = etcd() else { return Ok(()) };
     let mut cluster = Cluster::start(Shape::new(etcd, 3)).await?;
     let leader = cluster.leader().await?;
-    let (client, others) = (cluster.client(leader), cluster.others(&[leader]));
+    let client = cluster.client(leader);
+    let others = cluster.others(&[leader]);
     client.put("price", "GOOD-VALUE").await?;
     for client in cluster.clients() {
         client.get("price").await?;
     }
-    let (action, alarm) = (AlarmAction::Activate.into(), pb::AlarmType::Corrupt.into());
+    let action = AlarmAction::Activate.into();
+    let alarm = pb::AlarmType::Corrupt.into();
     let member_id = cluster.id(others[0]).await?;
     client.maintenance.clone().alarm(pb::AlarmRequest { action, member_id, alarm }).await?;
     for at in others {
@@ -97,7 +99,8 @@ async fn a_lock_that_only_the_log_has_moves_too() -> Result<()> {
             .await?;
     let client = member.connect().await?;
     client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl: 3600, id: 7 }).await?;
-    let (mut auth, name) = (client.auth.clone(), "root".to_owned());
+    let mut auth = client.auth.clone();
+    let name = "root".to_owned();
     auth.user_add(pb::AuthUserAddRequest { name: name.clone(), password: "pw".into(), ..Default::default() })
         .await?;
     auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
@@ -158,7 +161,8 @@ async fn a_restored_etcd_3_4_moves_with_a_warning_about_v2_keys() -> Result<()> 
     let options = || Options::new(Program::at(programs.join("etcd"), false)).arg("--enable-v2");
     let first = Member::start_with(options()).await?;
     first.connect().await?.put("k", "v").await?;
-    let (etcdctl, snapshot) = (programs.join("etcdctl"), first.dir().join("snapshot.db"));
+    let etcdctl = programs.join("etcdctl");
+    let snapshot = first.dir().join("snapshot.db");
     let saved = Command::new(&etcdctl)
         .args(["--endpoints", &first.client_url(), "snapshot", "save"])
         .arg(&snapshot)

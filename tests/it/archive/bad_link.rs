@@ -20,7 +20,8 @@ const MB: u64 = 1_000_000;
 async fn save_and_restore(s3: &Seaweed, bytes: u64, distance: u64) -> Result<[f64; 2]> {
     let options = || Options::new(program()).arg("--quota-backend-bytes=8000000000");
     let member = Member::start_with(options()).await?;
-    let (client, mut value) = (member.connect().await?, vec![0; MB as usize]);
+    let client = member.connect().await?;
+    let mut value = vec![0; MB as usize];
     for at in 0..bytes / MB {
         rand::rng().fill_bytes(&mut value);
         client.put(format!("k/{at}"), value.clone()).await?;
@@ -102,7 +103,8 @@ async fn list(store: &TcpListener, proxy: &TcpListener, no_proxy: &str) -> Resul
 /// Regression: one CONNECT without an answer stopped the archive for good.
 #[tokio::test]
 async fn a_silent_proxy_is_asked_again() -> Result<()> {
-    let (store, proxy) = (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
+    let store = TcpListener::bind("127.0.0.1:0").await?;
+    let proxy = TcpListener::bind("127.0.0.1:0").await?;
     let twice = async {
         let (mut unanswered, _) = proxy.accept().await?;
         ensure!(unanswered.read_u8().await? == b'C');
@@ -118,8 +120,8 @@ async fn a_silent_proxy_is_asked_again() -> Result<()> {
 #[tokio::test]
 async fn no_proxy_has_the_same_rules_as_for_members() -> Result<()> {
     for entry in ["*", "127.0.0.1:PORT"] {
-        let (store, proxy) =
-            (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
+        let store = TcpListener::bind("127.0.0.1:0").await?;
+        let proxy = TcpListener::bind("127.0.0.1:0").await?;
         let no_proxy = entry.replace("PORT", &store.local_addr()?.port().to_string());
         tokio::select! {
             _ = store.accept() => {}

@@ -47,7 +47,8 @@ async fn a_refused_duty_is_named_until_it_works() -> Result<()> {
     if !program().is_ours() {
         return Ok(());
     }
-    let (bucket, port) = (Bucket::start(Objects::default())?, free_port());
+    let bucket = Bucket::start(Objects::default())?;
+    let port = free_port();
     let ui = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
     let member = archiving_to(&bucket, &["--archive-base-interval=1s", "--archive-keep=1s", &ui]).await?;
     // Without writes, the last entries may expire. Then the verification reads none, and succeeds.

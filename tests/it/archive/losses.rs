@@ -61,7 +61,8 @@ async fn a_leader_with_another_key_writes_nothing() -> Result<()> {
     if !program().is_ours() {
         return Ok(());
     }
-    let (dir, file) = (tempfile::tempdir()?, tempfile::NamedTempFile::new()?);
+    let dir = tempfile::tempdir()?;
+    let file = tempfile::NamedTempFile::new()?;
     let keys = |keys: &[(&str, &str)]| {
         fs::write(
             &file,

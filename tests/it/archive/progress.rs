@@ -35,8 +35,8 @@ async fn every_member_knows_the_lag() -> Result<()> {
         }
         for at in 0..3 {
             eventually("the member knows the lag", || async {
-                let (lag, until) =
-                    (metric(&cluster[at], "lag_seconds")?, metric(&cluster[at], "complete_until_seconds")?);
+                let lag = metric(&cluster[at], "lag_seconds")?;
+                let until = metric(&cluster[at], "complete_until_seconds")?;
                 ensure!(until > 0.0 && (lag > 3.0) == is_behind, "member {at}: {lag} since {until}");
                 Ok(())
             })
@@ -61,7 +61,8 @@ async fn uploads_go_on_while_the_removal_hangs() -> Result<()> {
     // The removal reads the state that replaces older objects. This one is a pipe, so the read waits for a writer.
     let branch = Branch { id: 1, ..branch.replace('"', "").parse().map_err(anyhow::Error::msg)? };
     let at = Moment { index: 1, revision: 1, time: 1 };
-    let (base, log) = (archive::Base { branch, at }, Log { branch, base: 0, first: 1, end: at });
+    let log = Log { branch, base: 0, first: 1, end: at };
+    let base = archive::Base { branch, at };
     let [pipe, old] = [base.to_string(), log.to_string()].map(|name| dir.path().join(name));
     for file in [&pipe, &old] {
         fs::create_dir_all(file.parent().context("a folder")?)?;

@@ -25,7 +25,8 @@ pub fn verify(archive: &Path, args: &[&str]) -> Result<Value> {
 
 /// The objects of a kind, such as `base`, in the order of their names.
 pub fn objects(archive: &Path, kind: &str) -> Result<Vec<PathBuf>> {
-    let (mut folders, mut files) = (vec![archive.join(kind)], Vec::new());
+    let mut folders = vec![archive.join(kind)];
+    let mut files = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();

@@ -32,7 +32,8 @@ pub async fn user(client: &Client, caller: &Caller, words: &mut Words) -> Result
     let mut auth = client.auth.clone();
     let command = words.next()?;
     let arguments = words.arguments(2, &["no-password", "hashed"])?;
-    let (name, second) = (arguments.text(0), arguments.text(1));
+    let name = arguments.text(0);
+    let second = arguments.text(1);
     // With `--hashed`, the second word is a hash that the client made.
     let (password, hashed_password) = if arguments.has("hashed") {
         (String::new(), second.clone())
@@ -93,7 +94,8 @@ pub async fn role(client: &Client, caller: &Caller, words: &mut Words) -> Result
             auth.role_grant_permission(caller.request(request)).await.map(drop)?;
         }
         "revoke" => {
-            let (key, range_end) = (arguments.text(1).into(), arguments.text(2).into());
+            let key = arguments.text(1).into();
+            let range_end = arguments.text(2).into();
             let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
             auth.role_revoke_permission(caller.request(request)).await.map(drop)?;
         }

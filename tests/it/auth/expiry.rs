@@ -36,7 +36,8 @@ async fn end_of_token(program: Program) -> Result<String> {
     let mut unused = Duration::ZERO;
     let error = eventually("the token ends", || {
         unused += Duration::from_secs(1);
-        let (get, root) = (&get, &root);
+        let get = &get;
+        let root = &root;
         async move {
             tokio::time::sleep(unused).await;
             let answer = get(root).await;

@@ -101,7 +101,8 @@ struct Rpc {
 fn rpcs() -> Vec<Rpc> {
     let mut all = Vec::new();
     for file in PROTO_FILES {
-        let (mut package, mut service) = ("", "");
+        let mut package = "";
+        let mut service = "";
         for line in file.lines().map(str::trim) {
             if let Some(name) = line.strip_prefix("package ") {
                 package = name.trim_end_matches(';');
@@ -124,7 +125,9 @@ fn rpcs() -> Vec<Rpc> {
 fn requests(path: &str) -> Vec<(&'static str, Vec<u8>)> {
     let one = |message: Vec<u8>| vec![("", message)];
     let (service, rpc) = path.rsplit_once('/').expect("a path has a service");
-    let (a, alice, spare) = (|| Bytes::from("a/1"), || "alice".to_owned(), || "spare".to_owned());
+    let a = || Bytes::from("a/1");
+    let alice = || "alice".to_owned();
+    let spare = || "spare".to_owned();
     let unknown = || "unknown".to_owned();
     let leader =
         || Some(LeaderKey { name: "a/elected".into(), key: "a/elected/20".into(), rev: 1, lease: 32 });

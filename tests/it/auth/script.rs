@@ -122,7 +122,8 @@ fn differences(server: &str, expected: &[Record], played: &[Record]) -> Vec<Stri
     let mut all = Vec::new();
     let mut number = 1;
     for at in 0..expected.len().max(played.len()) {
-        let (expected, played) = (expected.get(at), played.get(at));
+        let expected = expected.get(at);
+        let played = played.get(at);
         if expected != played {
             let text = |record: Option<&Record>| {
                 record.map_or("nothing".to_owned(), |record| record.answer.join("\n                "))

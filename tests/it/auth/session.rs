@@ -160,7 +160,8 @@ impl Session {
         let tls = self.authority.as_ref().map(|authority| authority.issue("server")).transpose()?;
         let flags = words.rest().into_iter().map(|flag| flag.replace('@', TEST_KEYS));
         let options = self.member.options_mut();
-        (options.tls, options.args) = (tls, [COST.to_owned()].into_iter().chain(flags).collect());
+        options.tls = tls;
+        options.args = [COST.to_owned()].into_iter().chain(flags).collect();
         self.member.spawn()?;
         if let Err(error) = self.member.ready().await {
             ensure!(!self.member.runs(), error);
@@ -193,7 +194,8 @@ impl Session {
         ensure!(restored.status.success(), "{restored:?}");
         member.start_again().await?;
         self.watches.clear();
-        (self.client, self.member) = (member.connect().await?, member);
+        self.client = member.connect().await?;
+        self.member = member;
         Ok("moved".to_owned())
     }
 
@@ -279,7 +281,9 @@ impl Session {
         let mut elections = ElectionClient::new(self.client.channel.clone());
         let command = words.next()?;
         let arguments = words.arguments(3, &["lease", "created"])?;
-        let (name, value, lease) = (arguments.text(0), arguments.text(1).into(), arguments.option("lease")?);
+        let name = arguments.text(0);
+        let value = arguments.text(1).into();
+        let lease = arguments.option("lease")?;
         // The key of a leader is `NAME/LEASE`, with the lease in hexadecimal.
         let leader = Some(LeaderKey {
             name: name.clone().into(),
@@ -334,8 +338,11 @@ fn token_text(token: &str) -> Result<String> {
         let decode = |part| -> Result<serde_json::Value> {
             Ok(serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(part)?)?)
         };
-        let (header, claims) = (decode(header)?, decode(claims)?);
-        let (method, user, revision) = (&header["alg"], &claims["username"], &claims["revision"]);
+        let header = decode(header)?;
+        let claims = decode(claims)?;
+        let method = &header["alg"];
+        let user = &claims["username"];
+        let revision = &claims["revision"];
         ensure!(claims["exp"].is_u64(), "the token does not end: {claims}");
         return Ok(format!("a token, signed with {method} for {user}, auth revision {revision}"));
     }

@@ -19,7 +19,9 @@ impl Words {
     /// Splits a line. Outside quotes, parentheses and semicolons are words of their own.
     pub fn new(line: &str) -> Result<Words> {
         let mut words = VecDeque::new();
-        let (mut word, mut begun, mut quoted) = (String::new(), false, false);
+        let mut word = String::new();
+        let mut begun = false;
+        let mut quoted = false;
         for character in line.replace("\\0", "\0").chars().chain([' ']) {
             match character {
                 '"' => (quoted, begun) = (!quoted, true),

@@ -239,7 +239,8 @@ async fn tls_between_members_comes_one_by_one_and_goes_at_once() -> Result<()> {
     ensure!(members.iter().all(|member| member.peer_ur_ls[0].starts_with("https:")), "{members:?}");
     for at in 0..3 {
         let options = cluster[at].options_mut();
-        (options.peer_tls, options.initial_cluster) = (None, Some(plain.clone()));
+        options.peer_tls = None;
+        options.initial_cluster = Some(plain.clone());
     }
     restart_all(&mut cluster, "--auto-membership").await?;
     cluster.ready().await?;

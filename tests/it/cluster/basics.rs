@@ -40,7 +40,8 @@ async fn any_member_serves_everything() -> Result<()> {
     let mut ids = Vec::new();
     let mut members = Vec::new();
     for at in 0..3 {
-        let (client, next) = (cluster.client(at), cluster.client((at + 1) % 3));
+        let client = cluster.client(at);
+        let next = cluster.client((at + 1) % 3);
         let put = client.put(format!("k{at}"), "v").await?;
         let get = next.get(format!("k{at}")).await?.context("what another member was given")?;
         ensure!(get.mod_revision == put.revision, "{get:?} was put by {put:?}");
@@ -95,10 +96,12 @@ async fn a_read_after_a_write_is_never_stale() -> Result<()> {
     let leader = cluster.leader().await?;
     put_eventually(&cluster, leader, "counter", "").await?;
     // The highest acknowledged revision. Reads that begin later must return at least this one.
-    let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let acknowledged = Arc::new(AtomicU64::new(0));
+    let stop = Arc::new(AtomicBool::new(false));
     let mut tasks = Vec::new();
     for client in cluster.clients() {
-        let (acknowledged, stop) = (Arc::clone(&acknowledged), Arc::clone(&stop));
+        let acknowledged = Arc::clone(&acknowledged);
+        let stop = Arc::clone(&stop);
         tasks.push(tokio::spawn(async move {
             let mut puts = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -110,7 +113,8 @@ async fn a_read_after_a_write_is_never_stale() -> Result<()> {
         }));
     }
     for (at, client) in cluster.clients().into_iter().enumerate().cycle().take(9) {
-        let (acknowledged, stop) = (Arc::clone(&acknowledged), Arc::clone(&stop));
+        let acknowledged = Arc::clone(&acknowledged);
+        let stop = Arc::clone(&stop);
         tasks.push(tokio::spawn(async move {
             let mut gets = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -130,7 +134,8 @@ async fn a_read_after_a_write_is_never_stale() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     stop.store(true, Ordering::Relaxed);
-    let (mut puts, mut gets) = (0, 0);
+    let mut puts = 0;
+    let mut gets = 0;
     for task in tasks {
         let (more_puts, more_gets) = task.await??;
         puts += more_puts;

@@ -111,7 +111,8 @@ async fn a_member_that_was_down_for_long_gets_a_snapshot() -> Result<()> {
     let mut cluster = Cluster::start(with_short_logs(shape(3))).await?;
     let leader = cluster.leader().await?;
     let others = cluster.others(&[leader]);
-    let (away, other) = (others[0], others[1]);
+    let away = others[0];
+    let other = others[1];
     let lives = [cluster.client(leader), cluster.client(other)];
     let mut written = fill(&lives, 0, 100, 100).await?;
     // This watcher uses only the member that is killed, and must continue after the last event.

@@ -26,7 +26,8 @@ enum Change {
 
 impl Change {
     async fn ask(self, client: Client) -> Result<(), Status> {
-        let (mut cluster, peer_ur_ls) = (client.cluster, vec![URL.to_owned()]);
+        let mut cluster = client.cluster;
+        let peer_ur_ls = vec![URL.to_owned()];
         match self {
             Self::Add => {
                 cluster.member_add(pb::MemberAddRequest { peer_ur_ls, is_learner: true }).await.map(drop)
@@ -99,7 +100,8 @@ async fn a_change_is_checked_against_an_abandoned_one(options: Options) -> Resul
     refuses_second(&cluster, Change::Update(id), Change::Add, URL_EXISTS).await?;
     let is_voter = "etcdserver: can only promote a learner member";
     eventually("the learner has caught up", || async {
-        let (own, leader) = (cluster.client(learner).status().await?, cluster.client(0).status().await?);
+        let own = cluster.client(learner).status().await?;
+        let leader = cluster.client(0).status().await?;
         (own.raft_applied_index == leader.raft_applied_index).then_some(()).context("it is behind")
     })
     .await?;

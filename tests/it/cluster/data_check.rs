@@ -29,7 +29,8 @@ const SUSPECTS: &str = "quorate_data_check_suspects";
 
 async fn prepare(mut shape: Shape) -> Result<Cluster> {
     // The tests need certain leaders, also on a busy host.
-    (shape.heartbeat_ms, shape.election_ms) = (100, 2000);
+    shape.heartbeat_ms = 100;
+    shape.election_ms = 2000;
     let mut cluster = Cluster::prepare(shape).await?;
     for at in 0..cluster.len() {
         set_check_interval(&mut cluster[at], OFTEN);
@@ -134,7 +135,8 @@ fn paced_load(clients: Vec<Client>, pause: Duration) -> JoinSet<()> {
     let write = |(writer, client): (i64, Client)| async move {
         for number in 0i64.. {
             tokio::time::sleep(pause).await;
-            let (mut kv, mut leases) = (client.kv.clone(), client.lease.clone());
+            let mut kv = client.kv.clone();
+            let mut leases = client.lease.clone();
             let id = (writer + 1) << 32 | number;
             leases.lease_grant(pb::LeaseGrantRequest { id, ttl: 600 }).await.ok();
             let put = pb::PutRequest { key: format!("load/{id}").into(), lease: id, ..Default::default() };

@@ -57,7 +57,8 @@ async fn a_member_whose_log_is_older_than_its_state_becomes_a_new_cluster() -> R
     let mut member = Member::start(program()).await?;
     member.connect().await?.put("early", "").await?;
     member.terminate().await?;
-    let (wal, old) = (member.data_dir().join("member/wal"), member.dir().join("old"));
+    let wal = member.data_dir().join("member/wal");
+    let old = member.dir().join("old");
     ensure!(Command::new("cp").arg("-r").args([&wal, &old]).status()?.success(), "copied");
     member.start_again().await?;
     let client = member.connect().await?;

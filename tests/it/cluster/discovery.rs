@@ -62,7 +62,8 @@ fn size_key(token: &str) -> String {
 async fn members_find_each_other_in_a_registry() -> Result<()> {
     for service in registry_programs() {
         let service = Member::start(service).await?;
-        let (registry, endpoint) = (service.connect().await?, service.client_url());
+        let registry = service.connect().await?;
+        let endpoint = service.client_url();
         registry.put(size_key("t"), "3").await?;
         let dead = free_port();
         let endpoints = format!("http://127.0.0.1:{dead},{endpoint}");
@@ -111,7 +112,8 @@ async fn a_member_registers_as_etcd_does() -> Result<()> {
         skipped("what etcd writes into a registry", "REAL_ETCD_BIN is not set");
         return Ok(());
     };
-    let (peer_port, mut seen) = (free_port(), Vec::new());
+    let peer_port = free_port();
+    let mut seen = Vec::new();
     for program in [etcd, program()] {
         let service = Member::start(Program::ours()).await?;
         let registry = service.connect().await?;
@@ -165,7 +167,8 @@ async fn errors_in_a_registry_are_reported_as_by_etcd() -> Result<()> {
     let mut programs = vec![program()];
     programs.extend(Program::etcd_or_skip());
     let service = Member::start(program()).await?;
-    let (registry, endpoint) = (service.connect().await?, service.client_url());
+    let registry = service.connect().await?;
+    let endpoint = service.client_url();
     for (at, program) in programs.into_iter().enumerate() {
         let token = |name: &str| format!("{name}{at}");
         registry.put(size_key(&token("none")), "0").await?;
@@ -209,14 +212,15 @@ async fn a_registry_may_require_certificates() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let authority = Authority::new(dir.path())?;
     let KeyPair { cert, key, ca } = authority.issue("discovery")?;
-    let (cert, key) =
-        (format!("--discovery-cert={}", cert.display()), format!("--discovery-key={}", key.display()));
+    let cert = format!("--discovery-cert={}", cert.display());
+    let key = format!("--discovery-key={}", key.display());
     let ca = format!("--discovery-cacert={}", ca.display());
     for program in registry_programs() {
         let mut options = Options::new(program);
         options.tls = Some(authority.issue("service")?);
         let service = Member::start_with(options).await?;
-        let (registry, endpoint) = (service.connect().await?, service.client_url());
+        let registry = service.connect().await?;
+        let endpoint = service.client_url();
         let bare = endpoint.trim_start_matches("https://").to_owned();
         let skips = "--discovery-insecure-skip-tls-verify";
         let plain = "--discovery-insecure-transport=false";
@@ -253,7 +257,8 @@ async fn a_registry_may_require_a_login() -> Result<()> {
         return Ok(());
     };
     let service = Member::start(etcd).await?;
-    let (registry, endpoint) = (service.connect().await?, service.client_url());
+    let registry = service.connect().await?;
+    let endpoint = service.client_url();
     registry.put(size_key("t"), "2").await?;
     // While authentication is off, the registry ignores the login.
     let mut early = member("a", &endpoint, "t", &["--discovery-user=root:secret"])?;
@@ -261,7 +266,8 @@ async fn a_registry_may_require_a_login() -> Result<()> {
     early.logs("waiting for peers from discovery service").await?;
 
     let mut auth = AuthClient::new(registry.channel.clone());
-    let (root, secret) = ("root".to_owned(), "secret".to_owned());
+    let root = "root".to_owned();
+    let secret = "secret".to_owned();
     auth.user_add(pb::AuthUserAddRequest { name: root.clone(), password: secret, ..Default::default() })
         .await?;
     auth.role_add(pb::AuthRoleAddRequest { name: root.clone() }).await?;

@@ -33,7 +33,8 @@ fn falsify(dir: &Path) -> Result<()> {
 async fn a_member_that_diverged_is_detected_and_refuses_requests() -> Result<()> {
     let mut cluster = Cluster::start(shape(3)).await?;
     let leader = cluster.leader().await?;
-    let (diverged, other) = (cluster.others(&[leader])[0], cluster.others(&[leader])[1]);
+    let diverged = cluster.others(&[leader])[0];
+    let other = cluster.others(&[leader])[1];
     let diverged_id = cluster.id(diverged).await?;
     put_eventually(&cluster, diverged, "a", "1").await?;
 
@@ -77,7 +78,8 @@ async fn a_member_that_diverged_is_detected_and_refuses_requests() -> Result<()>
 
 /// Changes the database of a member that has stopped. The checksums of the storage engine stay valid.
 pub fn change_database(member: &Member, change: impl FnOnce(&DB) -> Result<()>) -> Result<()> {
-    let (dir, options) = (database(member)?, rocksdb::Options::default());
+    let dir = database(member)?;
+    let options = rocksdb::Options::default();
     let columns = DB::list_cf(&options, &dir)?;
     let db = DB::open_cf(&options, &dir, &columns)?;
     change(&db)?;

@@ -19,7 +19,8 @@ async fn the_leader_syncs_once_in_an_interval() -> Result<()> {
     let leader = cluster.leader().await?;
     let load = Load::start([(); 4].iter().flat_map(|()| cluster.clients()).collect(), "load/");
     load.wait_for_writes(12).await?;
-    let (began, before) = (Instant::now(), cluster[leader].metric(SYNCS)?);
+    let began = Instant::now();
+    let before = cluster[leader].metric(SYNCS)?;
     load.wait_for_writes(600).await?;
     let syncs = cluster[leader].metric(SYNCS)? - before;
     let intervals = began.elapsed().div_duration_f64(INTERVAL);

@@ -16,7 +16,8 @@ use super::{move_leader, refused, shape, within};
 async fn move_leader_makes_the_chosen_member_the_leader() -> Result<()> {
     let mut cluster = Cluster::start(shape(3)).await?;
     let leader = cluster.leader().await?;
-    let (own, other) = (cluster.id(leader).await?, cluster.others(&[leader])[0]);
+    let own = cluster.id(leader).await?;
+    let other = cluster.others(&[leader])[0];
     let target = cluster.id(other).await?;
     let ask = |at: usize, target_id: u64| {
         let mut client = cluster.client(at);
@@ -54,7 +55,8 @@ async fn initial_election_tick_advance_shortens_the_first_election() -> Result<(
     const ELECTION: Duration = Duration::from_secs(8);
     for advance in [true, false] {
         let mut patient = shape(3).arg(format!("--initial-election-tick-advance={advance}"));
-        (patient.heartbeat_ms, patient.election_ms) = (100, ELECTION.as_millis() as u64);
+        patient.heartbeat_ms = 100;
+        patient.election_ms = ELECTION.as_millis() as u64;
         let mut cluster = Cluster::prepare(patient).await?;
         let took = time_until_leader(&mut cluster).await?;
         ensure!((took < ELECTION) == advance, "with {advance}, the first leader is there after {took:?}");
@@ -70,7 +72,8 @@ async fn initial_election_tick_advance_shortens_the_first_election() -> Result<(
     }
     // A single member does not wait for an election timeout.
     let mut alone = shape(1).arg("--initial-election-tick-advance=false");
-    (alone.heartbeat_ms, alone.election_ms) = (100, 20_000);
+    alone.heartbeat_ms = 100;
+    alone.election_ms = 20_000;
     let mut alone = Cluster::prepare(alone).await?;
     let took = time_until_leader(&mut alone).await?;
     ensure!(took < Duration::from_secs(15), "it became the leader only after {took:?}");
@@ -82,7 +85,8 @@ async fn initial_election_tick_advance_shortens_the_first_election() -> Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_gets_sigterm_hands_over() -> Result<()> {
     let mut shape = shape(3);
-    (shape.heartbeat_ms, shape.election_ms) = (100, 4000);
+    shape.heartbeat_ms = 100;
+    shape.election_ms = 4000;
     let mut cluster = Cluster::start(shape).await?;
     // A write that a follower forwarded to the old leader is lost, so the writers use a short timeout.
     let load = Load::with_timeout(cluster.clients(), "load/", Duration::from_millis(300));

@@ -49,9 +49,12 @@ impl Load {
 
     /// As [`Load::start`], with another timeout for a write.
     pub fn with_timeout(clients: Vec<Client>, prefix: &'static str, wait: Duration) -> Load {
-        let (seen, stop) = (Arc::new(Mutex::new(Seen::default())), Arc::new(AtomicBool::new(false)));
+        let seen = Arc::new(Mutex::new(Seen::default()));
+        let stop = Arc::new(AtomicBool::new(false));
         let tasks = (0..2 * clients.len()).map(|writer| {
-            let (clients, seen, stop) = (clients.clone(), Arc::clone(&seen), Arc::clone(&stop));
+            let clients = clients.clone();
+            let seen = Arc::clone(&seen);
+            let stop = Arc::clone(&stop);
             tokio::spawn(async move {
                 let mut via = writer;
                 for number in 0.. {

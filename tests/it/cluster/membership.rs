@@ -45,7 +45,8 @@ async fn a_learner_is_added_promoted_and_removed() -> Result<()> {
         client.get_serializable("load/0/000000").await?.context("not yet").map(|_| ())
     })
     .await?;
-    let (code, learner) = (Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
+    let code = Code::FailedPrecondition;
+    let learner = "etcdserver: rpc not supported for learner";
     refused(client.get("k").await, code, learner)?;
     refused(client.put("k", "v").await, code, learner)?;
     refused(client.members(false).await, code, learner)?;
@@ -190,7 +191,8 @@ async fn results_of_changes(program: Program) -> Result<Vec<(&'static str, Code,
     let client = cluster.client(follower).cluster;
     let add = |urls: &[&str], is_learner| {
         let urls = urls.iter().map(|&url| url.to_owned()).collect();
-        let (request, mut client) = (MemberAddRequest { peer_ur_ls: urls, is_learner }, client.clone());
+        let request = MemberAddRequest { peer_ur_ls: urls, is_learner };
+        let mut client = client.clone();
         async move { client.member_add(request).await.map(|_| ()) }
     };
     let remove = |id| {
@@ -199,7 +201,8 @@ async fn results_of_changes(program: Program) -> Result<Vec<(&'static str, Code,
     };
     let update = |id, urls: &[&str]| {
         let peer_ur_ls = urls.iter().map(|&url| url.to_owned()).collect();
-        let (request, mut client) = (MemberUpdateRequest { id, peer_ur_ls }, client.clone());
+        let request = MemberUpdateRequest { id, peer_ur_ls };
+        let mut client = client.clone();
         async move { client.member_update(request).await.map(|_| ()) }
     };
     let mut note = |what, answer: Result<(), Status>| {
@@ -207,7 +210,8 @@ async fn results_of_changes(program: Program) -> Result<Vec<(&'static str, Code,
             answer.map_or_else(|s| (s.code(), s.message().to_owned()), |()| (Code::Ok, String::new()));
         seen.push((what, code, text));
     };
-    let (taken, free) = (cluster[leader].peer_url(), "http://127.0.0.1:1");
+    let taken = cluster[leader].peer_url();
+    let free = "http://127.0.0.1:1";
     note("add without URLs", add(&[], false).await);
     note("add a URL with a path", add(&["http://127.0.0.1:1/path"], false).await);
     note("add a URL without a port", add(&["http://127.0.0.1"], false).await);
@@ -227,7 +231,8 @@ async fn results_of_changes(program: Program) -> Result<Vec<(&'static str, Code,
     note("add a learner at a URL that is taken", when_healthy(|| add(&[&taken], true)).await);
     note("remove an unknown member", remove(4711).await);
     note("promote an unknown member", promote(&cluster, 4711, follower).await);
-    let (own, other) = (cluster.id(follower).await?, cluster.id(leader).await?);
+    let own = cluster.id(follower).await?;
+    let other = cluster.id(leader).await?;
     note("promote a voter", promote(&cluster, other, follower).await);
     note("update an unknown member", update(4711, &[free]).await);
     note("update to a URL that is taken", update(own, &[&taken]).await);
@@ -254,7 +259,8 @@ async fn results_of_changes(program: Program) -> Result<Vec<(&'static str, Code,
     let leader = cluster.leader().await?;
     let gone = cluster.others(&[leader, follower])[0];
     let live = cluster.others(&[gone, follower])[0];
-    let (gone_id, live_id) = (cluster.id(gone).await?, cluster.id(live).await?);
+    let gone_id = cluster.id(gone).await?;
+    let live_id = cluster.id(live).await?;
     cluster[gone].kill().await?;
     eventually("the others notice that it is down", || async {
         for at in [live, follower] {

@@ -58,7 +58,8 @@ const AFTER_MAINTENANCE: &[&str] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_metrics_of_a_cluster_are_counted() -> Result<()> {
     let mut steady = shape(3);
-    (steady.heartbeat_ms, steady.election_ms) = (100, 5_000);
+    steady.heartbeat_ms = 100;
+    steady.election_ms = 5_000;
     let mut cluster = Cluster::start(steady).await?;
     let leader = cluster.leader().await?;
     for at in 0..3 {
@@ -109,8 +110,8 @@ async fn the_metrics_of_a_cluster_are_counted() -> Result<()> {
     .await?;
 
     let gone = cluster.others(&[leader])[0];
-    let (disconnected, failures) =
-        ("etcd_network_disconnected_peers_total", "etcd_network_peer_sent_failures_total");
+    let disconnected = "etcd_network_disconnected_peers_total";
+    let failures = "etcd_network_peer_sent_failures_total";
     let before = (metric(&cluster, leader, disconnected)?, metric(&cluster, leader, failures)?);
     cluster[gone].kill().await?;
     eventually("a peer's end is counted", || async {
@@ -128,7 +129,8 @@ async fn the_metrics_of_a_cluster_are_counted() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_that_come_late_are_counted() -> Result<()> {
     let mut slow = shape(3);
-    (slow.heartbeat_ms, slow.election_ms) = (100, 10_000);
+    slow.heartbeat_ms = 100;
+    slow.election_ms = 10_000;
     let mut cluster = Cluster::start(slow).await?;
     let leader = cluster.leader().await?;
     let name = "etcd_server_heartbeat_send_failures_total";

@@ -15,7 +15,8 @@ const CUT: LinkFaults = LinkFaults { cut: true, delay: Duration::ZERO, byte_time
 /// if there was an election.
 fn with_long_election_timeout() -> Shape {
     let mut shape = shape(3).with_network();
-    (shape.heartbeat_ms, shape.election_ms) = (100, 1500);
+    shape.heartbeat_ms = 100;
+    shape.election_ms = 1500;
     shape
 }
 
@@ -34,7 +35,8 @@ async fn an_isolated_leader_returns_no_old_data_and_rejoins() -> Result<()> {
     let reader = cluster.client(leader);
     let stale = tokio::spawn(async move {
         // A read must return at least the revision that was acknowledged before the read began.
-        let (mut read, mut refused) = (Vec::new(), 0);
+        let mut read = Vec::new();
+        let mut refused = 0;
         let began = Instant::now();
         while began.elapsed() < Duration::from_secs(4) {
             let asked = Instant::now();
@@ -78,7 +80,8 @@ async fn an_isolated_leader_returns_no_old_data_and_rejoins() -> Result<()> {
 async fn a_member_that_cannot_receive_causes_no_election() -> Result<()> {
     let mut cluster = Cluster::start(with_long_election_timeout()).await?;
     let leader = cluster.leader().await?;
-    let (cut_off, other) = (cluster.others(&[leader])[0], cluster.others(&[leader])[1]);
+    let cut_off = cluster.others(&[leader])[0];
+    let other = cluster.others(&[leader])[1];
     let term = cluster.client(leader).status().await?.raft_term;
     let load = Load::start(vec![cluster.client(leader), cluster.client(other)], "load/");
     load.wait_for_writes(50).await?;

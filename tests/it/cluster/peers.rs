@@ -45,7 +45,8 @@ async fn accept(peer: &TcpListener) -> Result<(TcpStream, SocketAddr)> {
 
 /// Returns how long the member keeps an idle connection open.
 async fn open_for(stream: &mut TcpStream) -> Result<Duration> {
-    let (began, mut ignored) = (Instant::now(), [0; 4096]);
+    let began = Instant::now();
+    let mut ignored = [0; 4096];
     // An error also means that the member has closed the connection.
     while matches!(stream.read(&mut ignored).await, Ok(1..)) {
         ensure!(began.elapsed() < Duration::from_secs(60), "the connection does not end");
@@ -111,7 +112,8 @@ async fn a_peer_with_a_certificate_of_another_authority_is_refused() -> Result<(
     let load = Load::start(cluster.clients(), "load/");
     load.wait_for_writes(50).await?;
     let leader = cluster.leader().await?;
-    let (at, others) = (cluster.others(&[leader])[0], cluster.others(&[cluster.others(&[leader])[0]]));
+    let at = cluster.others(&[leader])[0];
+    let others = cluster.others(&[cluster.others(&[leader])[0]]);
     cluster[at].terminate().await?;
     load.wait_for_writes(50).await?;
 
@@ -177,7 +179,8 @@ async fn members_reach_each_other_over_unix_sockets() -> Result<()> {
     for name in ["a", "b", "c"] {
         let url = format!("unix://{}", dir.path().join(name).display());
         let mut options = Options::new(program()).arg(format!("--listen-peer-urls={url}"));
-        (options.name, options.peer_url) = (name.to_owned(), Some(url));
+        options.name = name.to_owned();
+        options.peer_url = Some(url);
         members.push(Member::prepare(options)?);
     }
     Member::spawn_cluster(&mut members)?;

@@ -19,7 +19,9 @@ async fn leads(cluster: &Cluster, at: usize, among: &[usize]) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_follows_the_flags_and_costs_no_availability() -> Result<()> {
-    let (preferred, normal, never) = (0, 1, 2);
+    let preferred = 0;
+    let normal = 1;
+    let never = 2;
     let mut cluster = Cluster::prepare(Shape::new(Program::ours(), 3).without_turn()).await?;
     cluster[preferred].options_mut().args.push("--leadership=preferred".into());
     cluster[never].options_mut().args.push("--leadership=never".into());
@@ -56,7 +58,8 @@ async fn a_preferred_member_respects_a_move_and_a_cut() -> Result<()> {
     cluster.start_all().await?;
     leads(&cluster, 0, &[0, 1, 2]).await?;
     let transfers = |cluster: &Cluster| cluster[1].log().matches("--leadership prefers").count();
-    let (before, due) = (transfers(&cluster), Duration::from_secs(7));
+    let before = transfers(&cluster);
+    let due = Duration::from_secs(7);
     super::move_leader(&mut cluster, 1).await?;
     sleep(due).await;
     assert_eq!(transfers(&cluster), before, "after the move");

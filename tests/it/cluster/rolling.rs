@@ -115,7 +115,8 @@ async fn serves_under(cluster: &mut Cluster, leader: usize, load: &Load) -> Resu
     move_leader(cluster, leader).await?;
     load.wait_for_writes(50).await?;
     for at in 0..cluster.len() {
-        let (client, next) = (cluster.client(at), cluster.client((at + 1) % cluster.len()));
+        let client = cluster.client(at);
+        let next = cluster.client((at + 1) % cluster.len());
         let place = format!("member {at} serves under member {leader}");
         let calls = || async {
             let user = client.log_in("root", "pw").await?;
@@ -148,11 +149,13 @@ async fn transfer_state(cluster: &mut Cluster, from: usize, to: usize) -> Result
     // On a busy machine another member may lead at the decisive moment, or the log may not be purged yet.
     for _ in 0..3 {
         move_leader(cluster, from).await?;
-        let (before, client) = (sent(cluster), cluster.client(from));
+        let before = sent(cluster);
+        let client = cluster.client(from);
         cluster[to].kill().await?;
         for round in 0..ENTRIES / FILLERS {
             let put = |filler| {
-                let (client, key) = (&client, format!("fill/{round}/{filler}"));
+                let client = &client;
+                let key = format!("fill/{round}/{filler}");
                 async move { repeated("", async || client.put(key.clone(), "v").await).await }
             };
             futures::future::try_join_all((0..FILLERS).map(put)).await?;

@@ -18,7 +18,8 @@ const CUT: LinkFaults = LinkFaults { cut: true, ..WORKS };
 /// Members whose election timeout is long enough for a busy machine.
 fn patient(members: usize) -> Shape {
     let mut shape = shape(members).with_network();
-    (shape.heartbeat_ms, shape.election_ms) = (100, 2000);
+    shape.heartbeat_ms = 100;
+    shape.election_ms = 2000;
     shape
 }
 
@@ -88,10 +89,13 @@ async fn thousands_of_keep_alives_wait_for_the_same_round_trip() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_answers_confirm_no_read_and_no_keep_alive() -> Result<()> {
     let mut shape = shape(3).with_network();
-    (shape.heartbeat_ms, shape.election_ms) = (100, 1000);
+    shape.heartbeat_ms = 100;
+    shape.election_ms = 1000;
     let mut cluster = Cluster::start(shape).await?;
     let old = cluster.leader().await?;
-    let (others, client, network) = (cluster.others(&[old]), cluster.client(old), cluster.network().clone());
+    let others = cluster.others(&[old]);
+    let client = cluster.client(old);
+    let network = cluster.network().clone();
     client.put("k", "old").await?;
     grant(&client, 5).await?;
     sleep(Duration::from_millis(500)).await;
@@ -161,10 +165,8 @@ async fn a_message_may_take_longer_than_the_read_timeout() -> Result<()> {
 async fn leadership_does_not_move_to_a_frozen_member() -> Result<()> {
     let mut cluster = Cluster::start(patient(3)).await?;
     move_leader(&mut cluster, 0).await?;
-    let (request, term) = (
-        pb::MoveLeaderRequest { target_id: cluster.id(1).await? },
-        cluster.client(0).status().await?.raft_term,
-    );
+    let request = pb::MoveLeaderRequest { target_id: cluster.id(1).await? };
+    let term = cluster.client(0).status().await?.raft_term;
     cluster[1].pause()?;
     let moved = cluster.client(0).maintenance.move_leader(request).await;
     refused(moved, Code::Unknown, "etcdserver: request timed out, leader transfer took too long")?;
@@ -177,7 +179,8 @@ async fn leadership_does_not_move_to_a_frozen_member() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_is_removed_when_the_new_member_has_its_vote() -> Result<()> {
     let mut cluster = Cluster::start(shape(1).arg("--strict-reconfig-check=false")).await?;
-    let (request, first) = (pb::MemberRemoveRequest { id: cluster.id(0).await? }, cluster.client(0));
+    let request = pb::MemberRemoveRequest { id: cluster.id(0).await? };
+    let first = cluster.client(0);
     let second = cluster.create_member().await?;
     cluster.add(second, false, 0).await?;
     let removing = tokio::spawn(async move { first.cluster.clone().member_remove(request).await });

@@ -65,7 +65,8 @@ async fn a_removal_gives_the_waiting_member_its_vote() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_new_members_take_the_place_of_two_lost_ones() -> Result<()> {
     let mut cluster = Cluster::start(shape(3).without_turn()).await?;
-    let (first, second) = (add_voter(&mut cluster).await?, add_voter(&mut cluster).await?);
+    let first = add_voter(&mut cluster).await?;
+    let second = add_voter(&mut cluster).await?;
     cluster[2].kill().await?;
     cluster[1].kill().await?;
     for new in [first, second] {

@@ -54,7 +54,8 @@ pub struct Watcher {
 impl Watcher {
     /// Watches a prefix through the first of these members, and through the next when a stream ends.
     pub async fn start(clients: Vec<Client>, prefix: &'static str) -> Result<Watcher> {
-        let (seen, breaks) = (Arc::<Mutex<Vec<_>>>::default(), Arc::<AtomicUsize>::default());
+        let seen = Arc::<Mutex<Vec<_>>>::default();
+        let breaks = Arc::<AtomicUsize>::default();
         let first = open(&clients[0], prefix, 1, Request::new).await?;
         let task = tokio::spawn(follow(clients, prefix, first, Arc::clone(&seen), Arc::clone(&breaks)));
         Ok(Watcher { seen, breaks, task })
@@ -76,7 +77,8 @@ impl Watcher {
             if self.task.is_finished() {
                 return Ok(());
             }
-            let (count, wanted) = (self.count(), written.len());
+            let count = self.count();
+            let wanted = written.len();
             ensure!(count >= wanted, "the watcher saw {count} of {wanted} writes");
             Ok(())
         };
@@ -104,7 +106,8 @@ async fn follow(
     seen: Arc<Mutex<Vec<(i64, String)>>>,
     breaks: Arc<AtomicUsize>,
 ) -> Result<()> {
-    let (mut stream, mut next) = (Some(first), 1);
+    let mut stream = Some(first);
+    let mut next = 1;
     for via in 0.. {
         if stream.is_none() {
             stream = open(&clients[via % clients.len()], prefix, next, Request::new).await.ok();

@@ -13,7 +13,8 @@ use crate::snapshot::stream;
 
 /// A stopped member. The first block of its records has the values of the first keys.
 async fn stopped() -> Result<(Member, Writes)> {
-    let (mut member, mut writes) = (Member::start_with(ours()).await?, Writes::default());
+    let mut member = Member::start_with(ours()).await?;
+    let mut writes = Writes::default();
     let client = member.connect().await?;
     writes.put(&client, 0..1).await?;
     writes.put(&client, 1..200).await?;
@@ -108,7 +109,8 @@ async fn a_snapshot_works_once_no_live_record_is_damaged() -> Result<()> {
     let revision = client.put("last", "").await?.revision;
     client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await?;
 
-    let (mut restored, file) = (Member::prepare(ours())?, member.dir().join("snapshot"));
+    let mut restored = Member::prepare(ours())?;
+    let file = member.dir().join("snapshot");
     std::fs::write(&file, stream(&client).await?)?;
     ensure!(restored.restore(&tests::Program::etcdutl(), &file).output()?.status.success());
     restored.start_again().await?;

@@ -16,8 +16,8 @@ use crate::mutant::rules;
 
 /// Regression: no check read the filters. So nobody noticed the damage until all members had restarted.
 async fn a_damaged_filter_is_found_without_a_read(options: Options) -> Result<()> {
-    let (mut cluster, mut writes) =
-        (three_with(options, "--max-repairs-per-day=3").await?, Writes::default());
+    let mut cluster = three_with(options, "--max-repairs-per-day=3").await?;
+    let mut writes = Writes::default();
     writes.put(&cluster.client(0), 0..300).await?;
     writes.are_served_by(&cluster.client(2)).await?;
     defragment(&cluster[2]).await?;
@@ -69,7 +69,8 @@ async fn a_watcher_is_sent_to_another_member() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_followers_on_old_images_name_the_step_that_works() -> Result<()> {
     const STEP: &str = "--force-new-cluster";
-    let (mut cluster, mut writes) = (three_with(ours(), "--election-timeout=5000").await?, Writes::default());
+    let mut cluster = three_with(ours(), "--election-timeout=5000").await?;
+    let mut writes = Writes::default();
     for at in [1, 2] {
         cluster[at].terminate().await?;
         files::copy(&cluster[at].data_dir(), &cluster[at].dir().join("image"))?;

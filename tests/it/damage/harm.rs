@@ -66,7 +66,8 @@ pub fn all_cases(now: &Path, older: &Path, seed: u64) -> Result<Vec<Case>> {
 
 /// A random bit nearly always lies in a data block. These cases hit each kind of block, in each level of three columns.
 fn in_each_block(dir: &Path) -> Result<Vec<Case>> {
-    let (mut cases, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut cases = Vec::new();
+    let mut seen = BTreeSet::new();
     for table in tables::list(dir)? {
         if ["idx", "rev", "meta"].contains(&&*table.column) && seen.insert((table.column, table.level)) {
             let bytes = fs::read(dir.join(&table.file))?;

@@ -31,7 +31,8 @@ pub type Content = BTreeMap<Item, Bytes>;
 
 /// The newest content of a snapshot file.
 pub fn content_of(file: &Path) -> Result<Content> {
-    let (database, mut content) = (Database::open(file)?, Content::new());
+    let database = Database::open(file)?;
+    let mut content = Content::new();
     for name in ["key", "lease", "auth", "authUsers", "authRoles"] {
         for row in database.bucket(name.as_bytes())?.context(name)?.rows() {
             let (key, value) = row?;
@@ -77,7 +78,8 @@ impl History {
     pub async fn begin(options: Options, seed: u64) -> Result<Self> {
         let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--bcrypt-cost=4"];
         let member = Member::start_with(flags.into_iter().fold(options, Options::arg)).await?;
-        let (client, random) = (member.connect().await?, StdRng::seed_from_u64(seed));
+        let client = member.connect().await?;
+        let random = StdRng::seed_from_u64(seed);
         add_root(&client, "root").await?;
         // These fill the first segment.
         for value in [vec![1; 900_000], vec![2; 900_000]] {
@@ -123,7 +125,8 @@ impl History {
     }
 
     async fn request(&mut self, mut client: Client, root: &Caller) -> Result<(), tonic::Status> {
-        let (lease, name) = (self.random.random_range(1..5), format!("u{}", self.random.random_range(0..3)));
+        let lease = self.random.random_range(1..5);
+        let name = format!("u{}", self.random.random_range(0..3));
         match self.random.random_range(0..22) {
             0..5 => client.kv.put(root.request(self.put(0))).await.map(drop),
             5..9 => client.kv.put(root.request(self.put(lease))).await.map(drop),
@@ -190,16 +193,18 @@ impl History {
             ..Default::default()
         };
         let only = |request| vec![pb::RequestOp { request: Some(request) }];
-        let (success, failure) = (Request::RequestPut(self.put(lease)), Request::RequestPut(self.put(0)));
+        let success = Request::RequestPut(self.put(lease));
+        let failure = Request::RequestPut(self.put(0));
         pb::TxnRequest { compare: vec![compare], success: only(success), failure: only(failure) }
     }
 
     /// Takes the member's present data as the model. A read confirms its keys.
     async fn observe(&mut self, client: &Client) -> Result<()> {
-        let (root, file) = (self.root(client).await?, self.member.dir().join("model.db"));
+        let root = self.root(client).await?;
+        let file = self.member.dir().join("model.db");
         let request = root.request(pb::SnapshotRequest {});
-        let (mut chunks, mut bytes) =
-            (client.maintenance.clone().snapshot(request).await?.into_inner(), vec![]);
+        let mut chunks = client.maintenance.clone().snapshot(request).await?.into_inner();
+        let mut bytes = vec![];
         while let Some(chunk) = chunks.message().await? {
             bytes.extend(chunk.blob);
         }

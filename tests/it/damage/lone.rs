@@ -23,7 +23,8 @@ impl Lone {
     pub async fn new(options: Options, is_killed: bool) -> Result<Self> {
         let options = options.arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10");
         let mut member = Member::start_with(options).await?;
-        let (mut writes, older) = (Writes::default(), member.dir().join("older"));
+        let mut writes = Writes::default();
+        let older = member.dir().join("older");
         for numbers in [0..1200, 1000..2400] {
             writes.put(&member.connect().await?, numbers).await?;
             if !older.exists() {
@@ -74,7 +75,8 @@ impl Lone {
 
 async fn sweep(is_killed: bool) -> Result<()> {
     let mut lone = Lone::new(Options::new(Program::ours()), is_killed).await?;
-    let (dir, sound) = (lone.member.data_dir(), lone.member.dir().join("sound"));
+    let dir = lone.member.data_dir();
+    let sound = lone.member.dir().join("sound");
     files::copy(&dir, &sound)?;
     let levels: BTreeSet<i32> = tables::list(&sound)?.iter().map(|table| table.level).collect();
     ensure!(levels.len() > 1, "{levels:?}");

@@ -42,8 +42,8 @@ async fn outcome(cluster: &mut Cluster, writes: &Writes, role: Role) -> Result<&
     }
     let mut outcome = "refuses";
     if cluster[at].ready().await.is_ok() {
-        let (target_id, leader) =
-            (cluster.id(usize::from(role != Role::Leader)).await, cluster.leader_among(&[1, 2]));
+        let target_id = cluster.id(usize::from(role != Role::Leader)).await;
+        let leader = cluster.leader_among(&[1, 2]);
         if let (Ok(target_id), Ok(Ok(leader))) = (target_id, timeout(Duration::from_secs(1), leader).await) {
             cluster.client(leader).maintenance.move_leader(pb::MoveLeaderRequest { target_id }).await.ok();
         }
@@ -98,7 +98,8 @@ async fn sweep(others: Program, role: Role) -> Result<()> {
     cluster[0].change_program(Program::ours())?;
     cluster[0].start_again().await?;
     let at = if role == Role::Learner { LEARNER } else { 0 };
-    let (mut writes, older) = (Writes::default(), cluster.dir().join("older"));
+    let mut writes = Writes::default();
+    let older = cluster.dir().join("older");
     for numbers in [0..300, 200..500] {
         writes.put(&cluster.client(1), numbers).await?;
         writes.are_served_by(&cluster.client(at)).await?;

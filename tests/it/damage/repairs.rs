@@ -22,7 +22,8 @@ const DEFAULTS: &str = "--max-repairs-per-day=3";
 
 /// Three members that have purged the beginning of their logs, and have table files.
 async fn used(options: Options, flag: &str) -> Result<(Cluster, Writes)> {
-    let (mut cluster, mut writes) = (three_with(options, flag).await?, Writes::default());
+    let mut cluster = three_with(options, flag).await?;
+    let mut writes = Writes::default();
     writes.put(&cluster.client(0), 0..1500).await?;
     for at in [2, 1, 0] {
         writes.are_served_by(&cluster.client(at)).await?;
@@ -74,7 +75,8 @@ async fn a_bad_block_is_repaired_under_load_and_the_old_files_go_after_a_check()
     cluster[2].terminate().await?;
     flip_largest(&cluster[2].data_dir(), "sst")?;
     cluster[2].start_again().await?;
-    let (writer, reader) = (cluster.client(0), cluster.client(2));
+    let writer = cluster.client(0);
+    let reader = cluster.client(2);
     // The list meets the bad block.
     let (written, _) = tokio::join!(writes.put(&writer, 1500..3000), reader.list(PREFIX));
     written?;
@@ -116,7 +118,8 @@ async fn two_members_without_a_state_are_a_quorum_and_change_nothing_until_the_t
     await_fence(&cluster[0]).await?;
     is_unchanged(&state, &before)?;
     // Neither of them may tell a member on an empty disk that the cluster is unused.
-    let (own, away) = (cluster[2].data_dir(), cluster.dir().join("away"));
+    let own = cluster[2].data_dir();
+    let away = cluster.dir().join("away");
     fs::rename(&own, &away)?;
     cluster[2].spawn()?;
     let refusal =
@@ -179,7 +182,8 @@ async fn a_missing_mount_is_no_damage() -> Result<()> {
     let (mut cluster, writes) = used(ours(), "--auto-membership").await?;
     cluster[2].terminate().await?;
     for folder in ["member/wal", "member/snap/state"] {
-        let (path, away) = (cluster[2].data_dir().join(folder), cluster.dir().join("away"));
+        let path = cluster[2].data_dir().join(folder);
+        let away = cluster.dir().join("away");
         fs::rename(&path, &away)?;
         fs::create_dir(&path)?;
         ensure!(!starts(&mut cluster[2]).await?, "it starts without {folder}");
@@ -302,8 +306,8 @@ async fn a_member_that_finds_its_own_file_lost_while_it_lends_is_repaired_too() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_continues_after_a_broken_link() -> Result<()> {
-    let (mut cluster, mut writes) =
-        (Cluster::start(Shape::new(Program::ours(), 3).with_network()).await?, Writes::default());
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).with_network()).await?;
+    let mut writes = Writes::default();
     writes.put(&cluster.client(2), 0..6000).await?;
     cluster[2].terminate().await?;
     cluster[2].start_again().await?;
@@ -384,7 +388,8 @@ async fn a_member_is_repaired_on_its_mounted_disks() -> Result<()> {
     cluster.client(0).put("key", "").await?;
     for (at, part) in ["member", "member/snap", "member/wal"].into_iter().enumerate() {
         cluster[at].terminate().await?;
-        let (disk, place) = (cluster[at].dir().join("disk"), cluster[at].data_dir().join(part));
+        let disk = cluster[at].dir().join("disk");
+        let place = cluster[at].data_dir().join(part);
         let mount = format!("mount --bind {} {} && exec \"$@\"", disk.display(), place.display());
         cluster[at].options_mut().wrapper =
             ["unshare", "--mount", "sh", "-c", &mount, "sh"].map(String::from).into();

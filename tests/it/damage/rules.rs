@@ -39,7 +39,8 @@ pub(super) async fn three_with(options: Options, flag: &str) -> Result<Cluster> 
 
 async fn a_refused_start_changes_nothing(options: Options) -> Result<()> {
     let Lone { mut member, writes, .. } = Lone::new(options, true).await?;
-    let (log, away) = (member.data_dir().join("member/wal"), member.dir().join("away"));
+    let log = member.data_dir().join("member/wal");
+    let away = member.dir().join("away");
     fs::rename(&log, &away)?;
     ensure!(!starts(&mut member).await?, "it starts without its log");
     member.options_mut().args.push("--force-new-cluster".into());
@@ -51,10 +52,12 @@ async fn a_refused_start_changes_nothing(options: Options) -> Result<()> {
 }
 
 async fn a_lost_end_of_the_log_is_noticed(options: Options) -> Result<()> {
-    let (mut member, mut writes) = (Member::start_with(options).await?, Writes::default());
+    let mut member = Member::start_with(options).await?;
+    let mut writes = Writes::default();
     writes.put(&member.connect().await?, 0..100).await?;
     kill_at_rest(&mut member).await?;
-    let (log, older) = (member.data_dir().join("member/wal"), member.dir().join("older"));
+    let log = member.data_dir().join("member/wal");
+    let older = member.dir().join("older");
     files::copy(&log, &older)?;
     member.start_again().await?;
     writes.put(&member.connect().await?, 100..200).await?;
@@ -71,7 +74,8 @@ async fn a_lost_end_of_the_log_is_noticed(options: Options) -> Result<()> {
 }
 
 async fn damage_does_not_travel(options: Options) -> Result<()> {
-    let (mut cluster, mut writes) = (three(options).await?, Writes::default());
+    let mut cluster = three(options).await?;
+    let mut writes = Writes::default();
     cluster[2].terminate().await?;
     for numbers in [0..1500, 1500..3000] {
         writes.put(&cluster.client(0), numbers).await?;
@@ -119,7 +123,8 @@ async fn a_wrong_member_is_fenced_alone(options: Options) -> Result<()> {
 }
 
 async fn damage_that_costs_nothing_blocks_nothing(options: Options) -> Result<()> {
-    let (mut member, mut writes) = (Member::start_with(options).await?, Writes::default());
+    let mut member = Member::start_with(options).await?;
+    let mut writes = Writes::default();
     member.connect().await?.put("old", "AN-APPLIED-VALUE").await?;
     writes.put(&member.connect().await?, 0..100).await?;
     member.terminate().await?;
@@ -150,7 +155,8 @@ rules! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_image_that_a_leader_has_seen_never_starts_again() -> Result<()> {
-    let (mut cluster, mut writes) = (three(ours()).await?, Writes::default());
+    let mut cluster = three(ours()).await?;
+    let mut writes = Writes::default();
     let image = cluster.dir().join("image");
     cluster[2].terminate().await?;
     files::copy(&cluster[2].data_dir(), &image)?;
@@ -189,7 +195,8 @@ async fn a_lone_member_finds_damage_by_itself_and_sends_no_snapshot_of_it() -> R
 /// Regression: the member ended at this entry after each start, so the cluster lost its vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_cannot_apply_an_entry_still_votes() -> Result<()> {
-    let (mut cluster, mut writes) = (three(ours()).await?, Writes::default());
+    let mut cluster = three(ours()).await?;
+    let mut writes = Writes::default();
     writes.put(&cluster.client(2), 0..200).await?;
     cluster[2].terminate().await?;
     flip_largest(&cluster[2].data_dir(), "sst")?;
@@ -224,9 +231,11 @@ async fn a_member_that_cannot_apply_an_entry_still_votes() -> Result<()> {
 /// Regression: the table files of a restore were lost with the manifest, because they do not name their column.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_directory_is_salvaged_without_its_manifest() -> Result<()> {
-    let (source, mut writes) = (Member::start_with(ours()).await?, Writes::default());
+    let source = Member::start_with(ours()).await?;
+    let mut writes = Writes::default();
     writes.put(&source.connect().await?, 0..100).await?;
-    let (mut member, file) = (Member::prepare(ours())?, source.dir().join("snapshot"));
+    let mut member = Member::prepare(ours())?;
+    let file = source.dir().join("snapshot");
     fs::write(&file, crate::snapshot::stream(&source.connect().await?).await?)?;
     ensure!(member.restore(&Program::etcdutl(), &file).output()?.status.success());
     member.start_again().await?;
@@ -248,7 +257,8 @@ async fn a_restored_directory_is_salvaged_without_its_manifest() -> Result<()> {
 /// Regression: the reads of the older table files failed too, so no key was left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_table_file_costs_only_its_own_keys() -> Result<()> {
-    let (mut member, mut writes) = (Member::prepare(ours())?, Writes::default());
+    let mut member = Member::prepare(ours())?;
+    let mut writes = Writes::default();
     for numbers in [0..150, 150..250] {
         member.start_again().await?;
         writes.put(&member.connect().await?, numbers).await?;

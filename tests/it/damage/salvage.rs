@@ -60,7 +60,8 @@ impl Trial {
     /// Each stop flushes the state.
     async fn new(seed: u64, end: End) -> Result<Self> {
         let mut history = History::begin(Options::new(Program::ours()), seed).await?;
-        let (dir, state) = (history.member.data_dir(), "member/snap/state");
+        let dir = history.member.data_dir();
+        let state = "member/snap/state";
         let [sound, older] = ["sound", "older"].map(|name| history.member.dir().join(name));
         for requests in [60, 30, 30] {
             history.go_on(requests).await?;
@@ -112,7 +113,8 @@ impl Trial {
     fn check(&self, cases: &[Case]) -> Result<()> {
         let (losses, _) = self.salvage(&self.sound).context("without damage")?;
         ensure!(losses.is_empty(), "without damage: {losses:?}");
-        let (dir, tables) = (self.history.member.data_dir(), tables::list(&self.sound)?);
+        let dir = self.history.member.data_dir();
+        let tables = tables::list(&self.sound)?;
         let mut failures = Vec::new();
         for case in cases {
             files::copy(&self.sound, &dir)?;

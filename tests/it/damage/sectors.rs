@@ -15,7 +15,8 @@ use super::{FINDING, REPAIRED, are_equal, tables};
 
 /// Three members, of which member 2 is stopped. At its next start, the returned file decides which of its reads fail.
 async fn prepared() -> Result<(Cluster, Writes, PathBuf)> {
-    let (mut cluster, mut writes) = (three_with(ours(), "--max-repairs-per-day=3").await?, Writes::default());
+    let mut cluster = three_with(ours(), "--max-repairs-per-day=3").await?;
+    let mut writes = Writes::default();
     writes.put(&cluster.client(2), 0..300).await?;
     cluster[2].terminate().await?;
     let [source, library, rule] = ["sectors.c", "sectors.so", "sectors"].map(|name| cluster.dir().join(name));

@@ -44,7 +44,8 @@ impl Block {
 /// The tables of a data directory, the largest first.
 pub fn list(dir: &Path) -> Result<Vec<Table>> {
     let current = fs::read_to_string(dir.join(STATE).with_extension("current")).unwrap_or("db".into());
-    let (state, options) = (Path::new(STATE).with_file_name(current.trim()), rocksdb::Options::default());
+    let state = Path::new(STATE).with_file_name(current.trim());
+    let options = rocksdb::Options::default();
     let db = DB::open_cf_for_read_only(
         &options,
         dir.join(&state),
@@ -90,7 +91,9 @@ pub fn place(file: &[u8], block: Block) -> Option<usize> {
 fn offset_of(mut entries: &[u8], name: &str) -> Option<usize> {
     loop {
         let mut number = || decode_varint(&mut entries).ok().map(|number| number as usize);
-        let (_shared, key, value) = (number()?, number()?, number()?);
+        let _shared = number()?;
+        let key = number()?;
+        let value = number()?;
         if entries.get(..key)?.starts_with(name.as_bytes()) {
             return decode_varint(&mut &entries[key..]).ok().map(|offset| offset as usize);
         }

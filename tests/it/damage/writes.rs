@@ -25,7 +25,8 @@ impl Writes {
     /// Writes these keys. Their values do not compress, so that they fill several blocks and segments.
     pub async fn put(&mut self, client: &Client, numbers: Range<u64>) -> Result<()> {
         let put = async |number| {
-            let (key, mut value) = (format!("{PREFIX}{number:05}"), vec![0; 500]);
+            let key = format!("{PREFIX}{number:05}");
+            let mut value = vec![0; 500];
             StdRng::seed_from_u64(number << 32 | numbers.start).fill_bytes(&mut value);
             let put = || async { Ok(client.put(key.clone(), value.clone()).await?.revision) };
             let revision = eventually("a put", put).await?;
@@ -67,7 +68,8 @@ impl Writes {
     /// Salvages the directory of a stopped member, and compares the report with the snapshot. Returns the losses.
     pub async fn are_salvaged_from(&self, damaged: &Member) -> Result<Vec<String>> {
         let mut member = Member::prepare(Options::new(Program::ours()))?;
-        let (file, before) = (member.dir().join("salvaged.db"), content(&damaged.data_dir())?);
+        let file = member.dir().join("salvaged.db");
+        let before = content(&damaged.data_dir())?;
         let mut output = salvage(&damaged.data_dir(), &file, &[])?;
         let report = String::from_utf8(output.stdout.clone())?;
         let losses: Vec<&str> = report.lines().filter_map(|line| line.strip_prefix("lost: ")).collect();

@@ -83,10 +83,12 @@ impl Accounts {
     fn enable(&mut self) -> Vec<Step> {
         let mut steps = Vec::new();
         for (user, role) in [(ROOT, ROOT), ("alice", "a"), ("bob", "b")] {
-            let (name, password) = (user.to_owned(), PASSWORD.to_owned());
+            let name = user.to_owned();
+            let password = PASSWORD.to_owned();
             steps.push(auth("UserAdd", pb::AuthUserAddRequest { name, password, ..Default::default() }));
             steps.push(auth("RoleAdd", pb::AuthRoleAddRequest { name: role.to_owned() }));
-            let (user, name) = (user.to_owned(), role.to_owned());
+            let user = user.to_owned();
+            let name = role.to_owned();
             steps.push(auth("UserGrantRole", pb::AuthUserGrantRoleRequest { user, role: name }));
             steps.extend((0..3).map(|_| self.grant(role)));
         }
@@ -102,8 +104,10 @@ impl Accounts {
     }
 
     fn request(&mut self) -> Vec<Step> {
-        let (user, role) = (self.user(), self.role());
-        let (name, role_name) = (user.to_owned(), role.to_owned());
+        let user = self.user();
+        let role = self.role();
+        let name = user.to_owned();
+        let role_name = role.to_owned();
         vec![match self.random.random_range(0..100) {
             0..10 if user != ROOT => {
                 let options = self.chance(0.2).then(|| UserAddOptions { no_password: self.chance(0.5) });

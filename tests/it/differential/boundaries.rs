@@ -42,7 +42,8 @@ async fn watch_responses_have_the_boundaries_and_headers_of_etcd() -> Result<()>
 async fn responses(program: Program) -> Result<Vec<(String, Vec<Shape>)>> {
     let member = Member::start(program.clone()).await?;
     let proxy = Proxy::start(&program, "grpc-proxy", &member.client_url(), &[]).await?;
-    let (client, proxied) = (member.connect().await?, proxy.connect().await?);
+    let client = member.connect().await?;
+    let proxied = proxy.connect().await?;
     let mut found = Vec::new();
     for start in [0, 2] {
         let mut watches = [
@@ -84,7 +85,8 @@ async fn write(client: &Client, writer: i64) -> Result<()> {
 }
 
 async fn by_grpc(client: &Client, start_revision: i64) -> Result<Shapes> {
-    let (key, range_end) = ("k".into(), "l".into());
+    let key = "k".into();
+    let range_end = "l".into();
     let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let responses = client.watch.clone().watch(stream::iter([create]).chain(stream::pending())).await?;

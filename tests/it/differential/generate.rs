@@ -102,7 +102,8 @@ impl Generator {
         if self.queued.is_empty() {
             self.queued.extend(accounts.steps());
         }
-        let (user, other) = (accounts.caller(), accounts.caller());
+        let user = accounts.caller();
+        let other = accounts.caller();
         let is_queued = !self.queued.is_empty();
         self.ordered = accounts.enabled && user != ROOT;
         let step = self.step();
@@ -195,7 +196,8 @@ impl Generator {
             55..65 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
             65..75 => (self.key(), Bytes::from_static(b"\0")),
             _ => {
-                let (key, end) = (self.key(), self.key());
+                let key = self.key();
+                let end = self.key();
                 let is_reversed = end < key && !end.is_empty() && end != b"\0"[..];
                 if self.ordered && is_reversed { (end, key) } else { (key, end) }
             }
@@ -226,7 +228,8 @@ impl Generator {
 
     /// The revision in a request: 0, past, compacted, future or negative.
     fn revision_asked(&mut self) -> i64 {
-        let (first, last) = (self.compacted.max(1), self.revision);
+        let first = self.compacted.max(1);
+        let last = self.revision;
         match self.random.random_range(0..100) {
             0..55 => 0,
             55..85 => self.random.random_range(first..=last.max(first)),
@@ -394,7 +397,8 @@ impl Generator {
     /// Raises an alarm, sends requests while it is active, and clears it.
     fn alarm(&mut self) -> Step {
         let request = |action, alarm, member_id| AlarmRequest { action, member_id, alarm };
-        let (alarm, member_id) = (self.random.random_range(0..3), self.random.random_range(1..3));
+        let alarm = self.random.random_range(0..3);
+        let member_id = self.random.random_range(1..3);
         for _ in 0..self.random.random_range(0..6) {
             let call = match self.random.random_range(0..6) {
                 0 => Call::Range(self.range()),

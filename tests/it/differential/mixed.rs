@@ -22,16 +22,19 @@ async fn random_histories_through_both_members_give_the_same_state() -> Result<(
         skipped("differential test in a mixed cluster", "REAL_ETCD_BIN is not set");
         return Ok(());
     };
-    let (dir, seed) = (tempfile::tempdir()?, seeds::first());
+    let dir = tempfile::tempdir()?;
+    let seed = seeds::first();
     let authority = Authority::new(dir.path())?;
     let mut sides = start(program, &authority).await?;
     let root = authority.issue(ROOT)?;
     let roots = sides.each_ref().map(|side| Client::lazy(&side.member.client_url(), Some(&root)).unwrap());
     let is_old = !roots[0].status().await?.version.starts_with("3.7");
-    let (mut generator, mut random) = (Generator::new(seed, true), StdRng::seed_from_u64(seed));
+    let mut generator = Generator::new(seed, true);
+    let mut random = StdRng::seed_from_u64(seed);
     let mut writes = [0, 0];
     for number in 1..=setting("DIFFERENTIAL_STEPS").unwrap_or(2_000) {
-        let ((user, step), mut at) = (generator.turn(), random.random_range(0..2));
+        let (user, step) = generator.turn();
+        let mut at = random.random_range(0..2);
         match step {
             Step::Call(call) => {
                 if is_old && harms_old_etcd(&call, user) {
@@ -52,7 +55,8 @@ async fn random_histories_through_both_members_give_the_same_state() -> Result<(
         }
         if number % ROUND == 0 {
             let same = eventually("the same state", || async {
-                let (etcd, ours) = (state_of(roots[0].clone()).await?, state_of(roots[1].clone()).await?);
+                let etcd = state_of(roots[0].clone()).await?;
+                let ours = state_of(roots[1].clone()).await?;
                 ensure!(etcd == ours, "etcd {etcd:?}\nours {ours:?}");
                 Ok(())
             });

@@ -142,7 +142,8 @@ impl Seen {
             self.answers_to_create += 1;
         }
         let happened = if answer.canceled {
-            let (created, compacted) = (answer.created, answer.compact_revision);
+            let created = answer.created;
+            let compacted = answer.compact_revision;
             Some(Entry::Canceled { created, revision, compacted, reason: answer.cancel_reason })
         } else if answer.created {
             self.delivered.remove(&id);

@@ -15,7 +15,8 @@ const EMPTY: &str = "rm -rf member/snap/* member/wal/*";
 /// A killed member with the keys `old` and `new`, and a snapshot with the first one. Only its log has the second one.
 async fn used() -> Result<(Member, PathBuf)> {
     let mut member = Member::start_with(ours()).await?;
-    let (client, file) = (member.connect().await?, member.dir().join("backup.db"));
+    let client = member.connect().await?;
+    let file = member.dir().join("backup.db");
     client.put("old", "").await?;
     fs::write(&file, stream(&client).await?)?;
     client.put("new", "").await?;
@@ -94,7 +95,8 @@ async fn a_restore_replaces_both_folders_or_is_copied_over_them() -> Result<()> 
         script(&member.data_dir(), line)?;
         has(&mut member, &["old"]).await.context(line)?;
         if keeps_data {
-            let (mut salvaged, file) = (Member::prepare(ours())?, member.dir().join("salvaged.db"));
+            let mut salvaged = Member::prepare(ours())?;
+            let file = member.dir().join("salvaged.db");
             let mut salvage = std::process::Command::new(Program::etcdutl());
             let output =
                 salvage.args(["snapshot", "salvage"]).arg(old_files(&member)?).arg(&file).output()?;
@@ -129,7 +131,8 @@ async fn a_restore_that_is_cut_or_was_used_already_replaces_nothing() -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_both_folders_has_the_data_and_notices_a_cut_log() -> Result<()> {
     let (mut member, _) = used().await?;
-    let (dir, copy) = (member.data_dir(), member.dir().join("copy"));
+    let dir = member.data_dir();
+    let copy = member.dir().join("copy");
     script(&dir, "mv member ../whole; mkdir member; cp -R ../whole/snap ../whole/wal member")?;
     files::copy(&dir, &copy)?;
     has(&mut member, &["old", "new"]).await?;
@@ -152,7 +155,8 @@ async fn a_snapshot_at_the_path_of_the_database_needs_force_new_cluster() -> Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_from_the_marker_has_all_data_or_fails() -> Result<()> {
     let (mut member, _) = used().await?;
-    let (dir, marker) = (member.data_dir(), member.data_dir().join("member/snap/db"));
+    let dir = member.data_dir();
+    let marker = member.data_dir().join("member/snap/db");
     let fails = |member: &Member, file: &Path, text: &str| {
         let output = restore(member, file)?;
         ensure!(

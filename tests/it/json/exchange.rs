@@ -51,7 +51,9 @@ pub struct Answer {
 impl Exchange {
     /// The request in a line of a script.
     pub fn parse(line: &str) -> Result<Self> {
-        let (mut lines, mut request, mut rest) = (None, Request::post("/"), line);
+        let mut lines = None;
+        let mut request = Request::post("/");
+        let mut rest = line;
         loop {
             let (word, after) = rest.split_once(' ').unwrap_or((rest, ""));
             if word.starts_with('/') {

@@ -176,8 +176,8 @@ async fn a_websocket_that_exceeds_a_limit_learns_the_reason() -> Result<()> {
     let (code, reason) = socket.closed.context("no reason for a long message")?;
     ensure!(code == 1009 && reason.starts_with("a message is longer than"), "{code} {reason}");
 
-    let (request, mut open) =
-        (format!(r#"{{"create_request":{{"key":"YQ=="}}{}}}"#, " ".repeat(3 << 20)), vec![]);
+    let request = format!(r#"{{"create_request":{{"key":"YQ=="}}{}}}"#, " ".repeat(3 << 20));
+    let mut open = vec![];
     for _ in 0..10 {
         let mut socket = Socket::open(&member, "/v3/watch", "").await?;
         socket.send(&request).await?;

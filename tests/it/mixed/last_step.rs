@@ -99,7 +99,8 @@ async fn use_users_and_leases(client: &Client, round: usize) -> Result<()> {
         .await?
         .into_inner()
         .id;
-    let (key, range_end) = (format!("/app{}", round % 7).into(), ["", "/b", "/c"][round % 3].into());
+    let key = format!("/app{}", round % 7).into();
+    let range_end = ["", "/b", "/c"][round % 3].into();
     let perm = Some(Permission { perm_type: (round / 21 % 3) as i32, key, range_end });
     client
         .auth
@@ -139,7 +140,8 @@ async fn a_cluster_that_began_with_etcd_3_4_moves_there_back_and_there_again() -
     for round in 0..21 {
         use_users_and_leases(&cluster.client(0), round).await?;
     }
-    let (clients, (stop, stopped)) = (cluster.clients(), tokio::sync::watch::channel(false));
+    let clients = cluster.clients();
+    let (stop, stopped) = tokio::sync::watch::channel(false);
     let load = tokio::spawn(async move {
         let mut written = Vec::new();
         for round in (21..).take_while(|_| !*stopped.borrow()) {
@@ -180,7 +182,8 @@ async fn a_cluster_that_began_with_etcd_3_4_moves_there_back_and_there_again() -
     .await?;
     passes_the_data_check(&cluster, 3).await?;
     stop.send_replace(true);
-    let (written, (mut client, root)) = (load.await?, as_root(&cluster.client(1)).await?);
+    let written = load.await?;
+    let (mut client, root) = as_root(&cluster.client(1)).await?;
     println!("{} rounds of writes were acknowledged", written.len());
     ensure!(!written.is_empty() && client.log_in("app", "pw").await.is_ok());
     for round in written {

@@ -19,11 +19,13 @@ type Fate = Arc<Mutex<Box<dyn FnMut(Message) -> Vec<Message> + Send>>>;
 
 /// Members of etcd whose streams pass through `fate`.
 async fn behind_proxies(shape: Shape) -> Result<(Cluster, Fate)> {
-    let (mut cluster, mut urls) = (Cluster::prepare(shape).await?, Vec::new());
+    let mut cluster = Cluster::prepare(shape).await?;
+    let mut urls = Vec::new();
     let fate: Fate = Arc::new(Mutex::new(Box::new(|message| vec![message])));
     for at in 0..cluster.len() {
-        let (listener, port, fate) =
-            (TcpListener::bind("127.0.0.1:0")?, cluster[at].peer_port(), Arc::clone(&fate));
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let port = cluster[at].peer_port();
+        let fate = Arc::clone(&fate);
         cluster[at].options_mut().peer_url = Some(format!("http://{}", listener.local_addr()?));
         urls.push(format!("{}={}", cluster[at].name(), cluster[at].peer_url()));
         thread::spawn(move || {
@@ -83,7 +85,8 @@ async fn five_members_work_with_lost_late_and_repeated_messages() -> Result<()> 
     let (mut cluster, fate) = behind_proxies(shape).await?;
     let seed = std::env::var("SEED").map_or(Ok(1), |seed| seed.parse())?;
     println!("SEED={seed}");
-    let (mut rng, mut late) = (StdRng::seed_from_u64(seed), Vec::<Message>::new());
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut late = Vec::<Message>::new();
     *fate.lock().unwrap() = Box::new(move |message| {
         // etcd applies a repeated proposal twice, and takes an old heartbeat for a repeated read.
         if matches!(message.kind(), Kind::Proposal | Kind::ReadIndex) {
@@ -119,7 +122,8 @@ async fn last_step_is_killed(disks: usize) -> Result<()> {
     }
     move_leader(&mut cluster, 0).await?;
     let spared = [cluster.id(1).await?, cluster.id(2).await?][disks - 1..].to_vec();
-    let (last, seen) = (cluster[2].pid().unwrap(), Arc::new(tokio::sync::Notify::new()));
+    let last = cluster[2].pid().unwrap();
+    let seen = Arc::new(tokio::sync::Notify::new());
     let has_seen = Arc::clone(&seen);
     *fate.lock().unwrap() = Box::new(move |message| {
         if message.entries.iter().all(|entry| entry.kind() != EntryKind::Finish) {

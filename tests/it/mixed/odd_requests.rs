@@ -45,7 +45,8 @@ async fn log_in(client: &Client, name: &[u8]) -> Caller {
 
 /// The keys with their history, the leases, and the users and roles. Each accepted change of those raises the auth revision.
 async fn data(client: &Client, revision: i64) -> Result<String> {
-    let (root, mut client) = (log_in(client, b"root").await, client.clone());
+    let root = log_in(client, b"root").await;
+    let mut client = client.clone();
     client.kv.range(root.request(pb::RangeRequest { key: "k".into(), ..Default::default() })).await?;
     let hash = client.maintenance.hash_kv(root.request(pb::HashKvRequest { revision })).await?.into_inner();
     let leases =
@@ -66,11 +67,12 @@ async fn data(client: &Client, revision: i64) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_stops_a_member_or_makes_it_differ() -> Result<()> {
     let Some(shape) = etcds(1) else { return Ok(()) };
-    let (seed, requests) =
-        (seeds::first(), std::env::var("ODD_REQUESTS").map_or(Ok(4000), |count| count.parse())?);
+    let seed = seeds::first();
+    let requests = std::env::var("ODD_REQUESTS").map_or(Ok(4000), |count| count.parse())?;
     let shape = Shape { election_ms: 5000, ..shape }.arg("--bcrypt-cost=4");
     let mut cluster = pair(shape, &[SERVES, "--data-check-interval=0"]).await?;
-    let (etcd, ours) = (cluster.client(0), cluster.client(1));
+    let etcd = cluster.client(0);
+    let ours = cluster.client(1);
     let release = etcd.status().await?.version;
     // Older releases allow only a learner.
     let patch = release.strip_prefix("3.5.").map(str::parse::<u32>).transpose()?;
@@ -94,7 +96,8 @@ async fn no_request_stops_a_member_or_makes_it_differ() -> Result<()> {
     };
     let mut outcomes = BTreeMap::<String, usize>::new();
     for round in 0..requests / ROUND {
-        let (has_users, has_alarms) = (round % 8 >= 2, round % 2 == 1);
+        let has_users = round % 8 >= 2;
+        let has_alarms = round % 2 == 1;
         if !has_users {
             call(&etcd, &log_in(&etcd, b"root").await, "Auth/AuthDisable", Vec::new()).await?;
         }
@@ -145,7 +148,8 @@ async fn no_request_stops_a_member_or_makes_it_differ() -> Result<()> {
         let revision = Headed::decode(put)?.header.unwrap_or_default().revision;
         // A short lease may end in between.
         let compared = eventually("the same data", || async {
-            let (expected, found) = (data(&etcd, revision).await?, data(&ours, revision).await?);
+            let expected = data(&etcd, revision).await?;
+            let found = data(&ours, revision).await?;
             ensure!(expected == found, "etcd has {expected}\nours has {found}");
             Ok(())
         });

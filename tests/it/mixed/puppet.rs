@@ -38,11 +38,9 @@ impl Puppets {
         let (hear, heard) = mpsc::unbounded_channel();
         for at in [1, 2] {
             cluster[at].kill().await?;
-            let (listener, hear, version) = (
-                TcpListener::bind(("127.0.0.1", cluster[at].peer_port()))?,
-                hear.clone(),
-                status.version.clone(),
-            );
+            let listener = TcpListener::bind(("127.0.0.1", cluster[at].peer_port()))?;
+            let hear = hear.clone();
+            let version = status.version.clone();
             std::thread::spawn(move || {
                 let mut messages =
                     listener.incoming().flatten().filter_map(|stream| answer(&stream, &version).ok()?);

@@ -49,9 +49,12 @@ async fn an_entry_that_etcd_lacks_stops_only_the_learner() -> Result<()> {
         let pb::StatusResponse { leader, raft_index: index, raft_term: log_term, .. } =
             cluster.client(1).status().await?;
         cluster[0].terminate().await?;
-        let (term, commit) = (log_term + 1, index + 1);
+        let term = log_term + 1;
+        let commit = index + 1;
         let entries = vec![Entry { kind: 0, term, index: commit, data: data.into(), release: None }];
-        let (kind, to, from) = (Kind::Append.into(), header.member_id, leader);
+        let kind = Kind::Append.into();
+        let to = header.member_id;
+        let from = leader;
         let append = Message { kind, to, from, term, log_term, index, entries, commit, ..Default::default() };
         post(&cluster[1], header.cluster_id, "/raft", &append.encode_to_vec())?;
         cluster[0].start_again().await?;
@@ -130,7 +133,8 @@ async fn unfit_releases_are_refused_before_the_first_start() -> Result<()> {
         let etcd = TcpListener::bind("127.0.0.1:0")?;
         let mut member =
             Member::prepare(Options::new(Program::ours()).arg("--initial-cluster-state=existing"))?;
-        let (url, own) = (format!("http://{}", etcd.local_addr()?), member.peer_url());
+        let url = format!("http://{}", etcd.local_addr()?);
+        let own = member.peer_url();
         member.options_mut().initial_cluster = Some(format!("e={url},m={own}"));
         let members = serde_json::json!([{ "id": 1, "peerURLs": [url] }, { "id": 2, "peerURLs": [own], "isLearner": is_learner }]);
         std::thread::spawn(move || {

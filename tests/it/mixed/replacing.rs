@@ -40,10 +40,12 @@ pub struct Writers(Arc<AtomicBool>, Vec<JoinHandle<Vec<String>>>);
 
 impl Writers {
     pub fn start(cluster: &Cluster) -> Self {
-        let (stop, limit) = (Arc::new(AtomicBool::new(false)), Duration::from_secs(1));
+        let stop = Arc::new(AtomicBool::new(false));
+        let limit = Duration::from_secs(1);
         let write = |at| {
-            let (client, next, stop) =
-                (cluster.client(at), cluster.client((at + 1) % cluster.len()), Arc::clone(&stop));
+            let client = cluster.client(at);
+            let next = cluster.client((at + 1) % cluster.len());
+            let stop = Arc::clone(&stop);
             tokio::spawn(async move {
                 let mut written = Vec::new();
                 for key in (0..)
@@ -347,7 +349,8 @@ async fn a_busy_leader_keeps_its_term_through_changes_of_members_and_the_last_st
         swap(&mut cluster[at]).await?;
     }
     let leader = cluster.leader().await?;
-    let (client, mut readers) = (cluster.client(leader), tokio::task::JoinSet::new());
+    let client = cluster.client(leader);
+    let mut readers = tokio::task::JoinSet::new();
     let term = client.status().await?.raft_term;
     for client in vec![client.clone(); 8] {
         readers.spawn(async move {
@@ -379,8 +382,8 @@ async fn a_restore_during_the_move_keeps_the_way_back_open() -> Result<()> {
     for at in 0..3 {
         cluster[at].kill().await?;
         cluster[at].wipe()?;
-        let (mut restore, all) =
-            (cluster[at].restore(&Program::etcdutl(), &file), &cluster[at].options().initial_cluster);
+        let mut restore = cluster[at].restore(&Program::etcdutl(), &file);
+        let all = &cluster[at].options().initial_cluster;
         ensure!(restore.arg("--initial-cluster").args(all).output()?.status.success());
     }
     cluster[0].options_mut().env.push(("ETCD_ADOPT_REVERSIBLY".into(), "true".into()));

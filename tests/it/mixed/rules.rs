@@ -22,7 +22,8 @@ fn removal(member_id: u64) -> Entry {
 async fn votes_and_uncommitted_entries_survive_both_ways() -> Result<()> {
     let Some(shape) = etcds(3) else { return Ok(()) };
     let mut puppets = Puppets::new(shape).await?;
-    let (first, (mut log_term, mut index)) = (puppets.end, puppets.end);
+    let first = puppets.end;
+    let (mut log_term, mut index) = puppets.end;
     let votes = async |puppets: &mut Puppets, candidate, term| {
         let request = Message {
             term,
@@ -43,7 +44,8 @@ async fn votes_and_uncommitted_entries_survive_both_ways() -> Result<()> {
             Message { term, log_term, index, entries: vec![put(term, index + 1)], ..Message::default() },
         )?;
         ensure!(!puppets.next_of(Kind::AppendResponse).await?.reject);
-        (log_term, index) = (term, index + 1);
+        log_term = term;
+        index = index + 1;
         ensure!(votes(&mut puppets, 1, term + 1).await?);
 
         puppets.start(program).await?;
@@ -57,7 +59,9 @@ async fn votes_and_uncommitted_entries_survive_both_ways() -> Result<()> {
     }
     puppets.cluster[0].logs(&format!("its log ends in term {log_term} at entry {index}")).await?;
     // A later leader replaces the entries. Its commit index must not commit them.
-    let (term, commit, (log_term, index)) = (log_term + 2, index, first);
+    let term = log_term + 2;
+    let commit = index;
+    let (log_term, index) = first;
     for entries in [Vec::new(), vec![Entry { term, index: index + 1, ..Entry::default() }]] {
         puppets.send(
             Kind::Append,
@@ -77,7 +81,8 @@ async fn a_late_answer_confirms_no_read() -> Result<()> {
     let Some(shape) = etcds(3) else { return Ok(()) };
     let mut puppets = Puppets::new(shape).await?;
     puppets.elect_ours().await?;
-    let (client, old) = (puppets.cluster[0].connect().await?, puppets.next_of(Kind::Heartbeat).await?);
+    let client = puppets.cluster[0].connect().await?;
+    let old = puppets.next_of(Kind::Heartbeat).await?;
     let read =
         tokio::spawn(async move { eventually("a read", || async { Ok(client.get("k").await?) }).await });
     for _ in 0..30 {

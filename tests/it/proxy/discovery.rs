@@ -51,10 +51,12 @@ async fn the_proxies_connect_to_the_members_in_the_records() -> Result<()> {
 async fn members_from_dns_records_must_use_tls() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let authority = Authority::new(dir.path())?;
-    let (files, nameless) = (authority.issue_for("server", DOMAIN)?, authority.issue("")?);
+    let files = authority.issue_for("server", DOMAIN)?;
+    let nameless = authority.issue("")?;
     let other = Authority::new(&dir.path().join("other"))?.issue("server")?;
     let mut member = Member::prepare(Options::new(program()))?;
-    let (port, tls_port) = (member.client_port(), free_port());
+    let port = member.client_port();
+    let tls_port = free_port();
     member.options_mut().args = vec![
         format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{tls_port}"),
         format!("--cert-file={}", files.cert.display()),
@@ -63,9 +65,12 @@ async fn members_from_dns_records_must_use_tls() -> Result<()> {
     member.start_again().await?;
     let records = [("_etcd-client._tcp", port), ("_etcd-client-ssl._tcp", tls_port)];
     let Some(dns) = DnsServer::start(&records).await? else { return Ok(()) };
-    let (domain, ca, other_ca) = (format!("--discovery-srv={DOMAIN}"), text(&files.ca), text(&other.ca));
+    let domain = format!("--discovery-srv={DOMAIN}");
+    let ca = text(&files.ca);
+    let other_ca = text(&other.ca);
     // etcd's proxy does not start with a CA file alone.
-    let (cert, key) = (text(&nameless.cert), text(&nameless.key));
+    let cert = text(&nameless.cert);
+    let key = text(&nameless.key);
     let tls = [&*domain, "--cacert", &ca, "--cert", &cert, "--key", &key];
     for program in programs() {
         let gateway = dns.start_proxy(&program, "gateway", &[&domain, "--trusted-ca-file", &ca]).await?;

@@ -20,7 +20,8 @@ async fn calls_pass_through_the_gateway() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_endpoints_are_tried_again() -> Result<()> {
-    let (member, port) = (Member::start(program()).await?, free_port());
+    let member = Member::start(program()).await?;
+    let port = free_port();
     let endpoints = format!("127.0.0.1:{port},{}", member.client_url());
     let gateway = Proxy::start(&program(), "gateway", &endpoints, &["--retry-delay=50ms"]).await?;
     // The first connection is for the dead endpoint.

@@ -28,7 +28,8 @@ struct Watch {
 
 /// The request to watch all keys that begin with `k`.
 fn create(start_revision: i64) -> RequestUnion {
-    let (key, range_end) = ("k".into(), "l".into());
+    let key = "k".into();
+    let range_end = "l".into();
     RequestUnion::CreateRequest(pb::WatchCreateRequest {
         key,
         range_end,
@@ -161,7 +162,8 @@ async fn calls_are_answered_as_through_etcds_proxy() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_namespace_holds_for_locks_and_elections() -> Result<()> {
     let (proxy, member) = start((program(), program()), "grpc-proxy", &["--namespace=n/"]).await?;
-    let (mut client, direct) = (proxy.connect().await?, member.connect().await?);
+    let mut client = proxy.connect().await?;
+    let direct = member.connect().await?;
     client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 1000, id: 7 }).await?;
     let mut locks = LockClient::new(client.channel.clone());
     let held = locks.lock(LockRequest { name: "lock".into(), lease: 7 }).await?.into_inner();
@@ -254,7 +256,8 @@ async fn registered_proxies_are_the_members_for_clients() -> Result<()> {
     let member = Member::start(program()).await?;
     let mut programs = vec![program(), program()];
     programs.extend(Program::etcd_or_skip());
-    let (mut proxies, mut addresses) = (Vec::new(), Vec::new());
+    let mut proxies = Vec::new();
+    let mut addresses = Vec::new();
     for program in programs {
         let flags = ["--resolver-prefix=proxies", "--resolver-ttl=60"];
         let proxy = Proxy::start(&program, "grpc-proxy", &member.client_url(), &flags).await?;
@@ -280,7 +283,8 @@ async fn registered_proxies_are_the_members_for_clients() -> Result<()> {
 async fn both_sides_can_use_tls_and_tokens_pass() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let authority = Authority::new(dir.path())?;
-    let (tls, nameless) = (authority.issue("server")?, authority.issue("")?);
+    let tls = authority.issue("server")?;
+    let nameless = authority.issue("")?;
     let mut options = Options::new(program()).arg("--bcrypt-cost=4");
     options.tls = Some(tls.clone());
     let member = Member::start_with(options).await?;
@@ -303,7 +307,8 @@ async fn both_sides_can_use_tls_and_tokens_pass() -> Result<()> {
     assert_eq!(http(port, "GET", "/health")?.2, r#"{"health":"true","reason":""}"#);
     assert_eq!(http(port, "GET", "/nothing")?.0, 404);
 
-    let (name, password) = ("root".to_owned(), "secret".to_owned());
+    let name = "root".to_owned();
+    let password = "secret".to_owned();
     client
         .auth
         .user_add(pb::AuthUserAddRequest { name: name.clone(), password, ..Default::default() })

@@ -21,7 +21,9 @@ struct Load {
 
 impl Load {
     fn start(cluster: &Cluster, members: &[usize], files: KeyPair) -> Load {
-        let (files, writes, stop) = (Arc::new(Mutex::new(files)), Arc::default(), Arc::default());
+        let files = Arc::new(Mutex::new(files));
+        let writes = Arc::default();
+        let stop = Arc::default();
         let client = |at: &usize| {
             let url = cluster[*at].client_url();
             tokio::spawn(write_until(url, Arc::clone(&files), Arc::clone(&writes), Arc::clone(&stop)))
@@ -81,7 +83,8 @@ fn replace(path: &Path, content: &[u8]) -> Result<()> {
 async fn a_new_authority_replaces_the_old_one_without_a_failed_request() -> Result<()> {
     let mut shape = Shape::new(program(), 3).with_tls();
     // On a busy machine, an election would let requests fail that have nothing to do with certificates.
-    (shape.heartbeat_ms, shape.election_ms) = (200, 3000);
+    shape.heartbeat_ms = 200;
+    shape.election_ms = 3000;
     let mut cluster = Cluster::start(shape).await?;
     // The test cannot finish the cluster as usual, because its clients trust only the old authority.
     cluster.hide_logs();
@@ -91,7 +94,8 @@ async fn a_new_authority_replaces_the_old_one_without_a_failed_request() -> Resu
     let trusted = cluster[0].options().tls.clone().context("TLS")?.ca;
     let new_dir = cluster.dir().join("new");
     let authority = Authority::new(&new_dir)?;
-    let (old_ca, new_ca) = (std::fs::read(&trusted)?, std::fs::read(new_dir.join("ca.crt"))?);
+    let old_ca = std::fs::read(&trusted)?;
+    let new_ca = std::fs::read(new_dir.join("ca.crt"))?;
     let both = cluster.dir().join("both.crt");
     std::fs::write(&both, [old_ca, new_ca.clone()].concat())?;
     let old_client = KeyPair { ca: both.clone(), ..cluster.authority().issue("client")? };
@@ -101,8 +105,8 @@ async fn a_new_authority_replaces_the_old_one_without_a_failed_request() -> Resu
     replace(&trusted, &std::fs::read(&both)?)?;
     load.use_files(KeyPair { ca: both.clone(), ..new_client.clone() }).await?;
     for at in 0..cluster.len() {
-        let (shown, new) =
-            (cluster[at].options().tls.clone().context("TLS")?, authority.issue(&format!("m{at}"))?);
+        let shown = cluster[at].options().tls.clone().context("TLS")?;
+        let new = authority.issue(&format!("m{at}"))?;
         replace(&shown.cert, &std::fs::read(new.cert)?)?;
         replace(&shown.key, &std::fs::read(new.key)?)?;
     }

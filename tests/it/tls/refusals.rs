@@ -36,7 +36,8 @@ async fn logs_once(member: &Member, text: &str) -> Result<()> {
     .await?;
     let log = member.log();
     let warnings = log.lines().filter(|line| line.starts_with("{\"level\":\"warn\""));
-    let (times, warnings) = (warnings.clone().filter(|line| line.contains(text)).count(), warnings.count());
+    let times = warnings.clone().filter(|line| line.contains(text)).count();
+    let warnings = warnings.count();
     ensure!(times == 1, "{times} times «{text}»");
     ensure!(warnings < 20, "{warnings} warnings");
     Ok(())
@@ -47,8 +48,10 @@ async fn logs_once(member: &Member, text: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_that_refuse_each_other_log_the_reason_once() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (ours, other) = (Authority::new(&dir.path().join("a"))?, Authority::new(&dir.path().join("b"))?);
-    let (right, strange) = (ours.issue("right")?, other.issue("strange")?);
+    let ours = Authority::new(&dir.path().join("a"))?;
+    let other = Authority::new(&dir.path().join("b"))?;
+    let right = ours.issue("right")?;
+    let strange = other.issue("strange")?;
     let elsewhere = ours.issue_elsewhere("elsewhere", [10, 0, 0, 1])?;
 
     let pair_of_wrong_address = start_pair(|_, options| options.peer_tls = Some(elsewhere.clone()))?;

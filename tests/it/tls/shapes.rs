@@ -243,7 +243,8 @@ async fn forms_cluster(program: &Program, shape: &KeyPair) -> Result<bool> {
     let mut members = Vec::new();
     for name in ["a", "b"] {
         let mut options = Options::new(program.clone());
-        (options.name, options.peer_tls) = (name.to_owned(), Some(shape.clone()));
+        options.name = name.to_owned();
+        options.peer_tls = Some(shape.clone());
         members.push(Member::prepare(options)?);
     }
     Member::spawn_cluster(&mut members)?;
@@ -263,8 +264,8 @@ async fn members_take_the_certificates_that_etcds_members_take() -> Result<()> {
     let dir = tempfile::tempdir()?;
     for shape in SHAPES.iter().filter(|(name, _)| AMONG_MEMBERS.contains(name)) {
         let files = make(dir.path(), *shape).await?;
-        let (theirs, ours) =
-            (forms_cluster(&etcd, &files).await?, forms_cluster(&Program::ours(), &files).await?);
+        let theirs = forms_cluster(&etcd, &files).await?;
+        let ours = forms_cluster(&Program::ours(), &files).await?;
         ensure!(theirs == ours, "{}: etcd's members form a cluster: {theirs}, ours: {ours}", shape.0);
     }
     Ok(())

@@ -121,7 +121,8 @@ async fn opens_whole(number: usize) -> Result<()> {
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
-    let (dir, archive) = (dir.path(), dir.path().join("archive"));
+    let dir = dir.path();
+    let archive = dir.join("archive");
     let (name, format) = FILES[number - 1];
     let (expected, revision) = unpack(name, dir, format)?;
 
@@ -185,7 +186,8 @@ async fn restores(source: &Path, flags: &[&str], expected: &str, revision: i64) 
 async fn write_stored_data() -> Result<()> {
     let number: usize = std::env::var("STORED_FILE").context("STORED_FILE")?.parse()?;
     let dir = tempfile::tempdir()?;
-    let (dir, archive) = (dir.path(), dir.path().join("archive"));
+    let dir = dir.path();
+    let archive = dir.join("archive");
     if number >= WITH_ARCHIVE {
         fs::create_dir(&archive)?;
     }
@@ -336,7 +338,8 @@ fn pack(dir: &Path, file: &Path) -> Result<()> {
 
 /// Puts, overwrites and deletes keys, with leases and in a transaction. Returns the last revision.
 async fn change_keys(client: &Client, round: i64) -> Result<i64> {
-    let (kept, revoked) = (round, round + 100);
+    let kept = round;
+    let revoked = round + 100;
     grant(client, &[kept, revoked]).await?;
     let put = |key: &str, lease| {
         let value = format!("{key} in round {round}").into();

@@ -180,9 +180,11 @@ impl Objects {
             ["prefix", "continuation-token"].map(|name| request.field(name).unwrap_or_default());
         let mut found =
             self.stored.iter().filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after);
-        let (mut text, mut last) = (String::new(), "");
+        let mut text = String::new();
+        let mut last = "";
         for (name, Stored { content, written, .. }) in found.by_ref().take(PAGE_LEN) {
-            let (len, time) = (content.len(), written.to_rfc3339_opts(SecondsFormat::Millis, true));
+            let len = content.len();
+            let time = written.to_rfc3339_opts(SecondsFormat::Millis, true);
             text += &format!(
                 "<Contents><Key>{name}</Key><Size>{len}</Size><LastModified>{time}</LastModified></Contents>"
             );

@@ -72,7 +72,8 @@ fn costly() -> Vec<Call> {
     let too_many = txn(Request::RequestTxn(txn(Request::RequestTxn(Default::default()), 1)), 100_000);
     // Watches with different ranges cannot share their responses.
     let watch = |start_revision, number: usize| {
-        let (key, range_end) = (list.key.clone(), format!("data0{number}").into());
+        let key = list.key.clone();
+        let range_end = format!("data0{number}").into();
         let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         framed(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
     };

@@ -48,7 +48,8 @@ impl Perf {
         let settings = globals.into_settings(&[])?;
         let client = Client::open(&settings).await?;
         if has_keys(&client, &self.prefix, Some(Duration::from_secs(SECONDS))).await? {
-            let (shown, prefix) = (quote(self.prefix.as_bytes()), &self.prefix);
+            let shown = quote(self.prefix.as_bytes());
+            let prefix = &self.prefix;
             let hint = format!("Delete with 'etcdctl del --prefix {prefix}' first");
             return Err(Failure::input(format!("prefix {shown} has keys. {hint}")));
         }

@@ -47,7 +47,8 @@ impl Contact {
     pub fn without_status(endpoint: String, state: State, reason: String) -> Self {
         let listed = pb::Member { client_ur_ls: vec![endpoint], ..Default::default() };
         let mut member = Member::new(&listed, Err(reason));
-        (member.is_listed, member.state_without_status) = (false, state);
+        member.is_listed = false;
+        member.state_without_status = state;
         Self { member, client: None, unknown: Vec::new(), no_login: None }
     }
 
@@ -69,7 +70,8 @@ impl Contact {
                 Unreached::Accepted => State::Waiting,
                 Unreached::Settings => State::NotReachable,
             };
-            (contact.member.state_without_status, contact.member.status) = (state, Err(reason));
+            contact.member.state_without_status = state;
+            contact.member.status = Err(reason);
             return Ok(contact);
         }
         let client = contact.log_in(settings, until).await?;
@@ -93,7 +95,9 @@ impl Contact {
             _ if error.is_end_of_member() => State::NotRunning,
             CallError::Status(_) => State::NotReachable,
         };
-        (self.member.status, self.member.unchecked, self.client) = (Err(error.to_string()), None, None);
+        self.member.status = Err(error.to_string());
+        self.member.unchecked = None;
+        self.client = None;
     }
 
     /// Records that some facts are unknown because of an error.
@@ -144,13 +148,15 @@ impl Contact {
             let advice = "the doctor needs a user with the role root: give one with --user or ETCDCTL_USER";
             return Err(Failure::general(format!("{error}; {advice}")));
         }
-        (self.member.status, self.member.unchecked) = (Err("the login failed".to_owned()), self.no_login);
+        self.member.unchecked = self.no_login;
+        self.member.status = Err("the login failed".to_owned());
         Ok(())
     }
 
     /// Adds the facts about the member's host.
     async fn add_health(&mut self, settings: &Settings, client: &Client, until: Instant) {
-        let (asked, facts) = (unix_time(), "disk, clock and changes of the leader on");
+        let asked = unix_time();
+        let facts = "disk, clock and changes of the leader on";
         match health(client, until).await {
             Ok(health) => self.member.add_health(&health, asked, unix_time()),
             Err(CallError::Status(status)) if status.code() == Code::Unimplemented => {

@@ -49,7 +49,9 @@ fn value(text: &str, name: &str) -> Option<f64> {
 
 /// The bounds and the counts of a histogram. The last count is for values above all bounds.
 fn histogram(text: &str, name: &str) -> (Vec<f64>, Vec<u64>) {
-    let (mut bounds, mut counts, mut below) = (Vec::new(), Vec::new(), 0);
+    let mut bounds = Vec::new();
+    let mut counts = Vec::new();
+    let mut below = 0;
     for line in text.lines() {
         let bucket = line.strip_prefix(name).and_then(|rest| rest.strip_prefix("_bucket{le=\""));
         let Some((bound, count)) = bucket.and_then(|rest| rest.split_once("\"} ")) else { continue };

@@ -43,7 +43,8 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
     }
     let budget = Budget::new(settings);
     let mut contacts = ask_given(settings, budget).await?;
-    let (mut not_checked, mut strangers) = (Vec::new(), Vec::new());
+    let mut not_checked = Vec::new();
+    let mut strangers = Vec::new();
     if let Some(listed) = list(&mut contacts, budget.others()).await {
         let others = contacts.extract_if(.., |contact| is_stranger(&contact.member, &listed));
         strangers.extend(others.map(|contact| contact.member.endpoint));
@@ -62,7 +63,8 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
         begin,
         end,
     });
-    let (alarms, certificates) = (alarms(&members), own.into_iter().collect());
+    let alarms = alarms(&members);
+    let certificates = own.into_iter().collect();
     let cluster = Cluster { members, strangers, alarms, certificates, unix_seconds: unix_time() as i64 };
     Ok(Survey { cluster, not_checked })
 }
@@ -194,7 +196,8 @@ async fn ask_others(
         if let Some(reason) = mismatch(&contact.member, header.unwrap_or_default().cluster_id, member.id) {
             *contact = Contact::without_status(contact.member.endpoint.clone(), State::NotReachable, reason);
         }
-        (contact.member.id, contact.member.is_listed) = (member.id, true);
+        contact.member.id = member.id;
+        contact.member.is_listed = true;
         contact.member.name.clone_from(&member.name);
         contact.member.peer_urls.clone_from(&member.peer_ur_ls);
         contact.member.is_learner = member.is_learner;
@@ -323,7 +326,8 @@ async fn hash(contacts: &mut [Contact], until: Instant) -> Option<String> {
         let contact = &mut contacts[index];
         match hash {
             Ok(hash) => {
-                let (value, compacted) = (hash.hash, hash.compact_revision);
+                let value = hash.hash;
+                let compacted = hash.compact_revision;
                 contact.member.hash = Some(Hash { value, revision, compacted });
             }
             // A member that reads a damaged block fences itself, and closes its connections. etcd may stop.

@@ -40,7 +40,8 @@ impl SnapshotDirectory {
                     log::info("removed the partial file of a killed save", &[("path", &path.display())])
                 }
                 Err(error) => {
-                    let (path, error) = (path.display(), gotext::io_error(&error));
+                    let path = path.display();
+                    let error = gotext::io_error(&error);
                     log::warn(
                         "could not remove the partial file of a killed save",
                         &[("path", &path), ("error", &error)],
@@ -126,8 +127,8 @@ mod tests {
     fn a_slow_clock_does_not_remove_the_new_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let snapshots = SnapshotDirectory::new(dir.path(), 0xabc);
-        let (now, later) =
-            (UNIX_EPOCH + Duration::from_secs(1_000_000), UNIX_EPOCH + Duration::from_secs(2_000_000));
+        let now = UNIX_EPOCH + Duration::from_secs(1_000_000);
+        let later = UNIX_EPOCH + Duration::from_secs(2_000_000);
         let first = snapshots.new_path(later);
         fs::write(&first, "x").unwrap();
         let second = snapshots.new_path(now);
@@ -150,8 +151,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let snapshots = SnapshotDirectory::new(dir.path(), 0xabc);
         let part = |time: &str| dir.path().join(format!("etcd-snapshot-{time}.db.part"));
-        let (new, old) = (part("abc-20261121T075955.000001Z"), part("abc-20261121T075955.000002Z"));
-        let (written, foreign) = (part("abc-20261121T075955.000003Z"), part("abd-20261121T075955.000001Z"));
+        let new = part("abc-20261121T075955.000001Z");
+        let old = part("abc-20261121T075955.000002Z");
+        let written = part("abc-20261121T075955.000003Z");
+        let foreign = part("abd-20261121T075955.000001Z");
         let files = [&new, &old, &written, &foreign].map(|path| fs::File::create(path).unwrap());
         for file in &files[1..] {
             file.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();

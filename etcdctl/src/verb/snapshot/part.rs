@@ -87,7 +87,9 @@ impl Part {
             format!("could not fsync snapshot: sync {}: {}", self.path.display(), gotext::io_error(&error))
         })?;
         fs::rename(&self.path, target).map_err(|error| {
-            let (from, to, error) = (self.path.display(), target.display(), gotext::io_error(&error));
+            let from = self.path.display();
+            let to = target.display();
+            let error = gotext::io_error(&error);
             format!("could not rename {from} to {to} (rename {from} {to}: {error})")
         })?;
         self.renamed = true;
@@ -96,7 +98,8 @@ impl Part {
             _ => Path::new("."),
         };
         system::sync_directory(directory).map_err(|error| {
-            let (target, directory) = (target.display(), directory.display());
+            let target = target.display();
+            let directory = directory.display();
             format!(
                 "saved {target}, but could not fsync its directory: sync {directory}: {}",
                 gotext::io_error(&error)

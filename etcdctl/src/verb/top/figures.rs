@@ -217,7 +217,8 @@ fn pairs<'a>(before: Option<&'a Sample>, now: &'a Sample) -> Vec<Pair<'a>> {
     let Some(before) = before else { return Vec::new() };
     let both = before.members.iter().zip(&now.members);
     both.filter_map(|(before, now)| {
-        let (before, now) = (before.load.as_ref().ok()?, now.load.as_ref().ok()?);
+        let before = before.load.as_ref().ok()?;
+        let now = now.load.as_ref().ok()?;
         let nanos = now.at_nanos.checked_sub(before.at_nanos).filter(|nanos| *nanos > 0)?;
         (before.member_id == now.member_id).then_some(Pair { before, now, seconds: nanos as f64 / 1e9 })
     })
@@ -297,7 +298,8 @@ fn latencies(pairs: &[Pair<'_>]) -> Vec<Latency> {
         let mut counts = vec![0; kind.bounds.len() + 1];
         let mut per_second = 0.0;
         for pair in pairs {
-            let (before, now) = (of(pair.before, &kind.what), of(pair.now, &kind.what));
+            let before = of(pair.before, &kind.what);
+            let now = of(pair.now, &kind.what);
             if now.bounds != kind.bounds {
                 continue;
             }

@@ -70,7 +70,8 @@ impl Poller {
         depth: u32,
         interval: Duration,
     ) -> Result<Self, Failure> {
-        let (mut clients, mut logins) = (Vec::new(), JoinSet::new());
+        let mut clients = Vec::new();
+        let mut logins = JoinSet::new();
         let deadline = Some(tokio::time::Instant::now() + client::dial_timeout(settings));
         for endpoint in endpoints {
             let client = Client::without_login(settings, std::slice::from_ref(endpoint))?;
@@ -93,7 +94,9 @@ impl Poller {
         let at = Instant::now();
         let mut polls = JoinSet::new();
         for (index, (endpoint, client, login)) in self.clients.iter().enumerate() {
-            let (endpoint, client, request) = (endpoint.clone(), client.clone(), self.request.clone());
+            let endpoint = endpoint.clone();
+            let client = client.clone();
+            let request = self.request.clone();
             let deadline = Some((at + self.timeout).into());
             let login = Arc::clone(login);
             polls.spawn(async move {

@@ -119,7 +119,8 @@ const MEMBER_OPTIONAL: [&str; 7] = ["TERM", "APPLIED", "-VERSION", "DB SIZE", "I
 
 /// The table of the members. Columns are left out before an endpoint is shortened.
 fn members(members: &[Member], width: usize) -> Vec<Line> {
-    let (mut head, mut rows) = (MEMBER.to_vec(), members.iter().map(member).collect::<Vec<_>>());
+    let mut head = MEMBER.to_vec();
+    let mut rows = members.iter().map(member).collect::<Vec<_>>();
     for optional in MEMBER_OPTIONAL {
         if table(&head, rows.clone(), usize::MAX).iter().all(|line| line.text.chars().count() <= width) {
             break;
@@ -398,8 +399,10 @@ CONFIGURED PREFIX  KEYS    BYTES    LIMIT  CHANGES PER SECOND
         for host in ["10.0.0.1", "etcd-0.etcd.kube-system.svc"] {
             let endpoint = format!("https://{host}:2379");
             let member = &mut figures.members[0];
-            (member.endpoint, member.id) = (endpoint.clone(), "8e9e05c52164694d".to_owned());
-            (member.name, member.errors) = ("m\x1b[31m".to_owned(), vec!["\u{9b}2J".to_owned()]);
+            member.endpoint = endpoint.clone();
+            member.id = "8e9e05c52164694d".to_owned();
+            member.name = "m\x1b[31m".to_owned();
+            member.errors = vec!["\u{9b}2J".to_owned()];
             let lines = lines(&figures, Duration::from_secs(1), 80);
             let text = lines.iter().map(|line| line.text.as_str()).collect::<Vec<_>>().join("|");
             assert!(lines[3].text.starts_with(&endpoint) && lines[2].text.ends_with("LAG"), "{text}");

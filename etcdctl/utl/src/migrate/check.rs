@@ -22,7 +22,8 @@ pub(super) fn run(dir: &Path, wal_dir: &Path, settings: &Settings) -> Result<(),
     }
     let parent = object::temporary_directory();
     let scratch = Workspace::new(&parent).map_err(|error| {
-        let (parent, reason) = (parent.display(), gotext::io_error(&error));
+        let parent = parent.display();
+        let reason = gotext::io_error(&error);
         Failure::general(format!(
             "cannot create a directory in {parent}: {reason}: set TMPDIR to another directory"
         ))

@@ -85,7 +85,9 @@ impl Report {
             line!(out, "time: {}, age: {}", time::show(restored.at.time), gotext::duration(age(verified)));
             line!(out, "revision: {}, keys: {}, hash: {}", restored.at.revision, self.keys, hash.hash);
             if let Some((recorded, found)) = compared {
-                let (revision, recorded, found) = (recorded.revision, recorded.hash, found.hash);
+                let revision = recorded.revision;
+                let recorded = recorded.hash;
+                let found = found.hash;
                 line!(out, "hash at revision {revision}: recorded {recorded}, restored {found}");
             }
         }

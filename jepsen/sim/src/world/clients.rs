@@ -45,7 +45,9 @@ impl World<'_> {
             };
             client.number += 1;
             client.asked = Some(self.now);
-            let (number, host, now) = (client.number, client.host, self.now);
+            let number = client.number;
+            let host = client.host;
+            let now = self.now;
             let (ask, since) = {
                 let mut oracle = self.common.oracle.lock();
                 self.leases.retain(|id| oracle.model.has_lease(*id));

@@ -83,7 +83,8 @@ impl World<'_> {
 
     /// Injects the next fault if it is due.
     pub(super) fn inject_due_faults(&mut self) -> anyhow::Result<()> {
-        let (now, election) = (self.now, self.plan.election);
+        let now = self.now;
+        let election = self.plan.election;
         if self.schedule.heal_at != 0 && now >= self.schedule.heal_at {
             self.heal_network();
         }
@@ -201,7 +202,8 @@ impl World<'_> {
                 self.slow_disk(id, longest / 5, longest, until);
             }
             Fault::SlowSyncs => {
-                let (all, time) = (self.random.random_bool(0.6), self.random_delay());
+                let all = self.random.random_bool(0.6);
+                let time = self.random_delay();
                 for id in ids {
                     if all || self.random.random_bool(0.5) {
                         self.slow_disk(*id, time * 9 / 10, time, until);
@@ -279,7 +281,8 @@ impl World<'_> {
             }
             Fault::Ring => {
                 for (a, b) in pairs(ids) {
-                    let (at, to) = (ids.iter().position(|i| *i == a), ids.iter().position(|i| *i == b));
+                    let at = ids.iter().position(|i| *i == a);
+                    let to = ids.iter().position(|i| *i == b);
                     let apart = at.unwrap_or(0).abs_diff(to.unwrap_or(0));
                     if apart > 1 && apart < ids.len() - 1 || ids.len() == 3 && apart == 2 {
                         net.cut(a, b);
@@ -313,7 +316,8 @@ impl World<'_> {
                 net.set_link(link);
             }
             Fault::Distance => {
-                let (alike, common) = (self.random.random_bool(0.6), self.random_delay());
+                let alike = self.random.random_bool(0.6);
+                let common = self.random_delay();
                 let usual = self.plan.link.latency + self.plan.link.jitter;
                 for (a, b) in pairs(ids) {
                     let round_trip = if alike { common } else { self.random_delay() };
@@ -400,7 +404,8 @@ impl World<'_> {
 
     fn slow_disk(&mut self, id: Id, shortest: Nanos, longest: Nanos, until: Nanos) {
         let slowness = &mut self.host(id).slowness;
-        (slowness.disk_min, slowness.disk_max) = (shortest, longest);
+        slowness.disk_min = shortest;
+        slowness.disk_max = longest;
         self.schedule.events.push((until, id, Event::DiskRecovers));
     }
 

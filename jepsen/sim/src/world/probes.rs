@@ -56,7 +56,8 @@ impl World<'_> {
 
     /// Finds the healthy hosts and links, and checks the rules of progress.
     pub(super) fn check_progress(&mut self) -> anyhow::Result<()> {
-        let (now, delay_max) = (self.now, self.plan.delay_max());
+        let now = self.now;
+        let delay_max = self.plan.delay_max();
         let is_native = self.common.oracle.lock().is_native;
         for (a, host) in &self.hosts {
             self.progress.set_healthy(*a, *a, host.is_healthy(now, delay_max), now);

@@ -213,9 +213,12 @@ fn shortest_path(
 fn components(graph: &Graph, allowed: &impl Fn(Why) -> bool) -> Vec<Vec<usize>> {
     const NEW: usize = usize::MAX;
     let many = graph.edges.len();
-    let (mut number, mut low) = (vec![NEW; many], vec![NEW; many]);
+    let mut number = vec![NEW; many];
+    let mut low = vec![NEW; many];
     let mut open = vec![false; many];
-    let (mut pile, mut found, mut count) = (Vec::new(), Vec::new(), 0);
+    let mut pile = Vec::new();
+    let mut found = Vec::new();
+    let mut count = 0;
     for root in 0..many {
         if number[root] != NEW {
             continue;
@@ -223,7 +226,8 @@ fn components(graph: &Graph, allowed: &impl Fn(Why) -> bool) -> Vec<Vec<usize>> 
         let mut calls = vec![(root, 0)];
         while let Some((at, next)) = calls.pop() {
             if next == 0 {
-                (number[at], low[at]) = (count, count);
+                number[at] = count;
+                low[at] = count;
                 count += 1;
                 open[at] = true;
                 pile.push(at);
@@ -263,7 +267,8 @@ fn explain(cycle: &Cycle<'_>, transactions: &[Transaction]) -> String {
     let steps: Vec<_> = cycle
         .iter()
         .map(|(from, edge)| {
-            let (one, other) = (transactions[*from].index, transactions[edge.to].index);
+            let one = transactions[*from].index;
+            let other = transactions[edge.to].index;
             match (edge.why, &edge.element) {
                 (Why::Ww, Some((key, element))) => {
                     format!("{one} appended to {key} right before {other} appended {element} (ww)")

@@ -11,7 +11,8 @@ use crate::history::{
 fn a_correct_store_has_no_anomalies() {
     for seed in 0..60 {
         let mut plan = Plan::new(Workload::Append, seed);
-        (plan.operations, plan.clients) = (400, 8);
+        plan.operations = 400;
+        plan.clients = 8;
         let history = generated(&plan);
         assert!(is_append(&history));
         let check = check(&history);

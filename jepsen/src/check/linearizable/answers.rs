@@ -108,7 +108,8 @@ fn name_of(timeline: &Timeline, range: &Range, at: i64, got: &Got<'_>) -> &'stat
         return "wrong-read";
     }
     // Find a revision with exactly this response. All its pairs existed in [from, until).
-    let (mut from, mut until) = (1, i64::MAX);
+    let mut from = 1;
+    let mut until = i64::MAX;
     for pair in got.pairs {
         from = from.max(pair.modified);
         let changes = timeline.changes_of(&pair.key);

@@ -25,7 +25,8 @@ impl Story {
             let seen = (0..END).map(|at| event(member, at)).collect();
             history.watches.push(Watch { member: Some(member), seen, ..Watch::default() });
         }
-        let (syncs, delays) = (vec![Some(0); members], vec![vec![Some(0); members]; members]);
+        let syncs = vec![Some(0); members];
+        let delays = vec![vec![Some(0); members]; members];
         let circumstances = Circumstances {
             election_timeout: T,
             calls: REQUESTS.into_iter().chain([Call::Watch]).collect(),

@@ -147,7 +147,8 @@ impl<'a> Reports<'a> {
                 Entry::Occupied(mut other) => {
                     let other = other.get_mut();
                     other.at = other.at.min(received.at);
-                    let (more, less) = (!received.within(other), !other.within(&received));
+                    let more = !received.within(other);
+                    let less = !other.within(&received);
                     match (more, less) {
                         // The events of one observer are a part of the other's. Keep the longer list.
                         (true, false) => other.events = received.events,

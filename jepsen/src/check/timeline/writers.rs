@@ -26,7 +26,8 @@ impl Timeline {
         let claims = reports.answered.get(&number)?;
         let operations = &history.operations;
         let observed = reports.observed.get(&number).map(|observed| sorted(observed.writes()));
-        let (mut winner, mut exact) = (None, false);
+        let mut winner = None;
+        let mut exact = false;
         match &observed {
             None => winner = claims.iter().copied().max_by_key(|index| operations[*index].invoked),
             Some(observed) => {

@@ -287,7 +287,8 @@ fn steps(changes: &[Change<'_>], fact: Fact<'_>) -> Vec<Step> {
 
 /// Whether these ranges together contain all wanted keys.
 fn covers(ranges: &[Keys], wanted: &Keys) -> bool {
-    let (mut from, last) = (wanted.key.clone(), end(wanted));
+    let mut from = wanted.key.clone();
+    let last = end(wanted);
     loop {
         let mut furthest = from.clone();
         for range in ranges.iter().filter(|range| range.key <= from) {

@@ -32,7 +32,8 @@ impl Store {
             }
             _ => {
                 self.values += 1;
-                let (value, lease) = (format!("v{}", self.values), rng.random_range(0..3));
+                let value = format!("v{}", self.values);
+                let lease = rng.random_range(0..3);
                 Request::Put(Put { key, value, lease, previous: false })
             }
         }
@@ -44,7 +45,8 @@ impl Store {
                 let previous = self.pairs.get(&put.key).cloned();
                 let created = previous.as_ref().map_or(revision, |pair| pair.created);
                 let version = previous.as_ref().map_or(1, |pair| pair.version + 1);
-                let (key, value) = (put.key.clone(), put.value.clone());
+                let key = put.key.clone();
+                let value = put.value.clone();
                 let pair = Pair { key, value, created, modified: revision, version, lease: put.lease };
                 self.pairs.insert(put.key.clone(), pair.clone());
                 events.push(Event { deleted: false, pair, previous });
@@ -72,7 +74,8 @@ impl Store {
         let requests: Vec<Request> =
             (0..count).map(|place| self.request(rng, first + 2 * place, place + 1 == count)).collect();
         let happens = rng.random_range(0..20) > 0;
-        let (mut events, mut answers) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut answers = Vec::new();
         if happens {
             for request in &requests {
                 answers.push(self.apply(request, self.revision + 1, &mut events));
@@ -99,7 +102,8 @@ impl Store {
 
     fn operation(&mut self, now: Nanos, action: Action, outcome: Outcome) {
         let client = (self.operations.len() % 5) as u32;
-        let (invoked, returned) = (now, now + 500);
+        let invoked = now;
+        let returned = now + 500;
         self.operations.push(Operation {
             client,
             member: 0,
@@ -340,7 +344,8 @@ fn wrong_counts_are_reported() {
     breaks_an_event("watch-wrong-count", later, |event| event.pair.created -= 1);
     // The event claims that this change created the key.
     breaks_an_event("watch-wrong-count", later, |event| {
-        (event.pair.created, event.pair.version) = (event.pair.modified, 1);
+        event.pair.created = event.pair.modified;
+        event.pair.version = 1;
     });
     breaks_an_event("watch-wrong-count", |event| event.deleted, |event| event.pair.version = 1);
 }

@@ -220,9 +220,13 @@ impl<'a> Truth<'a> {
                 match &change.before {
                     _ if change.deleted => {}
                     Some(Some(before)) => {
-                        (after.created, after.version) = (before.created, before.version + 1)
+                        after.created = before.created;
+                        after.version = before.version + 1;
                     }
-                    Some(None) => (after.created, after.version) = (number, 1),
+                    Some(None) => {
+                        after.created = number;
+                        after.version = 1;
+                    }
                     None => {}
                 }
                 if change.deleted {
@@ -253,7 +257,8 @@ struct Response<'a> {
 
 impl<'a> Response<'a> {
     fn put(&mut self, put: &'a Put) {
-        let (key, value) = (put.key.clone(), put.value.clone());
+        let key = put.key.clone();
+        let value = put.value.clone();
         let after = Pair { key, value, modified: self.revision, lease: put.lease, ..Pair::default() };
         self.changes.push((&put.key, Change { after, ..Change::default() }));
     }

@@ -106,7 +106,8 @@ impl Part {
     /// The condition for a compare to hold. The flag is false if that condition is necessary, but not sufficient.
     fn guard(&mut self, compare: &Compare) -> (Guard, bool) {
         let any = || Guard::All(Vec::new());
-        let (there, absent) = (Guard::Not(0), Guard::Is(0));
+        let there = Guard::Not(0);
+        let absent = Guard::Is(0);
         let number = match &compare.operand {
             Operand::Value(value) => {
                 let value = self.number(value);
@@ -158,7 +159,8 @@ pub fn project(history: &History) -> (BTreeMap<String, Part>, usize) {
             name_values(&mut parts, &operation.action, answer);
         }
     }
-    let (mut pieces, mut skipped) = (0, 0);
+    let mut pieces = 0;
+    let mut skipped = 0;
     for (index, operation) in history.operations.iter().enumerate() {
         for key in keys_of(&parts, operation, &mut pieces, &mut skipped) {
             let Some(part) = parts.get_mut(&key) else { continue };

@@ -29,7 +29,8 @@ pub enum Outcome {
 pub fn search(part: &Part, steps_max: u64) -> Outcome {
     let mut search = Search::new(part);
     let mut stack: Vec<Frame> = Vec::new();
-    let (mut state, mut steps) = (0, 0);
+    let mut state = 0;
+    let mut steps = 0;
     let mut done = 0;
     let mut deepest = (0, Vec::new(), 0);
     let mut choices = search.choices(state);
@@ -51,7 +52,8 @@ pub fn search(part: &Part, steps_max: u64) -> Outcome {
                 };
             };
             search.undo(&frame.choice);
-            (state, choices) = (frame.state, frame.choices);
+            state = frame.state;
+            choices = frame.choices;
             done -= 1;
             continue;
         };
@@ -149,7 +151,8 @@ impl<'a> Search<'a> {
     /// The operations that may come next: no other remaining operation was answered before their request.
     fn open(&self) -> impl Iterator<Item = usize> {
         let head = self.part.answered.len();
-        let (mut at, mut first_returned) = (head, Nanos::MAX);
+        let mut at = head;
+        let mut first_returned = Nanos::MAX;
         std::iter::from_fn(move || {
             at = self.next[at];
             let entry = self.part.answered.get(at).filter(|entry| entry.invoked <= first_returned)?;
@@ -249,14 +252,16 @@ impl<'a> Search<'a> {
     }
 
     fn apply(&mut self, choice: &Choice) {
-        let (before, after) = (self.previous[choice.entry], self.next[choice.entry]);
+        let before = self.previous[choice.entry];
+        let after = self.next[choice.entry];
         self.next[before] = after;
         self.previous[after] = before;
         self.flip(choice, true);
     }
 
     fn undo(&mut self, choice: &Choice) {
-        let (before, after) = (self.previous[choice.entry], self.next[choice.entry]);
+        let before = self.previous[choice.entry];
+        let after = self.next[choice.entry];
         self.next[before] = choice.entry;
         self.previous[after] = choice.entry;
         self.flip(choice, false);

@@ -55,7 +55,8 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let (mut numbers, mut oneofs) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut oneofs = Vec::new();
         while let Some(name) = map.next_key::<String>()? {
             let has_name = |field: &&Field| field.name == name || field.json_name == name;
             let Some(field) = self.of.fields.iter().find(has_name) else {

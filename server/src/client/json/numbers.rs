@@ -31,7 +31,10 @@ pub fn integer(text: &str) -> Option<i128> {
 /// The JSON text with each whole number as a plain integer. `None`: nothing changes.
 pub fn as_integers(json: &str) -> Option<String> {
     let bytes = json.as_bytes();
-    let (mut changed, mut copied, mut at, mut in_string) = (String::new(), 0, 0, false);
+    let mut changed = String::new();
+    let mut copied = 0;
+    let mut at = 0;
+    let mut in_string = false;
     while let Some(byte) = bytes.get(at) {
         let start = at;
         at += 1;

@@ -111,7 +111,8 @@ async fn serve(
     let config = WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));
     let (reader, writer) = tokio::io::split(io);
     let (reader, arriving) = booked::reader(reader, Arc::clone(service.connection()), limit);
-    let (io, config) = (tokio::io::join(reader, writer), config.read_buffer_size(READ_BYTES));
+    let io = tokio::io::join(reader, writer);
+    let config = config.read_buffer_size(READ_BYTES);
     let (mut outgoing, mut incoming) =
         WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await.split();
 
@@ -127,7 +128,8 @@ async fn serve(
     let read = async move {
         let mut received = Some(received);
         // The library keeps a buffer of up to twice the longest message.
-        let (mut _buffer, mut longest) = (None, READ_BYTES);
+        let mut _buffer = None;
+        let mut longest = READ_BYTES;
         while let Some(message) = incoming.next().await {
             let data = match message? {
                 Message::Text(text) => Bytes::from(text),
@@ -141,7 +143,8 @@ async fn serve(
             };
             arriving.finish().await;
             if data.len() > longest && !has_one_message {
-                (_buffer, longest) = (None, data.len());
+                _buffer = None;
+                longest = data.len();
                 let booked = service.connection().take_for_watch(2 * longest);
                 _buffer = Some(booked.map_err(|_| Error::Io(ErrorKind::OutOfMemory.into()))?);
             }
@@ -189,7 +192,8 @@ async fn send_lines(
     mut body: Body,
     mut outgoing: impl Sink<Message, Error = Error> + Unpin,
 ) -> Result<(), Error> {
-    let (mut line, mut kind) = (BytesMut::new(), Data::Text);
+    let mut line = BytesMut::new();
+    let mut kind = Data::Text;
     let frame =
         |text: BytesMut, kind, is_last| Message::Frame(Frame::message(text, OpCode::Data(kind), is_last));
     while let Some(Ok(piece)) = body.frame().await {

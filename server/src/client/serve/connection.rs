@@ -97,12 +97,14 @@ async fn serve_any(
             client.common_name.is_some() || client.address.is_some() || client.server.is_some()
         };
         let client = Some(client).filter(is_known);
-        let (port, service) = (Arc::clone(&port), Arc::clone(&service));
+        let port = Arc::clone(&port);
+        let service = Arc::clone(&service);
         move |mut request: Request<RequestBody>| {
             if let Some(client) = &client {
                 request.extensions_mut().insert(client.clone());
             }
-            let (port, service) = (Arc::clone(&port), Arc::clone(&service));
+            let port = Arc::clone(&port);
+            let service = Arc::clone(&service);
             async move { route(request, encrypted, &port, &service).await }
         }
     };

@@ -94,7 +94,8 @@ async fn work(
     let mut connections = http2::Group::default();
     poll_fn(|context| {
         while let Some((accepted, port)) = ready!(poll_next(&mut handed, &mut connections, context)) {
-            let (service, transport) = (Arc::clone(&service), Arc::clone(&transport));
+            let service = Arc::clone(&service);
+            let transport = Arc::clone(&transport);
             connections.add(connection::serve(accepted, port, service, transport, stop.clone()));
         }
         Poll::Ready(())

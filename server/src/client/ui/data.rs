@@ -182,7 +182,8 @@ async fn collect(node: &Node, prefixes: Option<Vec<Prefix>>, events: Vec<Event>)
     }
     let rows = members.iter().zip(&recent).map(|(member, own)| row(member, plots(own, &recent, plots_end)));
     let rows = rows.collect();
-    let (alarms, events) = (node.reader().alarms(), with_repairs(events, &members));
+    let alarms = node.reader().alarms();
+    let events = with_repairs(events, &members);
     let unix_seconds = i64::try_from(now).unwrap_or(i64::MAX);
     let cluster = Cluster { members, alarms, unix_seconds, ..Cluster::default() };
     let view = node.serializable_view();
@@ -303,7 +304,8 @@ mod tests {
             writes: 10,
             ..Interval::default()
         };
-        let (first, second) = ([interval(95, 500), interval(100, 900)], [interval(100, 700)]);
+        let first = [interval(95, 500), interval(100, 900)];
+        let second = [interval(100, 700)];
         let plots = plots(&second, &[&first, &second], 100);
         assert_eq!(plots.lag.len() as u64, INTERVALS);
         assert_eq!(plots.lag[plots.lag.len() - 2..], [None, Some(200.0)]);

@@ -90,7 +90,8 @@ struct Seen {
 
 impl Seen {
     fn by(node: &Node) -> Self {
-        let (status, reader) = (node.status(), node.reader());
+        let status = node.status();
+        let reader = node.reader();
         Self { leader: status.leader, term: status.term, members: reader.members(), alarms: reader.alarms() }
     }
 
@@ -122,7 +123,8 @@ impl Seen {
         }
         for (with, without, change) in [(self, before, "raised"), (before, self, "disarmed")] {
             for alarm in with.alarms.iter().filter(|alarm| !without.alarms.contains(alarm)) {
-                let (kind, member) = (alarm.alarm().as_str_name(), with.name(alarm.member_id));
+                let kind = alarm.alarm().as_str_name();
+                let member = with.name(alarm.member_id);
                 changes.push((Kind::Alarm, format!("The alarm {kind} of {member} was {change}")));
             }
         }

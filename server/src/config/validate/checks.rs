@@ -48,7 +48,8 @@ pub(super) fn unsupported(flags: &Flags) -> Result<(), String> {
             "--replication-threads must be at most {REPLICATION_THREADS_MAX}: use one for each other member"
         ));
     }
-    let (interval, heartbeat) = (flags.group_commit_interval, flags.heartbeat_interval);
+    let interval = flags.group_commit_interval;
+    let heartbeat = flags.heartbeat_interval;
     // Timers count in milliseconds.
     let allowed = Duration::from_millis(1)..=Duration::from_millis(heartbeat);
     if interval.nanoseconds() != 0 && !allowed.contains(&interval.get()) {
@@ -185,7 +186,8 @@ fn bootstrap_flags(flags: &Flags) -> Result<(), String> {
 }
 
 fn timing(flags: &Flags) -> Result<(), String> {
-    let (heartbeat, election) = (flags.heartbeat_interval, flags.election_timeout);
+    let heartbeat = flags.heartbeat_interval;
+    let election = flags.election_timeout;
     if heartbeat == 0 {
         return Err(format!("--heartbeat-interval must be >0 (set to {heartbeat}ms)"));
     }

@@ -79,7 +79,8 @@ pub(super) fn certificates(flags: &Flags) -> Result<(), String> {
             return Err("allowedCNs and allowedHostnames are mutually exclusive".to_owned());
         }
     }
-    let (certificate, key) = (flags.cert_file.as_str(), flags.key_file.as_str());
+    let certificate = flags.cert_file.as_str();
+    let key = flags.key_file.as_str();
     let has_any = !certificate.is_empty() || !key.is_empty();
     if flags.auto_tls && !has_any && flags.self_signed_cert_validity == 0 {
         return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());

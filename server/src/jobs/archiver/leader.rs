@@ -145,7 +145,8 @@ impl<'a> Archiver<'a> {
     /// Uploads all entries that are applied now, and begins the other work that is due. The inner error is about the
     /// state from which the entries are restored.
     async fn upload(&self, slot: &mut Option<Work>) -> Result<Result<()>> {
-        let (store, reader) = (self.store, self.node.reader());
+        let store = self.store;
+        let reader = self.node.reader();
         let Work { term, place, base, base_began, base_retry, upkeep } = self.current(slot).await?;
         // Without a state, the entries after it are useless.
         let mut stored = None;
@@ -182,7 +183,9 @@ impl<'a> Archiver<'a> {
             if place.is_state_due(time::now(), self.settings.base_interval) {
                 self.findings.lock().duties.begin(Task::Base);
                 *base_began = Instant::now();
-                let (store, branch, reader) = (self.settings.store.clone(), place.branch(), reader.clone());
+                let store = self.settings.store.clone();
+                let branch = place.branch();
+                let reader = reader.clone();
                 let saving = async move { save::base(&store, branch, reader, time::now).await };
                 base.spawn_on(saving, &self.settings.upkeep);
             } else {

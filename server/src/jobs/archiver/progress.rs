@@ -57,12 +57,16 @@ pub(super) async fn follow(
 ) -> Infallible {
     let mut ticks = tokio::time::interval(SECOND);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (began, mut age, mut backlog) = (Instant::now(), Age::new(time::now()), Backlog::default());
-    let (repeats, mut warned_in_term) = (Repeats::every(REPEATED_AFTER), None);
+    let began = Instant::now();
+    let mut age = Age::new(time::now());
+    let mut backlog = Backlog::default();
+    let repeats = Repeats::every(REPEATED_AFTER);
+    let mut warned_in_term = None;
     let mut looked = began;
     loop {
         ticks.tick().await;
-        let (now, passed) = (time::now(), std::mem::replace(&mut looked, Instant::now()).elapsed());
+        let now = time::now();
+        let passed = std::mem::replace(&mut looked, Instant::now()).elapsed();
         if settings.is_some() {
             moments.note(node.reader());
         }
@@ -200,7 +204,8 @@ fn overdue(
     duties: &mut Duties,
     passed: Duration,
 ) -> Vec<insight::OverdueDuty> {
-    let (log_max, others_max) = (lag_max(settings), lag_max(settings).max(settings.base_interval));
+    let log_max = lag_max(settings);
+    let others_max = lag_max(settings).max(settings.base_interval);
     if !uploads {
         duties.suspend(passed, others_max.saturating_mul(2));
         return Vec::new();
@@ -224,7 +229,8 @@ fn publish(report: insight::Archive) {
         let failed = report.overdue.iter().filter(|duty| !duty.error.is_empty());
         Vec::from_iter(failed.map(|duty| [duty.name.clone(), duties::code(&duty.error)]))
     };
-    let (now, before) = (errors(&report), INSIGHT.archive.lock().replace(report));
+    let now = errors(&report);
+    let before = INSIGHT.archive.lock().replace(report);
     if before.as_ref().map(errors).unwrap_or_default() != now {
         metrics.archive_error.reset();
         now.iter().for_each(|labels| metrics.archive_error.with_label_values(labels).set(1));

@@ -147,8 +147,11 @@ impl Upkeep {
         self.hashed = Some((now.revision, compacted));
         self.next_hash = Instant::now() + self.settings.interval.saturating_mul(HASH_INTERVALS);
         self.findings.lock().duties.begin(Task::Hash);
-        let (store, findings, reader) = (self.settings.store.clone(), self.findings.clone(), reader.clone());
-        let (branch, index) = (place.branch(), place.archived().index);
+        let store = self.settings.store.clone();
+        let findings = self.findings.clone();
+        let reader = reader.clone();
+        let branch = place.branch();
+        let index = place.archived().index;
         let hashing = async move {
             let Moment { revision, time, .. } = now;
             let began = Instant::now();
@@ -172,7 +175,8 @@ async fn tidy(
     findings: Findings,
     branch: Branch,
 ) {
-    let (mut checked, mut pause) = (Checked::default(), interval.saturating_mul(CHECK_INTERVALS));
+    let mut checked = Checked::default();
+    let mut pause = interval.saturating_mul(CHECK_INTERVALS);
     loop {
         findings.lock().duties.begin(Task::Branches);
         let compared = catalog::suspect(&store, branch).await.map_err(Error::from);

@@ -229,7 +229,8 @@ fn compare(leader: u64, own: &pb::HashKvResponse, peers: &[PeerHash]) -> Verdict
             Err(error) => warn!("peer-id" = hex(*id), error, "Skipped peer's hash: no response"),
         }
     }
-    let (all, groups) = (hashes.len() > peers.len(), majority::group(hashes));
+    let all = hashes.len() > peers.len();
+    let groups = majority::group(hashes);
     // etcd counts learners too, and does not wait for absent members.
     let members: Vec<u64> = peers.iter().map(|(id, _)| *id).chain([leader]).collect();
     match majority::rule(&groups, &members, &[]) {
@@ -279,7 +280,8 @@ mod tests {
 
     #[test]
     fn a_follower_that_contradicts_the_leader_is_wrong() {
-        let (before, after) = (hash(7, 3, 10), hash(8, 5, 12));
+        let before = hash(7, 3, 10);
+        let after = hash(8, 5, 12);
         let blamed = |peers: &[PeerHash]| find_mismatch(1, &before, &after, peers).map(|(id, _)| id);
         assert_eq!(blamed(&[(2, Ok(hash(7, 3, 10))), silent(3)]), None);
         // The follower has compacted meanwhile, so its hash cannot be compared.

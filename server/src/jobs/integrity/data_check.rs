@@ -102,7 +102,8 @@ impl Check {
             );
         }
         let mut calls = is_on.then(|| self.node.data_check_inbox().open());
-        let (mut next_tick, mut next_piece) = (Instant::now(), Instant::now());
+        let mut next_tick = Instant::now();
+        let mut next_piece = Instant::now();
         loop {
             tokio::select! {
                 Some((request, respond)) = async { calls.as_mut()?.recv().await } => {
@@ -134,7 +135,8 @@ impl Check {
     }
 
     fn is_due(&self) -> bool {
-        let (progress, interval) = (self.progress.get(), self.settings.interval);
+        let progress = self.progress.get();
+        let interval = self.settings.interval;
         let due = match progress.finished_at {
             0 => self.started.elapsed() >= interval / FIRST_ROUND_DIVISOR,
             // The time may come from a clock that is ahead.
@@ -152,7 +154,8 @@ impl Check {
         let needs_marker = members.len() > 1 && self.node.status().applied != self.applied_before;
         let pinned = Arc::new(self.common_rows(needs_marker).await?);
         if round.last.is_none() {
-            let (pinned, table) = (pinned.clone(), round.table());
+            let pinned = pinned.clone();
+            let table = round.table();
             // Without a last key, the round reads to the end of the table, and finds the reason for the error.
             round.last = blocking(move || pinned.last_key(table)).await.ok().flatten();
         }
@@ -235,7 +238,8 @@ impl Check {
 
     /// Logs a difference, and acts on it.
     async fn report(&mut self, difference: Difference, table: Table, pinned: Arc<PinnedRows>) {
-        let (index, mut key) = (pinned.applied(), difference.key.clone());
+        let index = pinned.applied();
+        let mut key = difference.key.clone();
         if difference.damage.is_some() && key.ends_with(&[0]) {
             // The key of the damaged row is unknown. This is the key of the last good row, followed by a zero.
             key.truncate(key.len() - 1);

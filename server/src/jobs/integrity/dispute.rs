@@ -42,7 +42,8 @@ async fn settle(node: &Node, divergence: Divergence, logged: &mut Option<(Diverg
     let members: Vec<u64> = node.reader().members().iter().map(|member| member.id).collect();
     let mut answers = super::ask(node, &members, Method::Fingerprints, &()).await;
     answers.insert(0, (node.member_id(), node.raft().fingerprints()));
-    let (mut groups, leader) = (groups(&answers, divergence), node.status().leader);
+    let mut groups = groups(&answers, divergence);
+    let leader = node.status().leader;
     // The leader may run a release without this call. Its heartbeat has answered for it.
     if divergence.equal_rows.is_none()
         && members.contains(&leader)

@@ -66,7 +66,10 @@ async fn drop_old_markers(node: &Node) -> Infallible {
 
 /// etcd reads `rate` bytes in a second for this, on average.
 async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
-    let (mut turn, mut differences, mut failures, mut compared) = (0, 0, 0, 0);
+    let mut turn = 0;
+    let mut differences = 0;
+    let mut failures = 0;
+    let mut compared = 0;
     loop {
         let (voters, are_etcd) = voters(node, etcd, differences > 0);
         if !are_etcd && voters.is_empty() {
@@ -98,10 +101,12 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
         failures = if result.is_err() { failures + 1 } else { 0 };
         match result {
             Ok(Ok(revision)) => {
-                (differences, compared) = (0, applied);
+                differences = 0;
+                compared = applied;
                 let mut report = INSIGHT.following.lock();
                 report.difference.clear();
-                (report.same_revision, report.same_unix_seconds) = (revision, unix_time().as_secs());
+                report.same_revision = revision;
+                report.same_unix_seconds = unix_time().as_secs();
                 if are_etcd && LOGGED.allow("same") {
                     info!(revision, "this member has the same data as etcd");
                 }
@@ -120,7 +125,8 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
                     remote_peer_id = format!("{voter:x}"),
                     difference, "a comparison with etcd failed: repeating it"
                 );
-                (differences, pause) = (differences + 1, PAUSE_MIN);
+                differences = differences + 1;
+                pause = PAUSE_MIN;
             }
             Err(error) if failures > DIFFERENCES_MIN && LOGGED.allow("failure") => {
                 warn!(error = format!("{error:#}"), failures, "cannot compare this member with etcd");
@@ -134,7 +140,8 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
 /// The voters that run etcd, and `true`. Without such voters: the other ones. Only those that answer count, and the leader only
 /// if necessary.
 fn voters(node: &Node, etcd: &Etcd, with_leader: bool) -> (Vec<u64>, bool) {
-    let (silent, leader) = (node.raft().silent_peers(), node.status().leader);
+    let silent = node.raft().silent_peers();
+    let leader = node.status().leader;
     let members = node.reader().members().into_iter().filter(|member| !member.is_learner);
     let mut voters: Vec<u64> = members.map(|member| member.id).collect();
     let are_etcd = voters.iter().any(|id| etcd.runs_etcd(*id) == Some(true));

@@ -202,8 +202,8 @@ mod tests {
 
     #[test]
     fn a_working_connection_clears_the_reason() {
-        let (connection_errors, urls) =
-            (ConnectionErrors::default(), ["http://a:1".to_owned(), "http://b:1".to_owned()]);
+        let connection_errors = ConnectionErrors::default();
+        let urls = ["http://a:1".to_owned(), "http://b:1".to_owned()];
         assert_eq!(connection_errors.of(&urls), None);
         connection_errors.first_read(&urls[1], true, Ok(b"\x15\x03\x03"));
         let reason = "it speaks TLS, and its URL begins with http://".to_owned();

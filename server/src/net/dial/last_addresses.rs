@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn an_address_outlasts_a_restart_unless_the_calls_come_through_nat() {
-        let (dir, addresses) = (tempfile::tempdir().unwrap(), LastAddresses::default());
+        let dir = tempfile::tempdir().unwrap();
+        let addresses = LastAddresses::default();
         let address = |last: u8| IpAddr::from([10, 0, 0, last]);
         addresses.keep_in(dir.path().to_owned());
         for (host, caller) in [("direct", 1), ("behind-nat", 9)] {

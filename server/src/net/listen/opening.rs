@@ -159,7 +159,8 @@ mod tests {
         ] {
             let (near, mut far) = duplex(64);
             let first_request = FirstRequest::default();
-            let (mut near, began) = (OpeningTimeout::new(near, first_request.clone()), Instant::now());
+            let mut near = OpeningTimeout::new(near, first_request.clone());
+            let began = Instant::now();
             // The bytes are sent one by one.
             for byte in sent {
                 far.write_u8(*byte).await.unwrap();

@@ -15,7 +15,8 @@ use crate::base::clock::unix_time;
 
 /// The paths of the certificate and its key in `dir`. Creates both files if one of them is missing.
 pub fn self_signed(dir: &Path, hosts: &[&str], years: u64) -> anyhow::Result<(PathBuf, PathBuf)> {
-    let (certificate_path, key_path) = (dir.join("cert.pem"), dir.join("key.pem"));
+    let certificate_path = dir.join("cert.pem");
+    let key_path = dir.join("key.pem");
     if certificate_path.exists() && key_path.exists() {
         return Ok((certificate_path, key_path));
     }

@@ -76,7 +76,8 @@ impl Connector {
         let mut tls = match files {
             None => builder.with_no_client_auth(),
             Some(files) => {
-                let (certificate, key) = (&flags.peer_client_cert_file, &flags.peer_client_key_file);
+                let certificate = &flags.peer_client_cert_file;
+                let key = &flags.peer_client_key_file;
                 ensure!(
                     certificate.is_empty() == key.is_empty(),
                     "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: {certificate}]"

@@ -62,7 +62,8 @@ mod tests {
     #[tokio::test]
     async fn one_read_takes_all_bytes_and_a_waiting_stream_has_no_buffer() {
         let (mut near, far) = tokio::io::duplex(READ_BYTES);
-        let (sent, mut far) = (Vec::from_iter((0..=255).cycle().take(12_000)), ReadAhead::new(far));
+        let sent = Vec::from_iter((0..=255).cycle().take(12_000));
+        let mut far = ReadAhead::new(far);
         near.write_all(&sent).await.unwrap();
         let mut received = vec![0; sent.len()];
         far.read_exact(&mut received[..4096]).await.unwrap();

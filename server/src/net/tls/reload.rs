@@ -22,7 +22,9 @@ pub fn load(certificate: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let private = pem::read(key).and_then(|text| pem::private_key(&text));
     let private = private.map_err(|error| anyhow!("key {}: {error}", key.display()))?;
     trust::certified_key(chain, private, &trust::provider()).map_err(|error| {
-        let (certificate, key, reason) = (certificate.display(), key.display(), trust::describe(&error));
+        let certificate = certificate.display();
+        let key = key.display();
+        let reason = trust::describe(&error);
         anyhow!("certificate {certificate} with key {key}: {reason}")
     })
 }
@@ -101,7 +103,8 @@ static IN_USE: Mutex<BTreeMap<(PathBuf, PathBuf), Weak<Reloading>>> = Mutex::new
 impl Reloading {
     /// The certificate in these files. All its users share it. An unreadable file is an error only for the first one.
     pub fn open(certificate: &Path, key: &Path) -> anyhow::Result<Arc<Reloading>> {
-        let (mut in_use, paths) = (IN_USE.lock(), (certificate.to_owned(), key.to_owned()));
+        let mut in_use = IN_USE.lock();
+        let paths = (certificate.to_owned(), key.to_owned());
         if let Some(shared) = in_use.get(&paths).and_then(Weak::upgrade) {
             return Ok(shared);
         }

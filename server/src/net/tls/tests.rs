@@ -114,7 +114,8 @@ async fn a_new_certificate_is_served_without_a_restart() {
 #[test]
 fn a_failed_load_is_tried_again() {
     let pki = Pki::new();
-    let (file, permission) = (pki.path("value"), pki.path("permission"));
+    let file = pki.path("value");
+    let permission = pki.path("permission");
     let write = |path: &str, text: &str| fs::write(path, text).unwrap();
     write(&file, "old");
     write(&permission, "");
@@ -134,10 +135,11 @@ fn the_dates_are_those_of_the_certificate_in_use() {
     let pki = Pki::new();
     pki.issue("server", &["localhost"]);
     let config = pki.config("").unwrap();
-    let (_acceptor, files) =
-        (Acceptor::for_clients(&config).unwrap(), CertificateFile::all(&config).unwrap());
+    let _acceptor = Acceptor::for_clients(&config).unwrap();
+    let files = CertificateFile::all(&config).unwrap();
     let old = files[0].validity().unwrap();
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate().unwrap();
     params.not_after = rcgen::date_time_ymd(2100, 1, 1);
     fs::write(pki.path("server.pem"), params.signed_by(&key, &pki.ca).unwrap().pem()).unwrap();
     assert_eq!(files[0].validity(), Some(old));
@@ -164,7 +166,8 @@ async fn a_ca_alone_requires_client_certificates() {
 /// A CA can be replaced while clients connect: for a while the file has both. etcd reads it only once.
 #[tokio::test]
 async fn new_ca_certificates_are_trusted_without_a_restart() {
-    let (pki, next) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let next = Pki::new();
     pki.issue("server", &["localhost"]);
     pki.issue("client", &["localhost"]);
     next.issue("next", &["localhost"]);

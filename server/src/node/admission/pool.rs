@@ -111,7 +111,8 @@ impl Pool {
     pub(crate) async fn take(self: &Arc<Self>, connection: u64, amount: usize) -> Permit {
         let (ticket, permit) = {
             let mut state = self.state.lock();
-            let (free, ordinary) = (self.size.saturating_sub(state.taken), state.ordinary);
+            let free = self.size.saturating_sub(state.taken);
+            let ordinary = state.ordinary;
             let share = state.connections.entry(connection).or_default();
             let is_first = share.waiting.is_empty();
             if self.passes(share.taken, amount, free)
@@ -123,7 +124,8 @@ impl Pool {
             let waiter = Waiter { amount, since: Instant::now(), granted };
             let ticket = Ticket { is_large: !self.is_small(amount), number: state.ticket };
             state.connections.entry(connection).or_default().waiting.insert(ticket, waiter);
-            (state.ticket, state.waiting) = (ticket.number + 1, state.waiting + 1);
+            state.waiting = state.waiting + 1;
+            state.ticket = ticket.number + 1;
             state.turns.extend(is_first.then_some(connection));
             self.show(&state);
             (ticket, permit)
@@ -211,19 +213,22 @@ impl Pool {
             && let Some(connection) = state.turns.pop_front()
         {
             let Some(share) = state.connections.get_mut(&connection) else { continue };
-            let (taken, free) = (share.taken, self.size.saturating_sub(state.taken));
+            let taken = share.taken;
+            let free = self.size.saturating_sub(state.taken);
             let fits =
                 |amount| self.passes(taken, amount, free) || self.allows(taken, amount, free, state.ordinary);
             let next = share.next().filter(|(_, waiter)| fits(waiter.amount)).map(|(ticket, _)| *ticket);
             skipped += 1;
             if let Some(Waiter { amount, granted, since }) = next.and_then(|next| share.waiting.remove(&next))
             {
-                (skipped, state.waiting) = (0, state.waiting - 1);
+                skipped = 0;
+                state.waiting = state.waiting - 1;
                 state.newest_is_next = !state.newest_is_next && since.elapsed() > CROWD_AGE;
                 state.turns.rotate_right(usize::from(state.newest_is_next && !state.turns.is_empty()));
                 match granted.send(self.permit(connection, amount)) {
                     Ok(()) => {
-                        (share.taken, state.taken) = (share.taken + amount, state.taken + amount);
+                        share.taken = share.taken + amount;
+                        state.taken = state.taken + amount;
                         state.ordinary += self.as_ordinary(amount);
                     }
                     // The client has given up. Nothing was taken, so nothing must be given back.

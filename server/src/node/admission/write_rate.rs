@@ -55,7 +55,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn long_writes_wait_only_beside_short_ones_of_others() {
         for (short_writer, seconds) in [(1, 0), (2, 2)] {
-            let (pace, began) = (WriteRate::default(), Instant::now());
+            let pace = WriteRate::default();
+            let began = Instant::now();
             for _ in 0..=64 {
                 assert!(!pace.is_long(short_writer, 100) && pace.is_long(1, 1 << 20));
                 pace.wait(1, Duration::from_secs(1) / 32).await;

@@ -198,7 +198,8 @@ mod tests {
     #[test]
     fn a_simple_token_lives_until_its_user_changes() {
         let tokens = Tokens::new("simple", Duration::from_mins(5)).expect("valid");
-        let (alice, bob) = (issue(&tokens, "alice", 5), issue(&tokens, "bob", 6));
+        let alice = issue(&tokens, "alice", 5);
+        let bob = issue(&tokens, "bob", 6);
         assert_eq!(tokens.user(&alice, 9), User::Known("alice".into(), None));
         tokens.apply(vec![TokenChange::Ended { user: "alice".into() }]);
         assert_eq!(tokens.user(&alice, 9), User::Unknown);

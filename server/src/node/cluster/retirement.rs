@@ -13,7 +13,8 @@ use crate::raft::Feature;
 
 /// Removes the member, unless the cluster may still need its files.
 pub(in crate::node) async fn retire_here(node: &Node, request: RetireRequest) -> Result<(), Status> {
-    let (raft, id) = (node.raft(), request.member_id);
+    let raft = node.raft();
+    let id = request.member_id;
     if !raft.supports(Feature::Repairs) {
         return Err(Status::failed_precondition("the move from etcd is not finished: replace this member"));
     }
@@ -30,7 +31,8 @@ pub(in crate::node) async fn retire_here(node: &Node, request: RetireRequest) ->
             )),
         };
     }
-    let (voters, contacts) = (raft.voters(), raft.contacts());
+    let voters = raft.voters();
+    let contacts = raft.contacts();
     let answers = |id| contacts.iter().any(|contact| contact.id == id && contact.active_since.is_some());
     if answers(id) {
         return Err(Status::failed_precondition(format!("a running member has the id {id:x}")));

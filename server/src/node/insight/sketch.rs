@@ -77,7 +77,8 @@ impl Sketch {
         let rest = &mut self.rest[at];
         rest.item.clear();
         rest.item.extend_from_slice(item);
-        (rest.uncertain, rest.bytes) = (least, bytes);
+        rest.uncertain = least;
+        rest.bytes = bytes;
     }
 
     /// The `max` most frequent items, in the order of their guaranteed counts (`count - uncertain`).

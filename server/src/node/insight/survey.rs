@@ -160,7 +160,8 @@ fn estimate(view: &View, prefix: &[u8], keys: u64) -> Result<u64, Fault> {
     let query = Query { limit: KEYS_PER_READ, ..Query::all(range_of(prefix)) };
     // The rows are not read, because the index has their lengths.
     let rows = view.range(&query)?.expect("the current revision is never compacted");
-    let (bytes, sample) = (rows.encoded_len() as u128, rows.len().max(1) as u128);
+    let bytes = rows.encoded_len() as u128;
+    let sample = rows.len().max(1) as u128;
     Ok(u64::try_from(bytes * u128::from(keys) / sample).unwrap_or(u64::MAX))
 }
 

@@ -158,8 +158,8 @@ pub(super) fn has_taken_part(node: &Node) -> bool {
 
 /// Begins to hash the rows at the last marker. Returns its index.
 fn begin(node: &Node) -> Result<(u64, Digest), Failure> {
-    let (pinned, (done, digest)) =
-        (node.reader().take_marked().ok_or_else(interrupted)?, watch::channel(None));
+    let pinned = node.reader().take_marked().ok_or_else(interrupted)?;
+    let (done, digest) = watch::channel(None);
     let begun = (pinned.applied(), digest);
     tokio::spawn(async move {
         let read = move || Ok((pinned.digest()?, pinned.alignment()?.encode_to_vec().into()));

@@ -163,7 +163,8 @@ async fn time_to_live_here(
         }
         false => Vec::new(),
     };
-    let (ttl, granted_ttl) = (time.remaining, time.granted);
+    let ttl = time.remaining;
+    let granted_ttl = time.granted;
     Ok(pb::LeaseTimeToLiveResponse { header: None, id, ttl, granted_ttl, keys })
 }
 

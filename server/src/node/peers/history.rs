@@ -83,10 +83,11 @@ mod tests {
     async fn only_a_current_leader_with_a_later_term_at_an_applied_index_is_refused() {
         let member = TestMember::leading(|_| {}).await;
         let history = History::new(member.node.clone());
-        let (applied, term) = (member.node.reader().view().applied(), member.node.raft().term_of_vote());
+        let applied = member.node.reader().view().applied();
+        let term = member.node.raft().term_of_vote();
         let install = |leader, term, index| {
-            let (vote, last) =
-                (Some(pb::Vote { term: leader, ..Default::default() }), Some(pb::LogId { term, index }));
+            let vote = Some(pb::Vote { term: leader, ..Default::default() });
+            let last = Some(pb::LogId { term, index });
             history.check_install(&pb::InstallRequest { vote, last, ..Default::default() }).is_ok()
         };
         assert!(install(term, applied.term, applied.index));

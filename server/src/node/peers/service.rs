@@ -64,8 +64,9 @@ impl PeerService {
     }
 
     fn check_receiver(&self, metadata: &MetadataMap) -> Result<u64, Status> {
-        let (cluster, from, to) =
-            (id(metadata, CLUSTER_HEADER)?, id(metadata, FROM_HEADER)?, id(metadata, TO_HEADER)?);
+        let cluster = id(metadata, CLUSTER_HEADER)?;
+        let from = id(metadata, FROM_HEADER)?;
+        let to = id(metadata, TO_HEADER)?;
         let logs = |reason: &str| LOGGED.allow(&format!("{reason} {cluster:x} {from:x} {to:x}"));
         if cluster != self.node.cluster_id() {
             if logs("cluster") {
@@ -122,7 +123,8 @@ impl PeerService {
     /// Records the end of a state transfer in metrics and in the log.
     fn record_transfer(&self, from: u64, succeeded: bool) {
         let from = self.label(from);
-        let (network, labels) = (&METRICS.network, [from.as_str()]);
+        let network = &METRICS.network;
+        let labels = [from.as_str()];
         network.snapshot_receive_inflight.with_label_values(&labels).set(0);
         let took = self.receiving.lock().take().map(|began| began.elapsed()).unwrap_or_default();
         if !succeeded {
@@ -212,7 +214,8 @@ impl Peer for PeerService {
         if request.method() != pb::Method::Removal {
             self.refuse_removed(from)?;
         }
-        let (method, body) = (request.method(), request.body);
+        let method = request.method();
+        let body = request.body;
         let answer = match from {
             0 => calls::answer_newcomer(&self.node, method, body).await,
             _ => calls::serve_forwarded(&self.node, method, body).await,

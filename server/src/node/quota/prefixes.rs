@@ -268,7 +268,8 @@ mod tests {
     async fn a_pattern_measures_each_of_its_prefixes() {
         let limits = vec![("/tenants/*/".to_owned(), 1000)];
         let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
-        let (node, prefixes) = (&member.node, member.node.prefixes());
+        let node = &member.node;
+        let prefixes = member.node.prefixes();
         for (key, len) in
             [("/tenants/a/1", 500), ("/tenants/a/2", 10), ("/tenants/b/1", 10), ("/tenants/", 10)]
         {
@@ -290,7 +291,8 @@ mod tests {
         let limits = [("/o/*/", 0), ("/o/a/", 2000), ("/o/*/", 1000), ("/*/a/", 0)];
         let limits = limits.map(|(text, limit)| (text.to_owned(), limit));
         let member = TestMember::leading(|settings| settings.prefixes = Prefixes::new(&limits)).await;
-        let (node, prefixes) = (&member.node, member.node.prefixes());
+        let node = &member.node;
+        let prefixes = member.node.prefixes();
         let write = async |op| node.propose(Encoded::new(op)).await.expect("applied");
         write(Op::Put(put("/o/a/1", 10))).await;
         write(Op::Put(put("/o/b/1", 10))).await;

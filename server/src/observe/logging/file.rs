@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn a_moved_or_removed_file_is_created_again() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, moved) = (dir.path().join("log"), dir.path().join("log.1"));
+        let path = dir.path().join("log");
+        let moved = dir.path().join("log.1");
         let mut log = LogFile::open(&path, 0o600).unwrap();
         let mut write = |line: &str| {
             log.reopen_if_moved();

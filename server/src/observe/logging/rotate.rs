@@ -110,7 +110,8 @@ impl Rotating {
     /// Starts a thread that compresses and removes old parts. It logs nothing, because this would wait for the lock of
     /// this log.
     fn clean_up(&mut self, now: SystemTime) {
-        let (parts, before) = (self.parts.clone(), self.cleanup.take());
+        let parts = self.parts.clone();
+        let before = self.cleanup.take();
         let cleanup = Builder::new().name("log-parts".into()).spawn(move || {
             before.map(JoinHandle::join);
             // After an error, the next rotation tries again.

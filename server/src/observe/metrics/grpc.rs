@@ -232,6 +232,7 @@ impl Grpc {
 
 /// The series of a metric with these label values.
 fn series<T: MetricVecBuilder + 'static>(family: &MetricVec<T>, values: &[&'static str]) -> Series<T::M> {
-    let (family, values) = (family.clone(), values.to_vec());
+    let family = family.clone();
+    let values = values.to_vec();
     LazyLock::new(Box::new(move || family.with_label_values(&values)))
 }

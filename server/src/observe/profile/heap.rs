@@ -81,7 +81,8 @@ fn parse(text: &str) -> Option<(i64, Vec<Stack>)> {
     let stack = |text: &str| {
         let (addresses, counts) = text.split_once('\n')?;
         let (objects, rest) = counts.trim_start().strip_prefix("t*: ")?.split_once(": ")?;
-        let (objects, bytes): (f64, f64) = (objects.parse().ok()?, rest.split(' ').next()?.parse().ok()?);
+        let objects: f64 = objects.parse().ok()?;
+        let bytes: f64 = rest.split(' ').next()?.parse().ok()?;
         // Small objects are recorded less often than large ones. So one of them stands for more.
         let recorded = 1.0 - (-bytes / objects / period as f64).exp();
         // The call is before the return address.

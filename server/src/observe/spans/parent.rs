@@ -19,7 +19,8 @@ impl Parent {
     pub(super) fn of(headers: &HeaderMap) -> Option<Parent> {
         let mut parts = headers.get("traceparent")?.to_str().ok()?.split('-');
         let version = hex(parts.next()?, 2)?;
-        let (trace_id, span_id) = (hex(parts.next()?, 32)?, hex(parts.next()?, 16)?);
+        let trace_id = hex(parts.next()?, 32)?;
+        let span_id = hex(parts.next()?, 16)?;
         let flags = hex(parts.next()?, 2)?;
         // Newer versions may have more parts and more flags. Version 255 is invalid.
         let valid = match version {

@@ -165,7 +165,8 @@ impl StoppedCluster {
     /// # Errors
     /// If this member can neither continue nor join the others without a loss of data.
     pub(super) async fn decide(&mut self, dialer: &Dialer, http: &PeerHttp) -> anyhow::Result<Decision> {
-        let (began, logged) = (Instant::now(), Repeats::every(REPEAT));
+        let began = Instant::now();
+        let logged = Repeats::every(REPEAT);
         loop {
             http.set_adoption(self.report());
             let this = &*self;

@@ -26,11 +26,12 @@ pub(super) async fn release(
     config: &Config,
     dialer: &Dialer,
 ) -> anyhow::Result<Option<Release>> {
-    let (flags, own) = (&config.flags, &left.restored);
+    let flags = &config.flags;
+    let own = &left.restored;
     let urls =
         own.members.iter().filter(|member| member.id != own.member_id).flat_map(|member| &member.peer_urls);
-    let (is_restored, election) =
-        (left.log_end.is_none(), Duration::from_millis(config.flags.election_timeout));
+    let is_restored = left.log_end.is_none();
+    let election = Duration::from_millis(config.flags.election_timeout);
     // A restore seldom happens during a move, so a lost host delays it less.
     let patience = if is_restored { election } else { dialer.request_time() };
     let running = running(urls, own.cluster_id, [patience, election], dialer).await;
@@ -70,7 +71,8 @@ async fn running<'a>(
 ) -> Vec<(&'a String, RunningCluster)> {
     let mut answers: FuturesUnordered<_> =
         urls.map(async |url| (url, fetch_members_from(url, dialer).await)).collect();
-    let (mut running, mut until) = (Vec::new(), Instant::now() + first);
+    let mut running = Vec::new();
+    let mut until = Instant::now() + first;
     while let Ok(Some((url, answer))) = timeout_at(until, answers.next()).await {
         if let Some(cluster) = answer.ok().filter(|cluster| cluster.cluster_id == cluster_id) {
             running.push((url, cluster));

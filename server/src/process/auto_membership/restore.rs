@@ -67,7 +67,8 @@ pub async fn as_only_member(
 /// Returns when a majority of `--initial-cluster` votes. Until then, the loss of one disk would bring the backup back, in place of
 /// acknowledged writes.
 pub async fn until_grown(config: &Config, node: &Node) {
-    let (needed, logged) = (config.initial_cluster.len() / 2 + 1, Repeats::every(REPEAT));
+    let needed = config.initial_cluster.len() / 2 + 1;
+    let logged = Repeats::every(REPEAT);
     let voters = || node.reader().members().iter().filter(|member| !member.is_learner).count();
     while restores(config) && voters() < needed {
         if logged.allow("") {

@@ -40,7 +40,8 @@ pub async fn until_none(config: &Config, node: &Node, dialer: &Dialer, http: &Pe
 
 /// The name and the URL of a rival.
 async fn find<'a>(config: &'a Config, node: &Node, dialer: &Dialer) -> Option<(&'a str, &'a str)> {
-    let (members, contacts) = (node.reader().members(), node.raft().contacts());
+    let members = node.reader().members();
+    let contacts = node.raft().contacts();
     // A peer that answers Raft's probes is in this cluster. Its name may still have an old address, which would not answer.
     let answers = |id| contacts.iter().any(|contact| contact.id == id && contact.active_since.is_some());
     let is_known = |name: &str| {

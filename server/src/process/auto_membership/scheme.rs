@@ -12,7 +12,9 @@ use crate::observe::repeats::Repeats;
 
 /// Returns when the stored URLs have the configured scheme. Other differences stay: they may mean a wrong data directory.
 pub async fn update(config: &Config, node: &Node) {
-    let (id, urls, logged) = (node.member_id(), config.peer_urls(), Repeats::every(REPEAT));
+    let id = node.member_id();
+    let urls = config.peer_urls();
+    let logged = Repeats::every(REPEAT);
     let is_outdated = |stored: &[String]| {
         stored != urls
             && stored.len() == urls.len()

@@ -72,7 +72,8 @@ pub async fn until_needed(cluster: &PeerView, dialer: &Dialer, progress: Surviva
         }
         let voters: Vec<_> = cluster.members().into_iter().filter(|member| !member.is_learner).collect();
         let empty = join_all(voters.iter().map(|voter| is_empty(&voter.peer_ur_ls, dialer))).await;
-        let (all, lost) = (voters.len(), empty.iter().filter(|empty| **empty).count());
+        let all = voters.len();
+        let lost = empty.iter().filter(|empty| **empty).count();
         let text = match (lost > 0 && all - lost <= all / 2, progress) {
             (true, Survival::Unused) => match ahead(cluster, &voters, dialer).await {
                 Some(name) => {

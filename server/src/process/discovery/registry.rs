@@ -253,8 +253,10 @@ impl Members {
 
     /// Adds a member and logs it. Ignores an invalid entry with a warning.
     fn add_logged(&mut self, key: &[u8], urls: &[u8], created: i64) {
-        let (key, urls) = (String::from_utf8_lossy(key), String::from_utf8_lossy(urls));
-        let (key, urls) = (key.trim(), urls.trim());
+        let key = String::from_utf8_lossy(key);
+        let urls = String::from_utf8_lossy(urls);
+        let key = key.trim();
+        let urls = urls.trim();
         match self.add(key, urls, created) {
             Ok(()) => info!("memberKey" = key, "memberInfo" = urls, "found peer from discovery service"),
             Err(reason) => warn!("memberKey" = key, "memberInfo" = urls, "{reason}"),

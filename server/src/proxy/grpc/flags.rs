@@ -155,7 +155,8 @@ impl Flags {
     /// # Errors
     /// etcd's text for the first wrong flag, or the reason why this release refuses a flag.
     pub fn check(&self) -> Result<(), String> {
-        let (prefix, ttl) = (&self.resolver_prefix, self.resolver_ttl);
+        let prefix = &self.resolver_prefix;
+        let ttl = self.resolver_ttl;
         if !prefix.is_empty() && ttl < 1 {
             return Err(format!("invalid resolver-ttl {ttl}"));
         }

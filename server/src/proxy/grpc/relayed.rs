@@ -28,14 +28,16 @@ pub struct Relayed<B> {
 impl<B> Relayed<B> {
     /// A body with the bytes of `body`. A message with more than `message_bytes_max` bytes ends the call.
     pub fn new(body: B, convert: Option<Convert>, message_bytes_max: usize) -> Relayed<B> {
-        let (partial, counter) = (BytesMut::new(), Counter::default());
+        let partial = BytesMut::new();
+        let counter = Counter::default();
         Relayed { body, convert, partial, counter, message_bytes_max, ended: false }
     }
 
     /// Returns the bytes to send to the client after the member has sent `data`. There may be none.
     fn forward(&mut self, data: Bytes) -> Result<Bytes, Status> {
         self.counter.count(&data);
-        let (longest, max) = (self.counter.longest(), self.message_bytes_max);
+        let longest = self.counter.longest();
+        let max = self.message_bytes_max;
         if longest > max {
             let reason = format!("grpc: received message larger than max ({longest} vs. {max})");
             return Err(Status::resource_exhausted(reason));

@@ -56,8 +56,10 @@ impl Renewals {
             return waiting.response.clone();
         }
         let is_sent = Arc::new(AtomicBool::new(false));
-        let (renewals, caller, sent, entry) =
-            (Arc::clone(self), caller.clone(), Arc::clone(&is_sent), key.clone());
+        let renewals = Arc::clone(self);
+        let caller = caller.clone();
+        let sent = Arc::clone(&is_sent);
+        let entry = key.clone();
         let response = async move {
             if let Some(before) = before {
                 // Only its end matters here. Its own clients get the error.

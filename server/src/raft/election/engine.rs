@@ -132,7 +132,8 @@ impl Engine {
 
     fn follow(&mut self, facts: &Facts, has_turn: bool) -> Option<Action> {
         let silence = facts.timeouts.silence();
-        (self.led_since, self.is_quiet) = (None, false);
+        self.led_since = None;
+        self.is_quiet = false;
         self.attempt.take_if(|attempt| facts.leader == Some(attempt.heir));
         // Without a leader, clients turn to other members. That helps them only if the disks of those work.
         let hangs_alone = facts.disk_hangs
@@ -228,7 +229,8 @@ impl Engine {
     /// Whether this member refuses a candidate, because its leader is alive and does not want this election. So a member that
     /// has lost only its own link cannot depose the leader.
     pub fn is_loyal(&self, facts: &Facts, candidate: &Candidate) -> bool {
-        let (own, asked) = (facts.vote.leader_id, candidate.vote.leader_id);
+        let own = facts.vote.leader_id;
+        let asked = candidate.vote.leader_id;
         let is_heir = candidate.is_heir && own.term.checked_add(1) == Some(asked.term);
         if !facts.vote.is_committed() || is_heir || asked.voted_for == own.voted_for {
             return false;
@@ -271,7 +273,8 @@ impl Engine {
 
     /// openraft begins a transfer in this term, which may succeed until that time.
     pub fn transfer_begins(&mut self, term: u64, until: Instant) {
-        (self.transfer, self.has_given_way) = (Some((term, until)), true);
+        self.transfer = Some((term, until));
+        self.has_given_way = true;
     }
 
     /// A transfer has not begun, because its heir has become unfit.

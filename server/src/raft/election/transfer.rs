@@ -59,7 +59,8 @@ impl Elections {
 
     /// Waits until the member can take over at once, and returns its answer. A new member may first have to get its vote.
     async fn until_ready(&self, heir: u64) -> Result<Answer, Unavailable> {
-        let (consensus, timeouts) = (&self.consensus, self.consensus.config.timeouts);
+        let consensus = &self.consensus;
+        let timeouts = self.consensus.config.timeouts;
         let waiting = async {
             loop {
                 let core = consensus.core();
@@ -78,7 +79,8 @@ impl Elections {
     }
 
     async fn transfer(&self, heir: u64, vote: Vote) -> Result<(), Unavailable> {
-        let (me, mut changes) = (self.consensus.config.member_id, self.consensus.status.watch());
+        let me = self.consensus.config.member_id;
+        let mut changes = self.consensus.status.watch();
         let until = Instant::now() + self.transfer_time();
         self.engine.lock().transfer_begins(vote.leader_id.term, until.into_std());
         let new_leader = changes.wait_for(|status| status.leader != me && status.leader != 0);
@@ -95,7 +97,8 @@ impl Elections {
     /// Asks the heir to start an election, and again after each election timeout, in case the request was lost. `vote` is
     /// this leader's vote.
     async fn ask_repeatedly(&self, heir: u64, vote: Vote) -> Infallible {
-        let (consensus, timeouts) = (&self.consensus, self.consensus.config.timeouts);
+        let consensus = &self.consensus;
+        let timeouts = self.consensus.config.timeouts;
         let mut ask_at = Instant::now();
         while consensus.status.vote() == vote {
             // If this openraft has ended, another one may follow.

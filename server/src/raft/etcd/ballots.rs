@@ -30,11 +30,12 @@ impl Etcd {
         } else {
             (Kind::Vote, Kind::VoteResponse)
         };
-        let (term, last) = (term_of(&request.vote), in_etcd(request.last_log_id));
+        let term = term_of(&request.vote);
+        let last = in_etcd(request.last_log_id);
         let context = if request.leadership_transfer_from.is_some() { TRANSFER } else { Bytes::new() };
         let message = Message { term, log_term: last.term, index: last.index, context, ..Message::default() };
-        let (mut responses, before) =
-            (self.responses_of(to, answer), (self.status.vote(), self.status.last_contact()));
+        let mut responses = self.responses_of(to, answer);
+        let before = (self.status.vote(), self.status.last_contact());
         // Entries can arrive between the pre-vote and the election.
         while self.changes.allow_campaign() && before == (self.status.vote(), self.status.last_contact()) {
             self.outbox.send(kind, to, message.clone());
@@ -80,7 +81,8 @@ impl Etcd {
 
     /// Campaigns at once, if the sender is this member's leader.
     pub(super) async fn take_over(&self, message: &Message) -> Result<(), Fatal<TypeConfig>> {
-        let (core, me) = (self.core(), self.peers.member_id());
+        let core = self.core();
+        let me = self.peers.member_id();
         if let Some(vote) =
             vote_of(message).filter(|_| self.changes.allow_campaign() && core.voter_ids().any(|id| id == me))
         {

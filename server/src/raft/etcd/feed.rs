@@ -65,7 +65,8 @@ impl Etcd {
     /// Returns the number of entries that the state has got, when the adoption ends. The entry that ends it stays unapplied, so no snapshot in etcd's format covers it.
     pub(super) async fn feed(self: Arc<Self>, applier: Applier) -> io::Result<u64> {
         let mut log = LogStore::new(self.log.clone(), Arc::clone(&self.status));
-        let (mut backlog, mut fed) = (self.backlog.subscribe(), self.status.status().applied);
+        let mut backlog = self.backlog.subscribe();
+        let mut fed = self.status.status().applied;
         loop {
             let (database, committed) = {
                 let backlog = backlog.borrow_and_update();
@@ -100,7 +101,8 @@ impl Etcd {
 
     /// Gives the state of the running openraft the committed entries after the first `fed`. openraft applies all later ones.
     pub(super) async fn end_feed(&self, machine: &mut StateMachine, mut fed: u64) -> io::Result<()> {
-        let (mut log, committed) = (machine.log_store(), self.backlog.borrow().committed);
+        let mut log = machine.log_store();
+        let committed = self.backlog.borrow().committed;
         while fed < committed {
             let entries = log.limited_get_log_entries(fed, committed).await?;
             if entries.is_empty() {

@@ -118,7 +118,8 @@ impl<'a> Follower<'a> {
 
     /// Returns between two messages, when openraft needs other members.
     pub async fn run(&mut self) -> anyhow::Result<()> {
-        let (etcd, mut inputs) = (Arc::clone(&self.etcd), Vec::new());
+        let etcd = Arc::clone(&self.etcd);
+        let mut inputs = Vec::new();
         while !std::mem::take(&mut self.has_installed) {
             tokio::select! {
                 biased;
@@ -152,7 +153,9 @@ impl<'a> Follower<'a> {
         let Some(vote) = vote_of(&message).filter(|vote| *vote >= self.etcd.status.vote()) else {
             return Ok(());
         };
-        let (kind, leader, start) = (message.kind(), message.from, message.index);
+        let kind = message.kind();
+        let leader = message.from;
+        let start = message.index;
         let mut response =
             Message { term: message.term, index: plan::end_of(&message).index, ..Message::default() };
         let mut request =

@@ -147,7 +147,8 @@ impl Replica {
 
     /// Looks for an entry that the follower has, from the end of the log. Without one, it needs all entries or a snapshot.
     async fn locate(&mut self) -> Result<(), Status> {
-        let (mut index, mut step) = (in_etcd(last_log_id(&self.etcd.log)).index, 1);
+        let mut index = in_etcd(last_log_id(&self.etcd.log)).index;
+        let mut step = 1;
         while let Some(at) = log_index(index).filter(|_| self.acknowledged() == 0) {
             let found = self.etcd.core().with_raft_state(move |state| state.log_ids.get(at)).await;
             let entry = found.ok().flatten().ok_or_else(|| Status::cancelled("the log has changed"))?;
@@ -156,7 +157,8 @@ impl Replica {
                 timeout(limit, self.ask_for(in_etcd(Some(entry)))).await.map_err(|_elapsed| silent())??;
             let purged = self.etcd.log.state().purged.map_or(0, |purged| state_index(purged.index));
             let Some(hint) = answer.filter(|_| index > purged) else { break };
-            (index, step) = (hint.min(index.saturating_sub(step)).max(purged), 4 * step);
+            index = hint.min(index.saturating_sub(step)).max(purged);
+            step = 4 * step;
         }
         Ok(())
     }
@@ -177,7 +179,8 @@ impl Replica {
 
     /// The next response. After a silence, this asks whether the follower has the entry, which reveals a lost message.
     async fn response_or_probe(&mut self, entry: LogId) -> Result<Option<Message>, Status> {
-        let (term, pause) = (self.term, self.etcd.peers.timeouts().heartbeat);
+        let term = self.term;
+        let pause = self.etcd.peers.timeouts().heartbeat;
         let response = timeout(pause, self.responses.find(|response| response.term == term)).await.ok();
         let is_same_link =
             self.etcd.peers.link(self.link.id).is_ok_and(|link| Arc::ptr_eq(&link, &self.link));

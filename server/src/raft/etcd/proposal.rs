@@ -183,7 +183,8 @@ fn prepare(txn: &mut pb::TxnRequest, deleted: &mut Vec<KeyRange>) -> Result<(), 
         }
     };
     txn.compare.iter_mut().for_each(|compare| straighten(&compare.key, &mut compare.range_end));
-    let (before, mut by_either) = (deleted.len(), Vec::new());
+    let before = deleted.len();
+    let mut by_either = Vec::new();
     for branch in [&mut txn.success, &mut txn.failure] {
         for operation in branch.iter_mut().filter_map(|operation| operation.request.as_mut()) {
             match operation {

@@ -119,7 +119,8 @@ impl Etcd {
         self.heartbeats.send_empty(&consensus.transports, &vote, old.nodes().map(|(id, _)| *id));
         let position = machine.position().await?;
         let new = &position.last_membership;
-        let (voters, old_voters): (BTreeSet<u64>, _) = (new.voter_ids().collect(), old.voter_ids().collect());
+        let voters: BTreeSet<u64> = new.voter_ids().collect();
+        let old_voters = old.voter_ids().collect();
         // For several voters, openraft would append two entries.
         if !voters.contains(&self.peers.member_id()) || voters.symmetric_difference(&old_voters).count() > 1 {
             return Ok(false);
@@ -140,7 +141,9 @@ impl Etcd {
 
     /// Returns whether openraft has appended the change. A new leader may first need its followers' answers.
     async fn append_concealed(&self, change: ChangeMembers<u64, OpenraftNode>) -> bool {
-        let (mut changes, timeouts, began) = (self.changes.watch(), self.peers.timeouts(), Instant::now());
+        let mut changes = self.changes.watch();
+        let timeouts = self.peers.timeouts();
+        let began = Instant::now();
         self.changes.expect_concealed();
         loop {
             let core = self.core();
@@ -170,7 +173,9 @@ impl Etcd {
         mut machine: StateMachine,
         fed: u64,
     ) -> anyhow::Result<()> {
-        let (etcd, transports, core) = (Arc::clone(self), Arc::clone(&consensus.transports), self.core());
+        let etcd = Arc::clone(self);
+        let transports = Arc::clone(&consensus.transports);
+        let core = self.core();
         let keeps_leading = core.with_raft_state(move |state| {
             let last_step = state.membership_state.committed().log_id().is_some_and(|at| at.index == fed);
             state.server_state.is_leader() && last_step

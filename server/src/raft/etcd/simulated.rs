@@ -49,7 +49,8 @@ impl Etcd {
         // No transport repeats a proposal: etcd would apply it twice too.
         let copies_max = if message.kind() == Kind::Proposal { 1 } else { usize::MAX };
         for delay in delays.into_iter().take(copies_max) {
-            let (etcd, message) = (Arc::clone(self), message.clone());
+            let etcd = Arc::clone(self);
+            let message = message.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
                 etcd.dispatch(message, release).await;

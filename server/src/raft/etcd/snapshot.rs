@@ -169,7 +169,8 @@ pub(super) fn meta(database: &Waiting) -> io::Result<SnapshotMeta> {
 
 /// Replaces the state by the database.
 pub(super) async fn import(dir: PathBuf, database: Waiting, applier: &Applier) -> io::Result<()> {
-    let ((sender, built), source) = (oneshot::channel(), dir.clone());
+    let (sender, built) = oneshot::channel();
+    let source = dir.clone();
     // Not a thread of the runtime, for which a member that stops would wait.
     threads::spawn_or_run("import", move || {
         sender.send(build(&source, database).unwrap_or_else(|error| stop(&error))).ok();
@@ -202,12 +203,14 @@ fn check(path: &Path, message: &Message) -> anyhow::Result<Waiting> {
 
 /// Builds a state from the file, and returns its directory.
 fn build(dir: &Path, database: Waiting) -> anyhow::Result<PathBuf> {
-    let (began, files) = (Instant::now(), dir.join(IMPORT));
+    let began = Instant::now();
+    let files = dir.join(IMPORT);
     unless_missing(fs::remove_dir_all(&files))?;
     let image = Database::open(&dir.join(DATABASE))?;
     info!(bytes = image.image_len(), "importing etcd's snapshot");
     let mut options = state::Options::new(&files);
-    (options.memory_budget, options.open_files_max) = (IMPORT_MEMORY, datadir::storage_files_max());
+    options.memory_budget = IMPORT_MEMORY;
+    options.open_files_max = datadir::storage_files_max();
     let sent = Sent { applied: in_state(last_of(&database)), roster: database.roster };
     let built = state::snapshot::follow(options, &image, sent).context("import etcd's snapshot")?;
     info!(

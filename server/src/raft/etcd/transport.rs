@@ -73,7 +73,8 @@ impl Transport for Etcd {
         _at_least: Option<u64>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         self.ping(link).await?;
-        let (to, snapshots) = (link.id, Arc::clone(&self.snapshots));
+        let to = link.id;
+        let snapshots = Arc::clone(&self.snapshots);
         let sending = self.send_database(to, vote, move || snapshots.progressed(to, STALL_MAX));
         let transfer = async { Ok((self.snapshots.stream(to, sending).await?, SnapshotResponse { vote })) };
         SendState::reported(to, transfer).await

@@ -42,9 +42,11 @@ impl Grpc {
         let inflights = Arc::new(Inflights::new(Arc::clone(&link), self.peers.timeouts().linger()));
         let (assumed_sender, assumed) = mpsc::unbounded_channel();
         let term = Arc::new(AtomicU64::new(0));
-        let (sent_term, sent) = (Arc::clone(&term), link.sent.clone());
+        let sent_term = Arc::clone(&term);
+        let sent = link.sent.clone();
         let omits_responses = Arc::new(AtomicBool::new(false));
-        let (may_omit, sending) = (Arc::clone(&omits_responses), Arc::clone(&inflights));
+        let may_omit = Arc::clone(&omits_responses);
+        let sending = Arc::clone(&inflights);
         let mut is_first = true;
         // When openraft drops the answers, the requests must end too. Otherwise the stream stays open, and a connection
         // has only few streams.
@@ -86,7 +88,8 @@ impl Grpc {
             });
             return Ok(Box::pin(UnboundedReceiverStream::new(assumed)));
         }
-        let (peers, failing) = (self.peers.clone(), Arc::clone(&link));
+        let peers = self.peers.clone();
+        let failing = Arc::clone(&link);
         let answers = answers.map(move |answer| {
             let _open = (&answers_open, &pulses);
             inflights.answered();
@@ -120,7 +123,8 @@ impl Grpc {
         heartbeats: mpsc::Receiver<Heartbeat>,
     ) -> Result<(), Status> {
         let unanswered = Arc::new(Mutex::new(VecDeque::new()));
-        let (sending, bytes) = (Arc::clone(&unanswered), link.sent.clone());
+        let sending = Arc::clone(&unanswered);
+        let bytes = link.sent.clone();
         let requests =
             ReceiverStream::new(heartbeats).map(move |Heartbeat { request, fingerprints, sent }| {
                 let mut request = wire::append_request(request);

@@ -35,7 +35,8 @@ impl Fetch<'_> {
         let lent = timeout(INSTALL_MAX, client.lend_state(link.request(request.clone()))).await;
         let pb::LentState { manifest, last } = lent.map_err(stalled)?.inspect_err(failed)?.into_inner();
         let manifest = manifest.unwrap_or_default();
-        let (name, offered) = (manifest.name.clone(), Arc::clone(receive));
+        let name = manifest.name.clone();
+        let offered = Arc::clone(receive);
         let progress = blocking(move || offered.offer(manifest)).await?;
         if progress.files > 0 || progress.bytes > 0 {
             info!(peer = link.name(), "continuing the transfer of a state, for a repair");

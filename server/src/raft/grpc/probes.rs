@@ -55,7 +55,8 @@ async fn probe_repeatedly(peers: &Peers, link: &Arc<Link>) {
 
 /// Probes a peer now.
 pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> {
-    let (asked, limit) = (Instant::now(), peers.timeouts().probe());
+    let asked = Instant::now();
+    let limit = peers.timeouts().probe();
     let request = pb::ProbeRequest::default();
     let response =
         peers.control(link.id, limit, request, |mut client, r| async move { client.probe(r).await }).await?;
@@ -78,7 +79,8 @@ pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> 
 /// Opens a connection before its first use. Otherwise each new leader would first wait for its handshakes.
 pub(super) fn connect_ahead(peers: &Peers, link: &Arc<Link>, kind: ConnectionKind) {
     let Ok(mut client) = peers.client(link, kind) else { return };
-    let (peers, link) = (peers.clone(), Arc::clone(link));
+    let peers = peers.clone();
+    let link = Arc::clone(link);
     tokio::spawn(async move {
         let answer = client.probe(link.request(pb::ProbeRequest::default())).await;
         // After any other failure, the first call connects again.

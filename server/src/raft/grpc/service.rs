@@ -83,7 +83,8 @@ impl Service {
         // Of each request: the leader's fingerprints, which are used only if the request is accepted, and whether to omit
         // the response.
         let pending = Arc::new(Mutex::new(VecDeque::new()));
-        let (added, hearing) = (Arc::clone(&pending), Arc::clone(&self.consensus.status));
+        let added = Arc::clone(&pending);
+        let hearing = Arc::clone(&self.consensus.status);
         let requests = requests.scan((), move |(), request| {
             let request = request.and_then(|mut request| {
                 received.inc_by(request.encoded_len() as u64);
@@ -97,7 +98,8 @@ impl Service {
             futures::future::ready(request.ok())
         });
         let status = self.consensus.status.clone();
-        let (log, mut is_first) = (self.consensus.log.clone(), true);
+        let log = self.consensus.log.clone();
+        let mut is_first = true;
         let mut respond = move |result: Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>| {
             let result = result.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
             let (fingerprints, omit_response) = pending.lock().pop_front().unwrap_or_default();
@@ -126,7 +128,8 @@ impl Service {
     ) -> impl Stream<Item = Result<pb::AppendResponse, Status>> + Send + 'static {
         let received = METRICS.network.peer_received_bytes.with_label_values(&[from]);
         let sent = METRICS.network.peer_sent_bytes.with_label_values(&[from]);
-        let (service, room) = (self.clone(), Arc::new(Semaphore::new(HEARTBEATS_WAITING_MAX)));
+        let service = self.clone();
+        let room = Arc::new(Semaphore::new(HEARTBEATS_WAITING_MAX));
         let answers = requests.and_then(move |request| {
             received.inc_by(request.encoded_len() as u64);
             service.clone().on_heartbeat(request, Arc::clone(&room))
@@ -144,7 +147,8 @@ impl Service {
         let request = wire::to_append_request(request)?;
         // Before the vote: only a later leader shortens the log, and its vote comes first.
         let last = last_log_id(&consensus.log);
-        let (was_silent, own) = (!status.heard_from_leader_within(peers.timeouts().loyalty()), status.vote());
+        let was_silent = !status.heard_from_leader_within(peers.timeouts().loyalty());
+        let own = status.vote();
         let result = if request.vote.partial_cmp(&own).is_none_or(Ordering::is_lt) {
             Err(AppendError::HigherVote(own))
         } else if let Some(matched) = request.prev_log_id.filter(|matched| Some(*matched) > last) {
@@ -276,7 +280,8 @@ impl Service {
 
     fn on_propose(&self, from: u64, request: pb::ProposeRequest, answers: &mpsc::Sender<pb::LeadResponse>) {
         for pb::Proposal { number, command } in request.proposals {
-            let (origin, answers) = (Origin { member_id: from, number }, answers.clone());
+            let origin = Origin { member_id: from, number };
+            let answers = answers.clone();
             self.requests.propose_for_member(command, origin, request.term, move |error| {
                 respond(&answers, Response::Refusal(pb::Refusal { number, refused: refused(error).into() }));
             });
@@ -324,7 +329,8 @@ impl Service {
             last_log_id: request.last.map(id).and_then(crate::raft::types::openraft_log_id),
             last_membership: stored(membership).map_err(malformed)?,
         };
-        let (receive, name) = (self.receive.clone(), request.name);
+        let receive = self.receive.clone();
+        let name = request.name;
         let core = self.consensus.core();
         // A separate task, so that the installation continues if the leader stops waiting.
         let installing = tokio::spawn(async move {

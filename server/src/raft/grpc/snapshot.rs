@@ -23,7 +23,8 @@ pub(super) async fn send_checkpoint(
     vote: Vote,
     stored: Arc<StoredCheckpoint>,
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
-    let (to, stored) = (link.id, &stored);
+    let to = link.id;
+    let stored = &stored;
     let mut client = peers.client(link, ConnectionKind::State)?;
     let offered = client.offer_state(link.request(stored.manifest.clone())).await;
     let progress = offered.inspect_err(|_| snapshots.offer_refused(to))?.into_inner();

@@ -59,7 +59,8 @@ async fn offer(peers: Peers, link: Arc<Link>, service: impl Grpc) {
             let serving =
                 serve_connection(connection, service.clone(), PeerHttp::default(), peers.dialer().limits());
             tunnels.spawn(async move {
-                let (mut write, _client) = (write, client);
+                let mut write = write;
+                let _client = client;
                 tokio::select! {
                     () = serving => {}
                     () = copy(incoming.into_inner(), &mut write) => {}
@@ -144,7 +145,8 @@ pub(super) async fn accept(
     let (inner, read, mut write) = pipe();
     let connection = Connection::tunnel(peers.dialer().channel_on(inner));
     // The tunnel ends when no call and no link uses it. So its task holds neither.
-    let (tunnel, weak_link) = (Arc::downgrade(&connection), Arc::downgrade(&link));
+    let tunnel = Arc::downgrade(&connection);
+    let weak_link = Arc::downgrade(&link);
     link.connections.replace(kind, connection);
     // With the first one, the other kinds find out whether they need a tunnel too.
     for other in ConnectionKind::ALL.into_iter().filter(|other| is_first || *other == kind) {

@@ -108,7 +108,8 @@ pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest
 }
 
 pub(crate) fn to_candidate(request: pb::VoteRequest) -> Result<Candidate, Status> {
-    let (vote, last_log_id) = (to_vote(request.vote)?, to_log_id_if_any(request.last)?);
+    let vote = to_vote(request.vote)?;
+    let last_log_id = to_log_id_if_any(request.last)?;
     Ok(Candidate { vote, last_log_id, is_heir: request.leader_agrees })
 }
 

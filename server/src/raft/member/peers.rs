@@ -59,7 +59,8 @@ impl Raft {
 
     /// The members that run although this one cannot connect to them, and the reason for each.
     pub fn undialable_peers(&self) -> Vec<(u64, String)> {
-        let (peers, transport) = (&self.consensus().peers, self.consensus().transport());
+        let peers = &self.consensus().peers;
+        let transport = self.consensus().transport();
         let reason = |link: &Link| match transport.has_stream_from(link.id) && peers.cannot_call(link.id) {
             true => peers.dial_error(link),
             false => link.connections.detour_reason(),
@@ -89,7 +90,8 @@ impl Raft {
     }
 
     async fn is_linked(&self, leader: u64) -> bool {
-        let (consensus, me) = (self.consensus(), self.status().member_id);
+        let consensus = self.consensus();
+        let me = self.status().member_id;
         let members = Arc::clone(&consensus.core().metrics().borrow_watched().membership_config);
         let asked = members.voter_ids().filter(|id| *id != me && [me, *id].contains(&leader));
         let until_answer = async |id| {
@@ -98,8 +100,8 @@ impl Raft {
             }
             id
         };
-        let (mut answers, mut linked): (FuturesUnordered<_>, _) =
-            (asked.map(until_answer).collect(), BTreeSet::from([me]));
+        let mut answers: FuturesUnordered<_> = asked.map(until_answer).collect();
+        let mut linked = BTreeSet::from([me]);
         while !(leader != me && linked.contains(&leader)
             || is_quorum(members.membership(), |id| linked.contains(&id)))
         {
@@ -112,7 +114,8 @@ impl Raft {
     /// Opens connections for the members that cannot connect to this one, and answers their calls with `service`.
     pub fn offer_tunnels(&self, service: impl Grpc + Sync) {
         let Consensus { peers, transports, .. } = self.consensus();
-        let (peers, transports) = (peers.clone(), Arc::clone(transports));
+        let peers = peers.clone();
+        let transports = Arc::clone(transports);
         self.runtime().spawn(async move {
             transports.until_own().await;
             tunnel::offer_all(peers, service).await

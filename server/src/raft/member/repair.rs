@@ -86,7 +86,8 @@ impl Repair {
 
     async fn until_repaired(&self, repairs: &Repairs) {
         let Consensus { status, peers, .. } = &*self.consensus;
-        let (logged, mut attempts) = (Repeats::every(REPEAT), Attempts::default());
+        let logged = Repeats::every(REPEAT);
+        let mut attempts = Attempts::default();
         // A member that has just started knows no peer yet.
         let mut is_first = true;
         loop {
@@ -113,8 +114,8 @@ impl Repair {
             return Err("in a mixed cluster, no member can lend its state; replace this member".to_owned());
         }
         let cause = status.fence.finding().map_or(Cause::Damage, |finding| finding.cause);
-        let (rules, cause) =
-            (repairs.clone(), if status.fingerprints.diverged() { Cause::Outvoted } else { cause });
+        let rules = repairs.clone();
+        let cause = if status.fingerprints.diverged() { Cause::Outvoted } else { cause };
         if let Ok(Err(forbidden)) = blocking(move || rules.allow(cause)).await {
             return Err(format!("{forbidden}; `{}` allows one repair", places.repair_command()));
         }
@@ -180,7 +181,8 @@ impl Repair {
         };
         info!(peer = link.name(), applied_index = last, "fetched the state of another member, for a repair");
         if !mutants::breaks(Rule::VerifyRepair) {
-            let (receive, files) = (Arc::clone(&self.receive), files.clone());
+            let receive = Arc::clone(&self.receive);
+            let files = files.clone();
             let verified = blocking(move || receive.verified(files)).await.map_err(std::io::Error::other)?;
             verified.inspect_err(|_| _ = attempts.suspects.insert(link.id))?;
         }

@@ -71,7 +71,8 @@ impl Raft {
             raftlog::Options { fsync: config.fsync, keeps_old_names, ..log_options(config.member_id) };
         let log = open_log::open(log, &config.wal_dir, options, &status)?;
         if config.force_new_cluster {
-            let (name, peer_urls) = (config.name.clone(), config.peer_urls.clone());
+            let name = config.name.clone();
+            let peer_urls = config.peer_urls.clone();
             let own = state::Node { id: config.member_id, name, peer_urls, learner: false };
             force_new_cluster(config.cluster_id, own, &log, machine.applied())?;
         }
@@ -194,7 +195,8 @@ fn assemble(
     let machine = StateMachine::new(config.member_id, applier, store, behind_max, Arc::clone(&retention));
     let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status)));
     let grpc = Grpc::new(peers.clone(), &status, Arc::clone(&heartbeats), Arc::clone(&snapshots));
-    let (transports, openraft) = (Arc::new(Transports::new(Arc::new(grpc))), Current::default());
+    let transports = Arc::new(Transports::new(Arc::new(grpc)));
+    let openraft = Current::default();
     let ending = Ending(log.clone(), recorder.clone());
     let consensus =
         Consensus { config, log, status, peers, heartbeats, snapshots, retention, transports, openraft };

@@ -21,10 +21,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Runs the checks. Returns when openraft has ended, with the reason.
 pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. }: &Service) -> String {
     let Consensus { status, peers, .. } = &**consensus;
-    let (raft, me) = (&consensus.core(), peers.member_id());
+    let raft = &consensus.core();
+    let me = peers.member_id();
     // openraft's other channels change with each append.
-    let (mut votes, metrics) = (raft.watch_vote_progress(), raft.metrics());
-    let (mut campaign, mut disk_hung, mut configuration) = (JoinSet::new(), false, String::new());
+    let mut votes = raft.watch_vote_progress();
+    let metrics = raft.metrics();
+    let mut campaign = JoinSet::new();
+    let mut disk_hung = false;
+    let mut configuration = String::new();
     let mut giving_votes: Option<JoinHandle<()>> = None;
     loop {
         let members = Arc::clone(&metrics.borrow_watched().membership_config);
@@ -69,7 +73,8 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
 
 /// If this member is the only one, records this with a read index. Then reads need no call of openraft.
 async fn check_alone(consensus: &Consensus, raft: &Openraft) {
-    let (id, status) = (consensus.config.member_id, Arc::clone(&consensus.status));
+    let id = consensus.config.member_id;
+    let status = Arc::clone(&consensus.status);
     // On openraft's task, because the published membership may be out of date.
     let checked = raft.with_raft_state(move |state| {
         let term = state.vote_ref().leader_id.term;

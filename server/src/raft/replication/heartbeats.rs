@@ -103,7 +103,8 @@ impl Heartbeats {
     /// Returns when a quorum has accepted heartbeats with this vote that were sent after this call. So no other member
     /// had been elected when the call began. The caller limits the time.
     pub async fn confirm(&self, transports: &Transports, vote: &Vote, membership: &Membership) {
-        let (me, term) = (self.peers.member_id(), vote.leader_id().term);
+        let me = self.peers.member_id();
+        let term = vote.leader_id().term;
         let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
         let is_new = |sent: &Sent| sent.term == term && sent.round >= round;
         let linger = self.peers.timeouts().linger();
@@ -193,7 +194,8 @@ impl Heartbeats {
         let (Ok(link), false) = (self.peers.link(to), self.is_quiet()) else { return };
         let mut followers = self.followers.lock();
         let Follower { stream, awaited, .. } = followers.entry(to).or_default();
-        let (term, round) = (request.vote.leader_id.term, self.round.load(Ordering::Relaxed));
+        let term = request.vote.leader_id.term;
+        let round = self.round.load(Ordering::Relaxed);
         let sent = *awaited.insert(Sent { term, round, at: Instant::now() });
         let transport = transports.current();
         stream.take_if(|stream| !stream.is_open() || !stream.goes_over(transport, &link));
@@ -204,8 +206,9 @@ impl Heartbeats {
 
     fn open(&self, transport: Arc<dyn Transport>, link: Arc<Link>) -> Stream {
         let (heartbeats, receiver) = mpsc::channel(WAITING_MAX);
-        let (peers, its_link, its_transport) =
-            (self.peers.clone(), Arc::clone(&link), Arc::downgrade(&transport));
+        let peers = self.peers.clone();
+        let its_link = Arc::clone(&link);
+        let its_transport = Arc::downgrade(&transport);
         let sending = self.peers.runtime().spawn(async move {
             if let Err(status) = transport.heartbeats(&its_link, receiver).await {
                 peers.failed(&its_link, ConnectionKind::Control, &status);

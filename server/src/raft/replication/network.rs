@@ -94,7 +94,8 @@ impl Client {
 
     async fn append(&self, requests: BoxStream<'static, Append>) -> Result<Answers, Status> {
         let Parts { transports, peers, retention, .. } = &self.parts;
-        let (link, mut closed) = (peers.link(self.id)?, Box::pin(self.closed()));
+        let link = peers.link(self.id)?;
+        let mut closed = Box::pin(self.closed());
         let answers = tokio::select! {
             opened = Arc::clone(transports.current()).append(Arc::clone(&link), requests) => opened?,
             () = &mut closed => return Err(was_closed()),
@@ -108,9 +109,10 @@ impl Client {
     /// Returns when the current term, protocol or openraft has ended. openraft itself reads each stream to its end, and a peer
     /// that hangs sends none.
     fn closed(&self) -> impl Future<Output = ()> + use<> {
-        let (mut alive, mut changes) = (self.alive.clone(), self.parts.status.watch());
-        let (term, mut switches) =
-            (self.parts.status.vote().leader_id.term, self.parts.transports.switches());
+        let mut alive = self.alive.clone();
+        let mut changes = self.parts.status.watch();
+        let term = self.parts.status.vote().leader_id.term;
+        let mut switches = self.parts.transports.switches();
         async move {
             tokio::select! {
                 _ = alive.changed() => {}
@@ -153,7 +155,8 @@ fn end_when_too_far_behind(
 ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, Status>> {
     let too_far = || Status::out_of_range("the member lags further behind than the log is kept");
     futures::stream::try_unfold((answers, false), move |(mut answers, behind)| {
-        let (link, retention) = (Arc::clone(&link), Arc::clone(&retention));
+        let link = Arc::clone(&link);
+        let retention = Arc::clone(&retention);
         async move {
             // The error comes after the last answer, so that openraft gets the acknowledgement in it.
             if behind {

@@ -30,7 +30,8 @@ const LINGER_MAX: Duration = Duration::from_millis(3);
 pub(crate) async fn read_all(requests: Arc<Requests>, consensus: Arc<Consensus>) {
     let timeouts = consensus.peers.timeouts();
     while let Some(waiting) = requests.next_reads().await {
-        let (began, many_reads) = (Instant::now(), waiting.len() >= BUSY_READS);
+        let began = Instant::now();
+        let many_reads = waiting.len() >= BUSY_READS;
         let mut round = Box::pin(serve_batch(waiting, Arc::clone(&consensus)));
         if timeout(timeouts.linger(), &mut round).await.is_err() {
             tokio::spawn(round);

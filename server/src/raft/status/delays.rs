@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn only_long_delays_since_the_request_began_count() {
-        let (delays, ms) = (Delays::default(), Duration::from_millis);
+        let delays = Delays::default();
+        let ms = Duration::from_millis;
         delays.add(ms(500));
         std::thread::sleep(ms(1));
         let began = Instant::now();

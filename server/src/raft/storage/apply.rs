@@ -338,7 +338,8 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                 Err(_) => break,
             }
         }
-        let (mut entries, mut waiters) = (entries.into_iter(), waiters.into_iter());
+        let mut entries = entries.into_iter();
+        let mut waiters = waiters.into_iter();
         while !entries.as_slice().is_empty() {
             let ids: Vec<LogId> = entries.as_slice().iter().map(|entry| entry.log_id).collect();
             if let Err(fault) = self.apply(&ids, &mut entries, &mut waiters) {

@@ -65,7 +65,8 @@ impl LogStore {
     ) -> impl Stream<Item = io::Result<(OpenraftEntry, R)>> {
         stream::try_unfold((entries, Vec::new().into_iter()), move |(mut entries, mut ahead)| async move {
             let Some((mut entry, responder)) = entries.try_next().await? else { return Ok(None) };
-            let (id, is_command) = (entry.log_id, matches!(entry.payload, EntryPayload::Normal(_)));
+            let id = entry.log_id;
+            let is_command = matches!(entry.payload, EntryPayload::Normal(_));
             if is_command && ahead.as_slice().is_empty() {
                 let later = entries.size_hint().0 as u64;
                 ahead = self.read_some(id.index..id.index + 1 + later).await?.into_iter();
@@ -244,7 +245,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> impl Stream<Item = io::Result<OpenraftEntry>> + OptionalSend {
-        let (store, range) = (self.clone(), half_open(&range));
+        let store = self.clone();
+        let range = half_open(&range);
         let pieces = stream::try_unfold(range, move |range| {
             let store = store.clone();
             async move {

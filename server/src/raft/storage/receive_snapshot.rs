@@ -82,7 +82,8 @@ impl ReceiveState {
             Some(receiving) if receiving.manifest == manifest => receiving,
             _ => self.begin(manifest, &current.complete).map_err(failed)?,
         };
-        let (missing, free) = (receiving.missing(), free_bytes(&receiving.dir).map_err(failed)?);
+        let missing = receiving.missing();
+        let free = free_bytes(&receiving.dir).map_err(failed)?;
         if missing > free {
             // An incomplete state would only fill the disk.
             remove(&receiving.dir).map_err(failed)?;

@@ -149,7 +149,8 @@ impl SendState {
         transfer: impl Future<Output = Result<(u64, SnapshotResponse<TypeConfig>), Status>>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         let peer = format!("{to:x}");
-        let (network, labels) = (&METRICS.network, [peer.as_str()]);
+        let network = &METRICS.network;
+        let labels = [peer.as_str()];
         let began = Instant::now();
         let in_flight = InFlight::new(to);
         let sent = transfer.await;
@@ -199,7 +200,10 @@ impl SendState {
         let now = Instant::now();
         if let Some(transfer) = self.transfers.lock().get_mut(&to) {
             match response {
-                Ok(_) => (transfer.stored, transfer.ends_at) = (None, now + LOG_KEPT_AFTER),
+                Ok(_) => {
+                    transfer.stored = None;
+                    transfer.ends_at = now + LOG_KEPT_AFTER;
+                }
                 Err(_) => transfer.ends_at = transfer.ends_at.min(now + STALL_MAX),
             }
         }
@@ -209,7 +213,8 @@ impl SendState {
     /// Reads the whole checkpoint for a member. Its table files are those of this member's own state.
     pub async fn verify(self: &Arc<Self>, to: u64, stored: &Arc<StoredCheckpoint>) -> Result<(), Status> {
         self.progressed(to, INSTALL_MAX);
-        let (this, stored) = (Arc::clone(self), Arc::clone(stored));
+        let this = Arc::clone(self);
+        let stored = Arc::clone(stored);
         let verified =
             threads::blocking(move || (this.verify)(&stored.dir).inspect_err(|fault| this.report(fault)));
         let verified = verified.await.map_err(anyhow::Error::from).and_then(|verified| Ok(verified?));

@@ -107,7 +107,8 @@ impl StateMachine {
     /// Prepares for a new openraft without a feed. The old one may still be building a snapshot.
     pub fn restart(&mut self) {
         let current = self.current.lock().clone();
-        (self.current, self.feed) = (Arc::new(Mutex::new(current)), None);
+        self.current = Arc::new(Mutex::new(current));
+        self.feed = None;
     }
 }
 
@@ -117,7 +118,8 @@ pub(crate) async fn queue(
     member_id: u64,
     mut entries: impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
 ) -> io::Result<()> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while let Some((entry, responder)) = entries.try_next().await? {
         let mut origin = None;
         if let EntryPayload::Normal(command) = &entry.payload {
@@ -234,7 +236,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> io::Result<Built> {
         let position = self.machine.applier.persist(self.behind_max).await?;
-        let (meta, record) = (meta(position.clone())?, self.machine.applier.record().clone());
+        let meta = meta(position.clone())?;
+        let record = self.machine.applier.record().clone();
         threads::blocking(move || record.store(position)).await.map_err(io::Error::other)?;
         let mut current = self.machine.current.lock();
         // A state that was installed meanwhile is newer. Its snapshot stays.

@@ -48,7 +48,9 @@ fn a_follower_campaigns_only_after_a_transfer_to_nobody() {
 #[test]
 fn a_follower_grants_only_a_vote_that_looks_like_a_transfer() {
     with_leader(async |raft, core| {
-        let (own, vote, last) = (follow(&core).await, Vote::new(6, 9), last_log_id(&raft.consensus().log));
+        let own = follow(&core).await;
+        let vote = Vote::new(6, 9);
+        let last = last_log_id(&raft.consensus().log);
         assert!(!core.vote(VoteRequest::new(vote, last)).await.expect("openraft runs").vote_granted);
         let granted = async |last| {
             forged::vote_despite_lease(&core, own, vote, last).await.expect("openraft runs").vote_granted

@@ -165,7 +165,8 @@ fn txn(random: &mut StdRng, depth: u32) -> pb::TxnRequest {
         let count = random.random_range(0..3);
         (0..count).map(|_| pb::RequestOp { request: Some(request(random, depth)) }).collect()
     };
-    let (success, failure) = (list(random), list(random));
+    let success = list(random);
+    let failure = list(random);
     let targets = [
         (CompareTarget::Version, TargetUnion::Version(number(random))),
         (CompareTarget::Create, TargetUnion::CreateRevision(number(random))),
@@ -202,7 +203,8 @@ fn command(random: &mut StdRng) -> Vec<u8> {
             Op::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints: vec![one; 2] })
         }
         10 => {
-            let (action, alarm) = (random.random_range(-1..4), random.random_range(-1..4));
+            let action = random.random_range(-1..4);
+            let alarm = random.random_range(-1..4);
             Op::Alarm(pb::AlarmRequest { action, member_id: random.random_range(0..3), alarm })
         }
         11 => Op::MemberAttributes(command::MemberAttributes {
@@ -330,7 +332,8 @@ fn commands_that_pass_their_checks_can_be_applied() {
     let dir = tempfile::tempdir().expect("a folder");
     let options = state::Options::new(dir.path().join("db"));
     let (state, reader) = state::State::open(options).expect("opens");
-    let (state, index) = (RefCell::new(state), RefCell::new(0));
+    let state = RefCell::new(state);
+    let index = RefCell::new(0);
     run("commands applied", SEEDS_ON_DISK * 5, |random| {
         let mut entries = Vec::new();
         for _ in 0..random.random_range(1..20) {
@@ -382,12 +385,14 @@ fn damaged_messages_cause_no_panic() {
     use peer::append_response::Outcome;
     use peer::transfer_response::Refusal;
     run("messages", SEEDS, |random| {
-        let (vote, last) = (peer_vote(random), peer_id(random));
+        let vote = peer_vote(random);
+        let last = peer_id(random);
         let taken = match random.random_range(0..9) {
             0..3 => {
                 let entry = |random: &mut StdRng| {
                     let (kind, payload) = payload(random);
-                    let (term, index) = (extreme(random, 10), extreme(random, 10));
+                    let term = extreme(random, 10);
+                    let index = extreme(random, 10);
                     peer::Entry { term, index, kind: kind.into(), payload: payload.into() }
                 };
                 let entries = (0..random.random_range(0..4)).map(|_| entry(random)).collect();

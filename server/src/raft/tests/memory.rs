@@ -109,7 +109,8 @@ impl Machine for Memory {
         let io = |source| Fault::Io { path: files.to_owned(), source };
         let mut file = Bytes::from(std::fs::read(files.join("content")).map_err(io)?);
         let mut log_id = || LogId { term: file.get_u64(), index: file.get_u64() };
-        let (applied, at) = (log_id(), log_id());
+        let applied = log_id();
+        let at = log_id();
         let mut parts = std::iter::from_fn(|| {
             (!file.is_empty()).then(|| {
                 let len = file.get_u64() as usize;

@@ -203,7 +203,8 @@ impl PeerHttp {
                 in_cluster(cluster.as_ref(), response)
             }
             "/version" => {
-                let (version, storage) = (cluster.version(), cluster.storage_version());
+                let version = cluster.version();
+                let storage = cluster.storage_version();
                 let body = version_body(version.as_deref(), storage.as_deref());
                 in_cluster(cluster.as_ref(), respond(StatusCode::OK, "application/json", body))
             }

@@ -187,7 +187,8 @@ async fn accept<G: Grpc + Sync>(
     mut started: watch::Receiver<Option<Started<G>>>,
 ) -> io::Result<()> {
     let mut connections = JoinSet::new();
-    let (mut stop, close_early_ones) = (port.stop.clone(), watch::Sender::new(false));
+    let mut stop = port.stop.clone();
+    let close_early_ones = watch::Sender::new(false);
     let listener = AsyncListener::new(listener, Caller::Peer)?;
     loop {
         tokio::select! {
@@ -276,7 +277,8 @@ impl<G: Grpc> Port<G> {
             .half_close(true)
             .header_read_timeout(HEAD_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX);
-        let (grpc, http) = (self.grpc.clone(), self.http.clone());
+        let grpc = self.grpc.clone();
+        let http = self.http.clone();
         let stream = OpeningTimeout::new(stream, first_request.clone());
         let answering = service_fn(move |mut request: Request<Incoming>| {
             first_request.arrived();

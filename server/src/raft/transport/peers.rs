@@ -256,7 +256,8 @@ impl Peers {
 
     /// Calls a method on a peer. See `Raft::call`.
     pub async fn call(&self, to: u64, method: pb::Method, body: Bytes) -> Result<Bytes, Status> {
-        let (request, limit) = (pb::CallRequest { method: method.into(), body }, self.timeouts().request());
+        let request = pb::CallRequest { method: method.into(), body };
+        let limit = self.timeouts().request();
         let answer =
             self.control(to, limit, request, |mut client, r| async move { client.call(r).await }).await?;
         match Code::from(answer.code) {

@@ -184,8 +184,10 @@ impl Peers {
             probed.first_answer = None;
             probed.active_since.take().is_some()
         };
-        let (local, peer) = (format!("{:x}", self.member_id()), link.name());
-        let (network, labels) = (&METRICS.network, [local.as_str(), peer.as_str()]);
+        let local = format!("{:x}", self.member_id());
+        let peer = link.name();
+        let network = &METRICS.network;
+        let labels = [local.as_str(), peer.as_str()];
         network.active_peers.with_label_values(&labels).set(0);
         if was_active {
             network.disconnected_peers.with_label_values(&labels).inc();
@@ -201,7 +203,8 @@ impl Peers {
 /// Logs that a peer belongs to another cluster.
 fn log_other_cluster(link: &Link, status: &Status) {
     static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
-    let (peer, error) = (link.name(), status.message());
+    let peer = link.name();
+    let error = status.message();
     if error == OTHER_CLUSTER && LOGGED.allow(&peer) {
         tracing::warn!(
             remote_peer_id = peer,

@@ -25,8 +25,8 @@ impl Senders {
     pub fn start(count: usize) -> io::Result<Self> {
         let alive = watch::Sender::new(());
         let runtimes = (0..count).map(|number| {
-            let (runtime, mut ended) =
-                (threads::runtime("send-dns", threads::BLOCKING_MAX)?, alive.subscribe());
+            let runtime = threads::runtime("send-dns", threads::BLOCKING_MAX)?;
+            let mut ended = alive.subscribe();
             let handle = runtime.handle().clone();
             let run = move || runtime.block_on(ended.changed());
             std::thread::Builder::new().name(format!("send-{number}")).spawn(run).map(|_| handle)
@@ -69,7 +69,8 @@ mod tests {
 
     #[tokio::test]
     async fn messages_are_made_on_the_callers_thread_until_the_connection_drops_them() {
-        let (senders, (open, closed)) = (Senders::start(2).unwrap(), tokio::sync::oneshot::channel::<()>());
+        let senders = Senders::start(2).unwrap();
+        let (open, closed) = tokio::sync::oneshot::channel::<()>();
         let messages = futures::stream::iter(0..3).chain(futures::stream::pending()).map(move |number| {
             let _open = &open;
             (number, current().id())

@@ -266,7 +266,8 @@ mod tests {
 
     fn some_range(rng: &mut StdRng) -> KeyRange {
         loop {
-            let (key, end) = (some_key(rng), some_key(rng));
+            let key = some_key(rng);
+            let end = some_key(rng);
             match rng.random_range(0..10) {
                 0..3 => return KeyRange::Single(key),
                 3 => return KeyRange::From(key),

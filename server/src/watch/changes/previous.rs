@@ -25,7 +25,8 @@ const CHANGES_PER_HELPER: usize = 4;
 /// Reads the previous records of the first changes, until the records have about `bytes_max` bytes. The other changes read
 /// theirs when they are encoded.
 pub fn read(changes: Vec<&mut Change>, view: &dyn View, bytes_max: usize) -> Result<(), Fault> {
-    let (unread, bytes) = (Mutex::new(changes.into_iter()), AtomicUsize::new(0));
+    let unread = Mutex::new(changes.into_iter());
+    let bytes = AtomicUsize::new(0);
     let read_next = || {
         let next = unread.lock().next().filter(|_| bytes.load(Ordering::Relaxed) < bytes_max);
         let Some(change) = next else { return Ok(false) };

@@ -114,7 +114,8 @@ impl CatchUp {
     /// Moves waiting watchers to the nearest sweeps that are about to reach them. Starts sweeps for the remaining ones.
     fn add_waiting(&mut self) {
         let head = self.shared.store.view().revision();
-        let (sweeps, mut table) = (&mut self.sweeps, self.shared.table.lock());
+        let sweeps = &mut self.sweeps;
+        let mut table = self.shared.table.lock();
         sweeps.sort_by_key(|shared| Reverse(shared.sweep.position));
         sweeps.iter_mut().for_each(|shared| shared.add_waiting(&mut table, head));
         let count = |start| sweeps.iter().filter(|shared| shared.start == start).count();

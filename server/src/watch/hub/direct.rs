@@ -27,7 +27,8 @@ pub fn publish(shared: &Shared, mut blocks: Vec<Block>) {
 /// Delivers the blocks to the watchers and takes them, if this is quick. Otherwise `blocks` stays as it is.
 fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(), Fault> {
     let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(()) };
-    let (first, last) = (first.revision, last.revision);
+    let first = first.revision;
+    let last = last.revision;
     let changes = || blocks.iter().flat_map(|block| &block.events);
     let is_small = changes().nth(EVENTS_MAX).is_none()
         && changes().map(|change| change.kv.len()).sum::<usize>() <= BYTES_MAX;
@@ -39,7 +40,8 @@ fn try_dispatch(shared: &Shared, blocks: &mut Vec<Block>) -> Result<(), Fault> {
     if table.counts().streams == 0 || table.dispatched() + 1 != first {
         return Ok(());
     }
-    let (view, mut events) = (shared.store.view(), 0);
+    let view = shared.store.view();
+    let mut events = 0;
     let is_at_hand = |change: &Event| {
         let is_small = change.previous_len as usize <= BYTES_MAX;
         change.previous.is_none_or(|previous| is_small && previous.main < first && view.is_cached(previous))

@@ -177,12 +177,14 @@ impl Inbox {
 impl Inner {
     fn skip(&mut self) {
         self.blocks = Vec::new();
-        (self.bytes, self.largest) = (0, 0);
+        self.bytes = 0;
+        self.largest = 0;
         self.skipped = self.head;
     }
 
     fn take(&mut self) -> Taken {
-        (self.bytes, self.largest) = (0, 0);
+        self.bytes = 0;
+        self.largest = 0;
         let requests = std::mem::take(&mut self.requests);
         let is_replaced = std::mem::take(&mut self.is_replaced);
         Taken { requests, skipped: self.skipped, is_replaced, blocks: std::mem::take(&mut self.blocks) }

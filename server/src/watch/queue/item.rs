@@ -146,7 +146,8 @@ pub(super) fn mutate(items: &mut VecDeque<Item>) -> usize {
                 (&mut items[last], &mut torn)
             {
                 (*events, *rest) = first_event(events);
-                (*count, *left) = (1, *left - 1);
+                *count = 1;
+                *left = *left - 1;
             }
             items.push_back(torn);
             size_of::<Item>()

@@ -103,7 +103,8 @@ mod tests {
             assert!(Arc::ptr_eq(&lane, &Lane::current().unwrap()));
             let ready = Arc::new(Mutex::new((false, None::<Waker>)));
             let other = {
-                let (lane, ready) = (lane.clone(), ready.clone());
+                let lane = lane.clone();
+                let ready = ready.clone();
                 std::thread::spawn(move || {
                     loop {
                         let mut ready = ready.lock();
@@ -136,7 +137,8 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(async { Lane::current().unwrap() })
         };
-        let (first, second) = (lane(), lane());
+        let first = lane();
+        let second = lane();
         assert!(!Arc::ptr_eq(&first, &second));
         first.wake(&mut vec![Waker::noop().clone()]);
         assert!(first.0.lock().waiting.is_empty());

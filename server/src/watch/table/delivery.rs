@@ -163,7 +163,8 @@ impl Table {
                 return Ok(Outcome::Served);
             };
             let revision = if delivery.is_last_step() && !more { delivery.view.revision() } else { last };
-            let (id, fragment) = (watcher.id, watcher.fragment);
+            let id = watcher.id;
+            let fragment = watcher.fragment;
             let separate = watcher.separates(count);
             if !queue.offer(|| Item::Events { id, revision, first, separate, fragment, count, events }) {
                 return Ok(Outcome::QueueFull);

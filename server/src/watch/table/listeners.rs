@@ -66,7 +66,8 @@ impl Listeners {
     /// The watches of a key, and those of the folder with its name: kube-apiserver reads `/registry/pods` and watches
     /// `/registry/pods/`.
     pub(in crate::watch) fn of(&self, key: &[u8]) -> Vec<(WatcherKey, Arc<Origin>)> {
-        let (index, mut slots) = (self.0.lock(), Vec::new());
+        let index = self.0.lock();
+        let mut slots = Vec::new();
         if index.any().is_some() {
             index.find_containing(key, PROMPTED_MAX, &mut slots);
             index.find_containing(&[key, b"/"].concat(), PROMPTED_MAX, &mut slots);
@@ -92,7 +93,9 @@ impl Listening {
         let watchers = index.get_mut(self.slot);
         let origin = watchers.remove(&self.watcher);
         watchers.extend(origin.map(|origin| (watcher, origin)));
-        (self.watcher, self.told, self.awaited) = (watcher, told, None);
+        self.watcher = watcher;
+        self.told = told;
+        self.awaited = None;
     }
 }
 

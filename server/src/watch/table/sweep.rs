@@ -110,8 +110,11 @@ impl Sweep {
         }
         let mut changes = Changes::default();
         let mut end = (self.position + REVISIONS_PER_STEP).min(view.revision() + 1).max(self.position);
-        let (mut records, mut bytes) = (0, 0);
-        let (mut current, mut last_found, mut revisions) = (0, 0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
+        let mut current = 0;
+        let mut last_found = 0;
+        let mut revisions = 0;
         let mut fault = None;
         let watchers = &mut self.watchers;
         let mut visit = |record: Record| {

@@ -170,7 +170,8 @@ impl Table {
                     continue;
                 }
                 watcher.state = State::Compacted;
-                let (stream, id) = (watcher.stream, watcher.id);
+                let stream = watcher.stream;
+                let id = watcher.id;
                 let open = &self.streams[stream];
                 let compacted = Item::Compacted { id, compact_revision: gap.end };
                 open.queue.push(if gap.is_damage { Item::Unreadable } else { compacted });

@@ -77,7 +77,8 @@ impl Client {
             }
             item => return Some(item),
         };
-        let (first, mut events) = (postponed.unread().unwrap(), BytesMut::new());
+        let first = postponed.unread().unwrap();
+        let mut events = BytesMut::new();
         while !postponed.is_read() {
             let enough = events.len() + 500;
             let compacted = postponed.read(&*self.stream.store(), &mut events, enough).unwrap();

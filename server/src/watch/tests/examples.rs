@@ -23,7 +23,8 @@ fn a_watch_from_the_past_joins_the_present() {
 #[test]
 fn a_quick_change_needs_no_dispatcher() {
     let mut bench = Bench::new(Options::default());
-    let (store, shared) = (Arc::clone(&bench.store), Arc::clone(&bench.shared));
+    let store = Arc::clone(&bench.store);
+    let shared = Arc::clone(&bench.shared);
     let mut client = Client::new(&shared);
     let single = |key: &'static str| watch(KeyRange::Single(key.into()), 0);
     client.create(single("plain"));
@@ -63,7 +64,8 @@ fn a_quick_change_needs_no_dispatcher() {
 fn a_slow_client_costs_only_its_queue() {
     let options = Options { queue_bytes_max: 10_000, ..Default::default() };
     let mut bench = Bench::new(options);
-    let (mut slow, mut fast) = (Client::new(&bench.shared), Client::new(&bench.shared));
+    let mut slow = Client::new(&bench.shared);
+    let mut fast = Client::new(&bench.shared);
     for client in [&mut slow, &mut fast] {
         client.create(watch(all(), 0));
     }
@@ -104,7 +106,8 @@ fn a_slow_client_costs_only_its_queue() {
 async fn a_client_that_reads_nothing_frees_its_queue_and_loses_no_event() {
     let options = Options { queue_bytes_max: 50_000, queues_bytes_max: 55_000, ..Default::default() };
     let mut bench = Bench::new(options);
-    let (mut stuck, mut reads) = (Client::new(&bench.shared), Client::new(&bench.shared));
+    let mut stuck = Client::new(&bench.shared);
+    let mut reads = Client::new(&bench.shared);
     for client in [&mut stuck, &mut reads] {
         client.create(watch(all(), 0));
     }
@@ -120,7 +123,8 @@ async fn a_client_that_reads_nothing_frees_its_queue_and_loses_no_event() {
         tokio::time::advance(Duration::from_secs(1)).await;
     }
     assert_eq!(reads.watches[&0].got.len(), 100);
-    let (Bench { shared, store, dispatcher, catch_up }, clients) = (&mut bench, &mut [stuck]);
+    let Bench { shared, store, dispatcher, catch_up } = &mut bench;
+    let clients = &mut [stuck];
     settle(shared, store, dispatcher, catch_up, clients, Vec::new());
     assert_eq!(clients[0].watches[&0].got.len(), 100);
 }
@@ -240,7 +244,8 @@ fn watches_continue_in_the_new_store_after_a_replacement() {
 #[test]
 fn a_watch_whose_rest_is_compacted_in_the_new_store_ends() {
     let mut bench = Bench::new(Options { queue_bytes_max: 1000, ..Options::default() });
-    let (mut client, mut full) = (Client::new(&bench.shared), Client::new(&bench.shared));
+    let mut client = Client::new(&bench.shared);
+    let mut full = Client::new(&bench.shared);
     client.create(watch(KeyRange::Single("quiet".into()), 0));
     client.create(watch(all(), 30));
     full.create(watch(all(), 0));

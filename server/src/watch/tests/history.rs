@@ -121,7 +121,8 @@ fn a_response_has_all_its_revisions_while_the_budget_is_overdrawn() {
     // No two wanted records are neighbours: a delete and another key lie between them.
     for round in 0..10 {
         let changes = (0..20).flat_map(|number| {
-            let (put, delete) = (format!("k{}{number}", round % 2), format!("k{}{number}", (round + 1) % 2));
+            let put = format!("k{}{number}", round % 2);
+            let delete = format!("k{}{number}", (round + 1) % 2);
             [
                 (put.into(), Some("v".into())),
                 (delete.into(), None),

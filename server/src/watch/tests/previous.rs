@@ -14,7 +14,8 @@ const KEYS: usize = 6;
 fn overwrite(from_past: bool, prev_kv: bool, read: impl Fn(&Shared) + Send + Sync + 'static) -> usize {
     let mut bench = Bench::new(Options::default());
     let changes = Vec::from_iter((0..KEYS).map(|key| (key.to_string().into(), Some("v".into()))));
-    let (mut client, create) = (Client::new(&bench.shared), Create { prev_kv, ..watch(all(), 3) });
+    let mut client = Client::new(&bench.shared);
+    let create = Create { prev_kv, ..watch(all(), 3) };
     bench.apply(&changes);
     if from_past {
         bench.apply(&changes);
@@ -23,7 +24,8 @@ fn overwrite(from_past: bool, prev_kv: bool, read: impl Fn(&Shared) + Send + Syn
         client.create(create);
         bench.apply(&changes);
     }
-    let (shared, reads) = (Arc::downgrade(&bench.shared), Arc::new(AtomicUsize::new(0)));
+    let shared = Arc::downgrade(&bench.shared);
+    let reads = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&reads);
     bench.store.0.lock().before_previous = Some(Arc::new(move || {
         counted.fetch_add(1, Ordering::Relaxed);
@@ -52,7 +54,8 @@ fn the_table_is_free_during_the_reads() {
 #[test]
 fn reads_overlap_after_a_slow_one() {
     for from_past in [false, true] {
-        let (begun, changed) = (Mutex::new(0), Condvar::new());
+        let begun = Mutex::new(0);
+        let changed = Condvar::new();
         overwrite(from_past, true, move |_| {
             let mut begun = begun.lock();
             *begun += 1;

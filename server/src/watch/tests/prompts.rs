@@ -15,8 +15,10 @@ async fn a_report_waits_only_for_a_request_that_is_due() {
     let store = TestStore::new();
     let shared = Arc::new(Shared::new(Arc::new(Source(store.clone())), Options::default()));
     let hub = Hub::without_threads(shared.clone());
-    let (mut client, mut dispatcher) = (Client::new(&shared), Dispatcher::new(shared.clone()));
-    let (range, any) = (KeyRange::parse("a/".into(), "a0".into()), create(&mut StdRng::seed_from_u64(0), 1));
+    let mut client = Client::new(&shared);
+    let mut dispatcher = Dispatcher::new(shared.clone());
+    let range = KeyRange::parse("a/".into(), "a0".into());
+    let any = create(&mut StdRng::seed_from_u64(0), 1);
     client.create(Create { range, start_revision: 0, progress_notify: true, ..any });
     assert!(matches!(client.next(), Some(Item::Created { .. })));
     // The pause before a read in ms, whether the client then asks, and the responses: at once, to its request, later.
@@ -49,8 +51,10 @@ async fn a_report_waits_only_for_a_request_that_is_due() {
 fn progress_waits_for_the_events_before_it() {
     let store = TestStore::new();
     let shared = Arc::new(Shared::new(Arc::new(Source(store.clone())), Options::default()));
-    let (mut client, mut dispatcher) = (Client::new(&shared), Dispatcher::new(shared.clone()));
-    let (range, any) = (KeyRange::parse("a/".into(), "a0".into()), create(&mut StdRng::seed_from_u64(0), 1));
+    let mut client = Client::new(&shared);
+    let mut dispatcher = Dispatcher::new(shared.clone());
+    let range = KeyRange::parse("a/".into(), "a0".into());
+    let any = create(&mut StdRng::seed_from_u64(0), 1);
     client.create(Create { range, start_revision: 0, progress_notify: true, no_put: false, ..any });
     assert!(matches!(client.next(), Some(Item::Created { .. })));
     let put = |key: &'static str| Vec::from_iter(store.apply(&[(key.into(), Some("v".into()))]));

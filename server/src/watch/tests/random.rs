@@ -8,7 +8,8 @@ fn key(rng: &mut StdRng) -> Bytes {
 }
 
 fn range(rng: &mut StdRng) -> KeyRange {
-    let (a, b) = (key(rng), key(rng));
+    let a = key(rng);
+    let b = key(rng);
     match rng.random_range(0..10) {
         0..4 => KeyRange::Single(a),
         4 => KeyRange::From(a),
@@ -152,7 +153,8 @@ fn threads_deliver_everything() {
     let last = 600;
     let readers: Vec<_> = (0..4)
         .map(|number| {
-            let (hub, store) = (hub.clone(), store.clone());
+            let hub = hub.clone();
+            let store = store.clone();
             thread::spawn(move || {
                 let mut rng = StdRng::seed_from_u64(seed + number);
                 let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

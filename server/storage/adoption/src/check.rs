@@ -51,7 +51,8 @@ pub fn check(
     let commands = requests::commands(&image, &end.requests).context("the last requests in etcd's log")?;
 
     let founding = founding(left.restored.clone());
-    let (identity, nodes) = (founding.identity, founders(&founding));
+    let identity = founding.identity;
+    let nodes = founders(&founding);
     let membership = restored::membership(&nodes, BTreeSet::from([identity.member_id]))?;
     let order = Restore { applied: restored::begin(nodes.len()), membership, nodes };
     let options = state::Options::new(scratch.join("db"));

@@ -147,7 +147,8 @@ fn commands(image: &Database, end: &LogEnd, own: u64, standing: Standing) -> any
 
 /// Reports the progress to the log and to `report`.
 fn progress(image: &Database, report: &dyn Fn(u64, u64)) -> impl FnMut(Progress) {
-    let (of, mut reported) = (image.image_len(), 0);
+    let of = image.image_len();
+    let mut reported = 0;
     let part = (of / PROGRESS_LINES).max(1);
     move |step: Progress| {
         if step.bytes / part > reported {

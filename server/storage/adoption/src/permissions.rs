@@ -31,7 +31,8 @@ pub(super) struct Permissions<'a> {
 impl<'a> Permissions<'a> {
     pub(super) fn new(image: &'a Database) -> anyhow::Result<Self> {
         let revision = find(image, Bucket::Auth, AUTH_REVISION)?.and_then(|row| row[..].try_into().ok());
-        let (roles, users) = (decoded(image, Bucket::AuthRoles)?, decoded(image, Bucket::AuthUsers)?);
+        let roles = decoded(image, Bucket::AuthRoles)?;
+        let users = decoded(image, Bucket::AuthUsers)?;
         let users =
             Users::new(has_users_enabled(image)?, revision.map_or(1, u64::from_be_bytes), roles, users);
         Ok(Self { image, users, leased: HashMap::new(), has_stored_keys: false })

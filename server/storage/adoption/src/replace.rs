@@ -91,7 +91,8 @@ fn check(left: &RestoredDir, image: &Database) -> anyhow::Result<()> {
         );
     }
     let disk = rustix::fs::statvfs(&left.db)?;
-    let (needed, free) = (image.image_len(), disk.f_bavail.saturating_mul(disk.f_frsize));
+    let needed = image.image_len();
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     ensure!(
         free > needed,
         "the import may need {} on the disk of {}, but only {} are free: defragment etcd, or enlarge the disk",

@@ -29,7 +29,8 @@ pub(super) fn commands(image: &Database, requests: &[Vec<u8>]) -> anyhow::Result
     let version =
         find(image, Bucket::Cluster, CLUSTER_VERSION)?.map(|row| Version::from_bytes(&row)).transpose()?;
     let has_same_rights = version.is_some_and(|version| (version.major, version.minor) >= SAME_RIGHTS_SINCE);
-    let (mut commands, mut rights) = (Vec::new(), Permissions::new(image)?);
+    let mut commands = Vec::new();
+    let mut rights = Permissions::new(image)?;
     for_each_request(requests, |caller, body| {
         let is_needless = match &body {
             // Tools for configuration repeat this request at each run, and etcd 3.4 leaves all repetitions after the end of
@@ -63,7 +64,8 @@ pub(super) fn commands(image: &Database, requests: &[Vec<u8>]) -> anyhow::Result
 /// # Errors
 /// If the database or a request cannot be read.
 pub fn accused(image: &Database, requests: &[Vec<u8>]) -> anyhow::Result<BTreeSet<u64>> {
-    let (mut accused, corrupt) = (BTreeSet::new(), i32::from(pb::AlarmType::Corrupt));
+    let mut accused = BTreeSet::new();
+    let corrupt = i32::from(pb::AlarmType::Corrupt);
     for_each(image, Bucket::Alarm, |key, _| {
         accused.extend(
             Some(Alarm::parse(&key)?).filter(|alarm| alarm.alarm == corrupt).map(|alarm| alarm.member_id),

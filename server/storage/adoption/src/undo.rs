@@ -67,7 +67,8 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
 }
 
 fn create(dir: &DataDir, usable: Usable, identity: Identity, new: &NewDirs) -> anyhow::Result<()> {
-    let (disk, options) = (Arc::new(RealDisk::open(dir.wal())?), log_options(identity.member_id));
+    let disk = Arc::new(RealDisk::open(dir.wal())?);
+    let options = log_options(identity.member_id);
     let log = Log::open_inspected(usable.log, disk, options, Arc::new(NoObserver))?;
     let hard_state = database(dir, usable.state, &log, &new.state.join("db"))
         .and_then(|database| hard_state(&log, database));

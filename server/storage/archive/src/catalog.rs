@@ -229,7 +229,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_unneeded_objects_expire() {
-        let (old, other) = (Branch { id: 2, ..BRANCH }, Branch { cluster_id: 8, id: 1 });
+        let old = Branch { id: 2, ..BRANCH };
+        let other = Branch { cluster_id: 8, id: 1 };
         let bases = [base(BRANCH, 5), base(BRANCH, 8), base(BRANCH, 15), base(old, 3), base(other, 3)];
         let without_state = Branch { id: 3, ..BRANCH };
         let logs = [log(BRANCH, 5, 6, 8), log(BRANCH, 5, 9, 10), log(BRANCH, 15, 16, 20)];

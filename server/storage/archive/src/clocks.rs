@@ -47,7 +47,8 @@ pub(crate) async fn check_time(
     logs: &[Listed<Log>],
     time: u64,
 ) -> Result<(), Error> {
-    let (mut moments, mut before) = (Vec::new(), start_of(bases).0);
+    let mut moments = Vec::new();
+    let mut before = start_of(bases).0;
     for log in logs {
         // The names have only the last time of each object. So read the objects in which the clock may have passed `time`.
         let end = corrected(log.name.end, log);
@@ -70,13 +71,16 @@ pub(crate) async fn check_time(
 
 /// The revisions at the first and at the last time that the clock reached `time`, if they differ.
 fn reached_twice(moments: &[Moment], time: u64) -> Option<(i64, i64)> {
-    let (mut first, mut latest, mut is_doubtful) = (None, 0, false);
+    let mut first = None;
+    let mut latest = 0;
+    let mut is_doubtful = false;
     for moment in moments.iter().skip_while(|moment| moment.time > time) {
         latest = latest.max(moment.time);
         // After a step back, the true time is unknown until the clock has caught up.
         let is_behind = latest - moment.time > SKEW_MAX;
         if latest <= time && !is_behind {
-            (first, is_doubtful) = (Some(moment.revision), false);
+            first = Some(moment.revision);
+            is_doubtful = false;
         } else if moment.time <= time && is_behind {
             is_doubtful = true;
         }

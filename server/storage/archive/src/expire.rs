@@ -76,7 +76,8 @@ async fn checked_expiry(
 
 /// Removes objects until the store refuses one. Then checks that the first one is gone.
 async fn remove(store: &Store, names: Vec<String>) -> Result<usize, objects::Error> {
-    let (count, first) = (names.len(), names.first().cloned());
+    let count = names.len();
+    let first = names.first().cloned();
     let removals = stream::iter(names).map(|name| async move { store.remove(&name).await });
     let mut removals = removals.buffer_unordered(REMOVALS_MAX);
     while let Some(removed) = removals.next().await {

@@ -136,7 +136,8 @@ mod tests {
         let branch = Branch { cluster_id: 0x4827_6a8f, id: u64::MAX };
         for (index, revision, time) in [(7, 5, 1_797_807_000_000), (u64::MAX, i64::MAX, u64::MAX)] {
             let at = Moment { index, revision, time };
-            let (base, log) = (Base { branch, at }, Log { branch, base: 7, first: 8, end: at });
+            let log = Log { branch, base: 7, first: 8, end: at };
+            let base = Base { branch, at };
             assert_eq!(Base::parse(&base.to_string()), Some(base));
             assert_eq!(Log::parse(&log.to_string()), Some(log));
         }

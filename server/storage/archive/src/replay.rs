@@ -43,7 +43,8 @@ impl Replay {
         revision: i64,
         progress: Progress<'_>,
     ) -> Result<Self, Error> {
-        let (name, copy) = (base.to_string(), dir.join("base.db"));
+        let name = base.to_string();
+        let copy = dir.join("base.db");
         let dir = dir.join("state");
         if dir.exists() {
             remove(fs::remove_dir_all(&dir), &dir)?;
@@ -81,7 +82,8 @@ impl Replay {
 
     /// Applies the entries that the state lacks, until it [has reached](Self::has_reached) the entry `until`.
     pub(crate) fn apply(&mut self, part: Part, until: u64) -> Result<(), Error> {
-        let (applied, last) = (self.state.applied().index, part.last());
+        let applied = self.state.applied().index;
+        let last = part.last();
         let mut entries = part.entries.into_iter().skip_while(|entry| entry.log_id.index <= applied);
         let moments = part.moments.iter().filter(|moment| moment.index > applied && moment.index <= last);
         let ends = moments.map(|moment| (moment.index, Some(moment))).chain([(last, None)]);
@@ -97,7 +99,8 @@ impl Replay {
                     &|_| false,
                 )?;
             }
-            let (index, found) = (self.state.applied().index, self.reader.view().revision());
+            let index = self.state.applied().index;
+            let found = self.reader.view().revision();
             if let Some(Moment { revision: expected, time, .. }) =
                 moment.filter(|moment| moment.index == index)
             {
@@ -135,7 +138,8 @@ fn import(file: &Path, dir: &Path) -> Result<(State, Reader), BaseError> {
 
 /// Returns a file with the content of an object: the store's own, or else a download at `path`.
 async fn fetch(store: &Store, name: &str, path: &Path, progress: Progress<'_>) -> Result<PathBuf, Error> {
-    let ((len, mut content), mut done) = (store.get(name).await?, 0);
+    let (len, mut content) = store.get(name).await?;
+    let mut done = 0;
     if let Some(file) = store.plain_file(name) {
         return Ok(file);
     }

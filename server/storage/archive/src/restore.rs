@@ -114,7 +114,8 @@ impl<'a> Restore<'a> {
             clocks::check_time(store, &history, &listed, time).await?;
         }
         let revision = if let Target::Revision(revision) = target { revision } else { i64::MAX };
-        let (mut at, mut damaged) = (chosen, Vec::new());
+        let mut at = chosen;
+        let mut damaged = Vec::new();
         let replay = loop {
             match Replay::begin(store, history[at].name, dir, revision, progress).await {
                 Ok(replay) => break replay,
@@ -239,7 +240,8 @@ async fn choose(
     let found = branches.iter().enumerate().rev().find_map(|(at, bases)| Some((at, before(bases)?)));
     let Moment { revision, time, .. } = first.at;
     let (at, base) = found.ok_or(Error::TooEarly { revision, time })?;
-    let (history, chosen) = (branches[at].to_vec(), branches[at][0].name.branch);
+    let history = branches[at].to_vec();
+    let chosen = branches[at][0].name.branch;
     if branch.is_some() {
         return Ok((history, base, catalog::suspect(store, chosen).await?));
     }

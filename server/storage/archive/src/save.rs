@@ -114,7 +114,8 @@ fn write<S: Source<Error = ExportError>>(
     rows: &S,
     out: &mut dyn FnMut(Vec<u8>) -> bool,
 ) -> Result<(), ExportError> {
-    let (mut hasher, mut piece) = (Hasher::default(), Vec::with_capacity(PIECE_BYTES));
+    let mut hasher = Hasher::default();
+    let mut piece = Vec::with_capacity(PIECE_BYTES);
     plan.write(rows, &mut |bytes| {
         hasher.update(bytes);
         piece.extend_from_slice(bytes);

@@ -48,7 +48,8 @@ pub async fn newest(
     // The leader writes a hash after its entries. So the later list of the entries has them all.
     let hashes = checksum::list(store).await?;
     let mut restore = Restore::begin(store, branch, Target::Newest, dir, progress).await?;
-    let (base, last) = (restore.base(), restore.last());
+    let base = restore.base();
+    let last = restore.last();
     let newest = hashes.into_iter().rfind(|(branch, _)| *branch == base.branch);
     let recorded = match newest {
         Some((branch, index)) => Some(Checksum::read(store, branch, index).await?),

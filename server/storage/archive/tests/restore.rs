@@ -96,8 +96,12 @@ const SECONDS: u64 = 40;
 /// Archives random commands in objects of random size, with a new state from time to time.
 async fn archive(generator: &mut Generator, store: &Store) -> History {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (mut world, mut history, mut moments) = (World::new(8 << 20), History::default(), Vec::new());
-    let (mut earlier_base, mut base, mut archived) = (0, 0, 0);
+    let mut world = World::new(8 << 20);
+    let mut history = History::default();
+    let mut moments = Vec::new();
+    let mut earlier_base = 0;
+    let mut base = 0;
+    let mut archived = 0;
     for second in 1..=SECONDS {
         for _ in 0..generator.rng.random_range(1..12) {
             let body = generator.entry(&world.model);
@@ -105,7 +109,8 @@ async fn archive(generator: &mut Generator, store: &Store) -> History {
             let hash = world.reader().hash_kv(0).expect("read").expect("the current revision");
             history.hashes.entry(hash.current).or_default().insert(hash.hash);
         }
-        let (index, revision) = (world.log.len() as u64, world.model.revision);
+        let index = world.log.len() as u64;
+        let revision = world.model.revision;
         let now = Moment { index, revision, time: second * 1000 };
         moments.push(now);
         history.seconds.insert(second, (now, current(world.reader(), dir.path())));
@@ -124,7 +129,8 @@ async fn archive(generator: &mut Generator, store: &Store) -> History {
             if base == 0 {
                 archived = world.log.len();
             }
-            (earlier_base, base) = (base, index);
+            earlier_base = base;
+            base = index;
         }
     }
     history
@@ -148,7 +154,8 @@ fn every_restored_state_is_one_that_the_cluster_had() {
                 assert_eq!((at.index, at.revision), (moment.index, moment.revision), "second {second}");
                 assert_eq!(&found, expected, "second {second}");
             }
-            let (first, last) = (periods[0].from.revision, periods[0].to.revision);
+            let first = periods[0].from.revision;
+            let last = periods[0].to.revision;
             for _ in 0..4 {
                 let revision = generator.rng.random_range(first..=last);
                 let (found, at) = restored(&store, Target::Revision(revision)).await.expect("restored");
@@ -176,7 +183,8 @@ fn every_restored_state_is_one_that_the_cluster_had() {
 
 /// Archives a branch. It has a state at the first of the times, and one put at each further time.
 async fn archive_puts(store: &Store, branch: Branch, times: &[u64]) {
-    let (mut world, start) = (World::new(8 << 20), times[0]);
+    let mut world = World::new(8 << 20);
+    let start = times[0];
     world.append(vec![EntryBody::Blank]);
     save::base(store, branch, world.reader().clone(), move || start).await.expect("written");
     for &time in &times[1..] {
@@ -207,7 +215,8 @@ async fn a_time_that_the_clock_showed_twice_is_refused() {
 /// Regression: the newest state came from an abandoned branch, because its member's clock was ahead.
 #[tokio::test]
 async fn a_branch_from_the_future_is_not_the_newest() {
-    let ((_dir, store), tomorrow) = (temporary_store(), time::now() + 86_400_000);
+    let (_dir, store) = temporary_store();
+    let tomorrow = time::now() + 86_400_000;
     archive_puts(&store, BRANCH, &[tomorrow, tomorrow + 1, tomorrow + 2]).await;
     // The times of files have a coarse resolution.
     tokio::time::sleep(Duration::from_millis(20)).await;

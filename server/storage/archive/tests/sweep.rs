@@ -76,8 +76,8 @@ async fn sweep<T>(
     is_right: impl Fn(T, &Objects) -> bool,
 ) {
     let run = async |hits: std::ops::Range<usize>, fault| {
-        let (bucket, requests) =
-            (Bucket::start(before.clone()).expect("a port"), Arc::new(AtomicUsize::new(0)));
+        let bucket = Bucket::start(before.clone()).expect("a port");
+        let requests = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&requests);
         bucket.fail(move |_| hits.contains(&counter.fetch_add(1, Relaxed)).then_some(fault));
         let result = with_clock(&bucket, operation(&store(&bucket))).await;
@@ -121,7 +121,8 @@ fn put(world: &mut World, time: u64) -> (Part, Moment) {
 
 /// An archive with this number of states, ten seconds apart. Two objects with one put follow each of them.
 async fn archive(states: u64) -> (World, Objects) {
-    let (bucket, mut world) = (Bucket::start(Objects::default()).expect("a port"), World::new(8 << 20));
+    let bucket = Bucket::start(Objects::default()).expect("a port");
+    let mut world = World::new(8 << 20);
     let store = store(&bucket);
     let written_at = |name: String, time| {
         let content = bucket.objects().content(&name).expect("saved");
@@ -144,7 +145,8 @@ async fn archive(states: u64) -> (World, Objects) {
 /// The requests of `snapshot save`. The snapshot replaces another one of the same length.
 #[tokio::test(start_paused = true)]
 async fn a_save() {
-    let (content, mut before) = (content(LARGE), Objects::default());
+    let content = content(LARGE);
+    let mut before = Objects::default();
     before.put("a.db", vec![0; LARGE], SystemTime::now());
     let save = async |store: &Store| {
         let mut upload = store.upload("a.db");
@@ -198,10 +200,12 @@ async fn an_expiry() {
 #[tokio::test(start_paused = true)]
 async fn a_download_goes_on_as_long_as_it_makes_progress() {
     for (ranges, breaks) in [(Ranges::Usual, 12), (Ranges::WithStatus200, 12), (Ranges::Ignored, 2)] {
-        let (content, mut objects) = (content(1 << 16), Objects::default());
+        let content = content(1 << 16);
+        let mut objects = Objects::default();
         objects.put("a.db", content.clone(), SystemTime::now());
         objects.ranges = ranges;
-        let (bucket, mut left) = (Bucket::start(objects).expect("a port"), 0..breaks);
+        let bucket = Bucket::start(objects).expect("a port");
+        let mut left = 0..breaks;
         bucket.fail(move |_| left.next().map(|_| (Fault::Reset, When::Late)));
         assert!(
             with_clock(&bucket, store(&bucket).read("a.db")).await.expect("read") == content,
@@ -212,7 +216,8 @@ async fn a_download_goes_on_as_long_as_it_makes_progress() {
 
 #[tokio::test(start_paused = true)]
 async fn a_download_does_not_join_two_objects() {
-    let (bucket, mut left) = (Bucket::start(Objects::default()).expect("a port"), 0..1);
+    let bucket = Bucket::start(Objects::default()).expect("a port");
+    let mut left = 0..1;
     bucket.objects().put("a.db", vec![1; 1000], SystemTime::now());
     bucket.fail(move |_| left.next().map(|_| (Fault::Reset, When::Late)));
     let (_, pieces) = with_clock(&bucket, store(&bucket).get("a.db")).await.expect("begun");

@@ -19,7 +19,8 @@ pub(super) fn explain(error: anyhow::Error, data_dir: &Path, wal_dir: &Path) -> 
     let first_denied = if is_denied(&error) { first_denied(data_dir, wal_dir) } else { None };
     let Some((place, owner)) = first_denied else { return error };
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let (owner, user) = (name(&passwd, owner), name(&passwd, geteuid().as_raw()));
+    let owner = name(&passwd, owner);
+    let user = name(&passwd, geteuid().as_raw());
     let dir = if place.starts_with(wal_dir) { wal_dir } else { data_dir };
     let advice = if !place.starts_with(dir) {
         format!("create {} for {user}", dir.display())

@@ -33,7 +33,8 @@ const MOVING: &str = ".moving";
 
 /// The folder with this name for old files. It may be missing.
 pub(crate) fn folder(member: &Path, name: &str) -> PathBuf {
-    let (beside, inside) = (member.with_file_name(name), member.join(name));
+    let beside = member.with_file_name(name);
+    let inside = member.join(name);
     let is_inside = inside.exists() || !beside.exists() && is_apart(member, &parent(member));
     if is_inside { inside } else { beside }
 }
@@ -148,7 +149,8 @@ fn move_entries(paths: &[PathBuf], to: &Path) -> io::Result<()> {
 
 /// The entries of `member` that move. The identity is the last one, so that earlier releases refuse a half-moved directory.
 fn of_member(places: &Places) -> anyhow::Result<Vec<PathBuf>> {
-    let (wal, mut paths) = (real_path(&places.wal)?, entries(&places.member)?);
+    let wal = real_path(&places.wal)?;
+    let mut paths = entries(&places.member)?;
     let has_log = |path: &Path| real_path(path).is_ok_and(|path| wal.starts_with(path));
     paths.retain(|path| {
         !stays(path) && !has_log(path) && !["snap", "lock", "reserve"].contains(&&*name_of(path))

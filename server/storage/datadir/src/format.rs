@@ -236,8 +236,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
         let text = || fs::read_to_string(root.path().join("member").join(IDENTITY_FILE)).unwrap();
-        let (identity, (founders, peers, adopted)) =
-            (Identity { cluster_id: 1, member_id: 2 }, Default::default());
+        let identity = Identity { cluster_id: 1, member_id: 2 };
+        let (founders, peers, adopted) = Default::default();
         let founding = Founding { identity, founders, peers, adopted, follows_etcd: true };
         open().save_founding(founding.clone()).unwrap();
         let fence = Fence { cause: Cause::Outvoted, reason: "two\nformat 1".to_owned() };
@@ -294,8 +294,8 @@ mod tests {
         for follows_etcd in [false, true] {
             let root = tempfile::tempdir().unwrap();
             let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
-            let (identity, (founders, peers, adopted)) =
-                (Identity { cluster_id: 1, member_id: 2 }, Default::default());
+            let identity = Identity { cluster_id: 1, member_id: 2 };
+            let (founders, peers, adopted) = Default::default();
             let founding = Founding { identity, founders, peers, adopted, follows_etcd };
             open().save_founding(founding.clone()).unwrap();
             for _ in 0..2 {

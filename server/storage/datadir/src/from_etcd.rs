@@ -62,7 +62,8 @@ impl RestoredDir {
     /// # Errors
     /// If it is another directory, etcd runs on it, or it cannot be adopted.
     pub fn inspect(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<RestoredDir> {
-        let (member, shown) = (data_dir.join("member"), data_dir.display());
+        let member = data_dir.join("member");
+        let shown = data_dir.display();
         ensure!(
             !member.join(IDENTITY_FILE).exists(),
             "{shown} belongs to this server already: start the member on it"
@@ -160,7 +161,8 @@ impl DataDir {
     /// # Errors
     /// If the disk fails.
     pub fn create_dirs(&self, restored: &RestoredDir) -> anyhow::Result<NewDirs> {
-        let (snap, wal) = (self.member.join("snap").join(NEW_FILES), self.wal.join(NEW_FILES));
+        let snap = self.member.join("snap").join(NEW_FILES);
+        let wal = self.wal.join(NEW_FILES);
         let source = source_id(&restored.db).with_context(|| format!("stat {}", restored.db.display()))?;
         let note = snap.join(SOURCE);
         if fs::read_to_string(&note).ok().as_ref() != Some(&source) {
@@ -212,7 +214,8 @@ impl DataDir {
         write(&self.member, IDENTITY_FILE, &pending_text(&founding)?)?;
         finish(&self.member, &self.wal, &founding)?;
         prepare(&self.member.join("snap"))?;
-        (self.founding, self.restored) = (Some(founding), None);
+        self.founding = Some(founding);
+        self.restored = None;
         Ok(())
     }
 }
@@ -355,7 +358,9 @@ fn move_log(wal_dir: &Path) -> io::Result<()> {
 
 /// Moves the state to its place, and deletes etcd's database.
 fn move_state(snap: &Path) -> anyhow::Result<()> {
-    let (new_files, place, db) = (snap.join(NEW_FILES), snap.join(STATE), snap.join("db"));
+    let new_files = snap.join(NEW_FILES);
+    let place = snap.join(STATE);
+    let db = snap.join("db");
     make_dir(&place)?;
     for path in format_1_files(snap)? {
         steps::rename(&path, &place.join(path.file_name().unwrap_or_default()))?;
@@ -440,7 +445,8 @@ mod tests {
 
     /// A directory in which all new files exist, and none has been moved.
     fn before_moves(root: &Path) -> (PathBuf, PathBuf, Founding) {
-        let (member, wal) = (root.join("member"), root.join("wal"));
+        let member = root.join("member");
+        let wal = root.join("wal");
         fs::create_dir_all(member.join("snap/taking-over/db")).unwrap();
         fs::create_dir_all(wal.join("taking-over")).unwrap();
         let mut database = [0_u8; 64];
@@ -500,7 +506,8 @@ mod tests {
         let entries = ["db/CURRENT", "db.3/CURRENT", "db.current", "receive/1.sst", "send/1.sst"];
         for changes in 0.. {
             let root = tempfile::tempdir().unwrap();
-            let (member, wal) = (root.path().join("member"), root.path().join("member/wal"));
+            let member = root.path().join("member");
+            let wal = member.join("wal");
             let founding = before_moves(&root.path().join("another")).2;
             fs::create_dir_all(&wal).unwrap();
             fs::write(wal.join("0000000000000001-0000000000000001.log"), "").unwrap();
@@ -535,7 +542,8 @@ mod tests {
     #[test]
     fn a_state_of_format_1_behind_a_link_is_refused() {
         let root = tempfile::tempdir().unwrap();
-        let (member, wal) = (root.path().join("member"), root.path().join("member/wal"));
+        let member = root.path().join("member");
+        let wal = member.join("wal");
         let text = "format 1\ncluster 1\nmember 2\n";
         fs::create_dir_all(member.join("snap")).unwrap();
         fs::write(member.join(IDENTITY_FILE), text).unwrap();

@@ -73,7 +73,8 @@ fn is_damaged(member: &Path, copy: &str) -> bool {
         Ok(Some(_)) => {
             // A release may have raised the format.
             let may_be_raised = format == Some(WITH_ZSTD) && !is_newest(copy);
-            let (text, copy) = (without_fence(&text), without_fence(copy));
+            let text = without_fence(&text);
+            let copy = without_fence(copy);
             let differences = text.bytes().zip(copy.bytes()).filter(|(one, other)| one != other).count();
             let is_raised = may_be_raised && text.get(FORMAT_LINE_BYTES..) == copy.get(FORMAT_LINE_BYTES..);
             differences == 0 && text.len() < copy.len()

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn a_restore_replaces_no_raft_log() {
         let root = tempfile::tempdir().unwrap();
-        let (wal, restored) = (root.path().join("member/wal"), root.path().join("restored"));
+        let wal = root.path().join("member/wal");
+        let restored = root.path().join("restored");
         let dir = DataDir::open(root.path(), &wal).unwrap();
         std::fs::create_dir_all(restored.join("member")).unwrap();
         std::fs::write(wal.join("segment"), "entries").unwrap();

@@ -45,7 +45,8 @@ pub(super) fn keep(member: &Path, wal_dir: &Path) -> anyhow::Result<()> {
 
 /// Gives the kept files their final name, if there are any.
 pub(super) fn complete(member: &Path) -> anyhow::Result<()> {
-    let (unfinished, kept) = (member.with_file_name(UNFINISHED), member.with_file_name(KEPT));
+    let unfinished = member.with_file_name(UNFINISHED);
+    let kept = member.with_file_name(KEPT);
     if !unfinished.exists() {
         return Ok(());
     }
@@ -65,7 +66,8 @@ fn link_files(from: &Path, to: &Path) -> io::Result<()> {
         if !is_etcds || !entry.file_type()?.is_file() {
             continue;
         }
-        let (source, target) = (entry.path(), to.join(&name));
+        let source = entry.path();
+        let target = to.join(&name);
         if fs::hard_link(&source, &target).is_err() {
             fs::copy(&source, &target)?;
             File::open(&target)?.sync_all()?;

@@ -159,7 +159,8 @@ impl DataDir {
         let snap = member.join("snap");
         make_dir(&member)?;
         make_dir(&snap)?;
-        let (_lock, founding) = (lock(&member)?, read_founding(&member)?);
+        let _lock = lock(&member)?;
+        let founding = read_founding(&member)?;
         let wal = wal_dir.to_owned();
         let mut dir = DataDir { member, wal, wal_lock: None, founding, restored, emptied: None, _lock };
         dir.emptied = Emptied::find(&dir);

@@ -56,7 +56,8 @@ impl Waiting {
         let position = snapshot.position.as_ref().context("the snapshot has no position")?;
         let mut roster = Roster::read(image)?;
         if let Some(store) = V2Store::of_snapshot(&snapshot.encode_to_vec()) {
-            (roster.members, roster.removed_ids) = (store.members, store.removed_ids.into_iter().collect());
+            roster.members = store.members;
+            roster.removed_ids = store.removed_ids.into_iter().collect();
         }
         roster.take_roles(&position.roles);
         Ok(Self { applied: Position { term: position.term, index: position.index }, roster })

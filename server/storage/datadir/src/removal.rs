@@ -98,7 +98,8 @@ mod tests {
         let segment = |round: usize| format!("{round:016x}-{round:016x}.log");
         for (changes, wal) in (0..9).flat_map(|changes| [(changes, "data/member/wal"), (changes, "wal")]) {
             let root = tempfile::tempdir().unwrap();
-            let (data, wal) = (root.path().join("data"), root.path().join(wal));
+            let data = root.path().join("data");
+            let wal = root.path().join(wal);
             for round in 0..2 {
                 DataDir::open(&data, &wal).unwrap().mark_removed().unwrap();
                 fs::write(wal.join(segment(round)), "").unwrap();

@@ -207,7 +207,9 @@ fn copy_or_link(from: &Path, to: &Path) -> io::Result<()> {
 fn link_all(from: &Path, to: &Path, is_chosen: &dyn Fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        let (from, to, name) = (from.join(&name), to.join(&name), name.to_string_lossy());
+        let from = from.join(&name);
+        let to = to.join(&name);
+        let name = name.to_string_lossy();
         if !is_chosen(&name) || name.ends_with(".sst") && fs::hard_link(&from, &to).is_ok() {
             continue;
         }

@@ -86,7 +86,8 @@ impl DataDir {
     /// # Errors
     /// If the disk fails. The next call continues.
     pub fn finish_replacement(&self, rejoin: &Rejoin, repairs: &Repairs) -> anyhow::Result<PathBuf> {
-        let (old, kept) = (self.replaced(), self.member.join(DAMAGED));
+        let old = self.replaced();
+        let kept = self.member.join(DAMAGED);
         repairs.continue_list(&old);
         repairs.record(true, &rejoin.reason);
         let take_in = || {
@@ -128,7 +129,8 @@ mod tests {
         };
         for (changes, wal) in (0..18).flat_map(|changes| [(changes, "data/member/wal"), (changes, "wal")]) {
             let root = tempfile::tempdir().unwrap();
-            let (data, wal) = (root.path().join("data"), root.path().join(wal));
+            let data = root.path().join("data");
+            let wal = root.path().join(wal);
             let repairs = || Repairs::open(Places::of(&data, &wal), 3);
             let mut dir = DataDir::open(&data, &wal).unwrap();
             dir.save_founding(founding(2)).unwrap();

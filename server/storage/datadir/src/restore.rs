@@ -264,7 +264,9 @@ fn check_digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> 
     }
     file.rewind().map_err(failed("seek"))?;
     let total = len - DIGEST_LEN as u64;
-    let (mut image, mut done, mut hash) = (file.take(total), 0, Hasher::default());
+    let mut image = file.take(total);
+    let mut done = 0;
+    let mut hash = Hasher::default();
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let read = match image.read(&mut buffer) {
@@ -390,8 +392,9 @@ mod tests {
         let good = parameters(dir.path());
         let full = dir.path().join("full");
         fs::create_dir_all(full.join("member")).unwrap();
-        let (cut, other, small) =
-            (dir.path().join("cut"), dir.path().join("other"), dir.path().join("small"));
+        let cut = dir.path().join("cut");
+        let other = dir.path().join("other");
+        let small = dir.path().join("small");
         let bytes = fs::read(&good.snapshot).unwrap();
         fs::write(&cut, &bytes[..bytes.len() - 32]).unwrap();
         let mut damaged = bytes.clone();

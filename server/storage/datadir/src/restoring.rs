@@ -37,8 +37,9 @@ const TAKEN_OVER: &str = "member.taken-over";
 
 /// Refuses a directory with an unfinished restore. Finishes the first start of an earlier release.
 pub(super) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
-    let (member, unfinished, taken) =
-        (data_dir.join(MEMBER), data_dir.join(RESTORING), data_dir.join(TAKEN_OVER));
+    let member = data_dir.join(MEMBER);
+    let unfinished = data_dir.join(RESTORING);
+    let taken = data_dir.join(TAKEN_OVER);
     if !unfinished.exists() && !taken.exists() {
         return Ok(());
     }
@@ -66,7 +67,8 @@ pub(super) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
 /// Moves a restored log back to its place. If the log was outside the member's directory, an earlier release moved it
 /// to `restored` before it wrote its own log, and may have been interrupted. The unfinished log is moved to `restored`.
 pub(super) fn return_log(member: &Path, wal_dir: &Path) -> anyhow::Result<()> {
-    let (aside, place) = (wal_dir.join("restored"), wal_dir.join(FIRST));
+    let aside = wal_dir.join("restored");
+    let place = wal_dir.join(FIRST);
     let moved = aside.join(FIRST);
     if !moved.exists() || place.exists() || !is_database(&member.join("snap").join("db"))? {
         return Ok(());

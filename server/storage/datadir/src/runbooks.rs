@@ -37,7 +37,8 @@ pub struct Emptied {
 
 impl Emptied {
     pub(crate) fn find(dir: &DataDir) -> Option<Self> {
-        let (places, former) = (dir.places(), dir.founding.clone()?);
+        let places = dir.places();
+        let former = dir.founding.clone()?;
         // A repair gives the member a new id. It needs the record of the members, which also shows that a log is lost.
         let is_repaired =
             Repairs::open(places.clone(), 0).is_requested() && places.member.join(COVERED_FILE).exists();
@@ -74,7 +75,8 @@ impl DataDir {
         let places = Places::of(data_dir, wal_dir);
         // Otherwise the rest of the old files would move to a second folder.
         aside::finish_interrupted(&places)?;
-        let (snap, db) = (places.snap(), places.snap().join("db"));
+        let snap = places.snap();
+        let db = places.snap().join("db");
         let has_member =
             places.member.join(IDENTITY_FILE).exists() || snap.join(identity_copy::FILE).exists();
         if !has_member || !is_database(&db).unwrap_or(false) || !has_log_of_etcd(&places) {
@@ -112,7 +114,9 @@ pub(crate) fn record_conversion(snap: &Path, db: &Path) -> anyhow::Result<()> {
 }
 
 fn checksum(path: &Path) -> io::Result<String> {
-    let (mut file, mut hasher, mut buffer) = (File::open(path)?, crc32fast::Hasher::new(), vec![0; 1 << 20]);
+    let mut file = File::open(path)?;
+    let mut hasher = crc32fast::Hasher::new();
+    let mut buffer = vec![0; 1 << 20];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(format!("{:08x}\n", hasher.finalize())),
@@ -186,7 +190,8 @@ impl SnapshotInPlace {
     /// # Errors
     /// If the disk fails. The next start continues.
     pub fn install(self) -> anyhow::Result<()> {
-        let (restored, snap) = (self.scratch().join("member"), self.places.snap());
+        let restored = self.scratch().join("member");
+        let snap = self.places.snap();
         let install = || -> anyhow::Result<()> {
             make_dir(&self.places.wal)?;
             // The log may have a disk of its own.

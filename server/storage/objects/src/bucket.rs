@@ -51,7 +51,9 @@ impl Bucket {
         check_text(url).map_err(|reason| invalid(format!("the URL {reason}")))?;
         let clients = Arc::new(Clients::new(scheme, bucket, &Variables::read(variables)).map_err(invalid)?);
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        let (rules, limits, retries) = (Arc::default(), Limits::of(scheme), Retries::default());
+        let rules = Arc::default();
+        let limits = Limits::of(scheme);
+        let retries = Retries::default();
         let bucket = Self { scheme: scheme.to_owned(), prefix, clients, rules, limits, retries };
         bucket.path("", url)?;
         Ok(bucket)
@@ -94,7 +96,8 @@ impl Bucket {
         // Some stores list only folders.
         let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
         let folder = Some(format!("{}/", self.path(folder, &url)?)).filter(|folder| folder != "/");
-        let (mut objects, mut options) = (Vec::new(), PaginatedListOptions::default());
+        let mut objects = Vec::new();
+        let mut options = PaginatedListOptions::default();
         loop {
             let page =
                 self.retries.repeat(|| self.client().list_paginated(folder.as_deref(), options.clone()));

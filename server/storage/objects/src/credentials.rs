@@ -241,7 +241,8 @@ mod tests {
         assert_eq!(renewed.source.0.load(Relaxed), 2, "a pause follows the failure");
 
         let kept = renewed.kept.get_mut().as_mut().unwrap();
-        (kept.renewal, kept.expiry) = (Instant::now(), Instant::now());
+        kept.renewal = Instant::now();
+        kept.expiry = Instant::now();
         assert!(renewed.get_credential().await.is_err());
     }
 }

@@ -63,7 +63,8 @@ impl Directory {
         let (len, file) = opened.await.map_err(|error| self.failed(&error, url.clone()))?;
         let directory = self.clone();
         let content = try_unfold(file, move |mut file| {
-            let (directory, url) = (directory.clone(), url.clone());
+            let directory = directory.clone();
+            let url = url.clone();
             async move {
                 let mut piece = Vec::with_capacity(READ_BYTES);
                 match file.read_buf(&mut piece).await {
@@ -85,7 +86,8 @@ impl Directory {
 
     /// [`Store::list`](crate::Store::list), in any order.
     pub(crate) async fn list(&self, prefix: &str, url: String) -> Result<Vec<Object>, Error> {
-        let (root, prefix) = (self.0.clone(), prefix.to_owned());
+        let root = self.0.clone();
+        let prefix = prefix.to_owned();
         let found = blocking(move || {
             let mut objects = Vec::new();
             add(&root, "", &prefix, &mut objects)?;
@@ -138,7 +140,8 @@ fn remove_abandoned(folder: &Path) -> usize {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let mut removed = 0;
     for entry in entries.filter_map(Result::ok) {
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             removed += remove_abandoned(&path);
         } else if name.to_str().is_some_and(|name| name.starts_with('.') && name.ends_with(PART))
@@ -186,7 +189,8 @@ pub(crate) struct Draft {
 impl Draft {
     /// Creates an empty file with a random name beside its later place.
     pub(crate) async fn new(directory: &Directory, name: &str, url: String) -> Result<Self, Error> {
-        let (root, target) = (directory.0.clone(), directory.0.join(name));
+        let root = directory.0.clone();
+        let target = directory.0.join(name);
         let folder = target.parent().map_or(root.clone(), Path::to_owned);
         let created = blocking(move || {
             // If the directory itself is missing, its disk may not be mounted.
@@ -228,7 +232,8 @@ impl Draft {
 
     /// Syncs the file to disk and gives it its name. With `if_new`, only if no file has this name.
     pub(crate) async fn finish(&mut self, if_new: bool) -> Result<Created, Error> {
-        let (target, path) = (self.target.clone(), self.path.take());
+        let target = self.target.clone();
+        let path = self.path.take();
         let finished = async {
             self.file.flush().await?;
             self.file.sync_all().await?;

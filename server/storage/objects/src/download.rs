@@ -17,9 +17,11 @@ type Pieces = BoxStream<'static, object_store::Result<Bytes>>;
 
 /// [`Store::get`](crate::Store::get)
 pub(crate) async fn begin(bucket: &Bucket, name: &str, url: String) -> Result<(u64, Content), Error> {
-    let (path, failed) = (bucket.path(name, &url)?, bucket.failed(url));
+    let path = bucket.path(name, &url)?;
+    let failed = bucket.failed(url);
     let found = bucket.retries.repeat(|| bucket.client().get(&path)).await.map_err(&failed)?;
-    let (object, len) = (found.meta.clone(), found.meta.size);
+    let object = found.meta.clone();
+    let len = found.meta.size;
     let response = Some((0, found.into_stream()));
     let download = Download { bucket: bucket.clone(), path, object, done: 0, response, has_ranges: true };
     let pieces = try_unfold(download, |mut download| async move {
@@ -68,7 +70,8 @@ impl Download {
             let known = self.done - position;
             position += piece.len() as u64;
             if position > self.done {
-                (self.done, self.response) = (position, Some((position, pieces)));
+                self.done = position;
+                self.response = Some((position, pieces));
                 return Ok(piece.slice(known as usize..));
             }
         }
@@ -86,7 +89,8 @@ impl Download {
                 found => break found?,
             }
         };
-        let (before, now) = (&self.object, &found.meta);
+        let before = &self.object;
+        let now = &found.meta;
         let is_same = (before.size, &before.e_tag) == (now.size, &now.e_tag)
             && (now.e_tag.is_some() || before.last_modified == now.last_modified);
         if !is_same {

@@ -82,7 +82,8 @@ impl Draft {
         let Some(writer) = self.bucket.clients.with_checksums.as_ref().filter(|_| !self.has_checksums) else {
             return false;
         };
-        (self.writer, self.has_checksums) = (writer.clone(), true);
+        self.writer = writer.clone();
+        self.has_checksums = true;
         true
     }
 
@@ -117,8 +118,11 @@ impl Draft {
         while self.sending.len() >= PARTS_MAX {
             self.join().await?;
         }
-        let (client, path, index) = (Arc::clone(&self.writer.client), self.path.clone(), self.count);
-        let (retries, turns) = (self.bucket.retries.clone(), Arc::clone(&self.turns));
+        let client = Arc::clone(&self.writer.client);
+        let path = self.path.clone();
+        let index = self.count;
+        let retries = self.bucket.retries.clone();
+        let turns = Arc::clone(&self.turns);
         self.count += 1;
         self.sending.spawn(async move {
             let put = || client.put_part(&path, &id, index, data.clone());
@@ -136,14 +140,16 @@ impl Draft {
     /// Sends the first part and waits for it, because its refusal may demand an upload with checksums.
     async fn begin(&mut self, data: PutPayload) -> object_store::Result<()> {
         loop {
-            let (client, retries) = (Arc::clone(&self.writer.client), &self.bucket.retries);
+            let client = Arc::clone(&self.writer.client);
+            let retries = &self.bucket.retries;
             let sent = async {
                 let id = &*self.id.insert(retries.repeat(|| client.create_multipart(&self.path)).await?);
                 retries.repeat(|| client.put_part(&self.path, id, 0, data.clone())).await
             };
             match sent.await {
                 Ok(part) => {
-                    (self.sent, self.count) = (vec![(0, part)], 1);
+                    self.sent = vec![(0, part)];
+                    self.count = 1;
                     return Ok(());
                 }
                 // The upload has no part. So it costs nothing if it stays.
@@ -270,8 +276,11 @@ impl Draft {
 
     /// The request that removes the upload, if there is one.
     fn removal(&mut self) -> impl Future<Output = Result<(), Error>> + use<> {
-        let (id, client, path) = (self.id.take(), Arc::clone(&self.writer.client), self.path.clone());
-        let (bucket, url) = (self.bucket.clone(), self.url.clone());
+        let id = self.id.take();
+        let client = Arc::clone(&self.writer.client);
+        let path = self.path.clone();
+        let bucket = self.bucket.clone();
+        let url = self.url.clone();
         async move {
             let Some(id) = id else { return Ok(()) };
             match timeout(ABORT_MAX, bucket.retries.repeat(|| client.abort_multipart(&path, &id))).await {

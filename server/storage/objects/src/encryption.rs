@@ -50,7 +50,8 @@ struct Chunks {
 
 impl Chunks {
     fn new(key: &Key, salt: &[u8], name: &str) -> Self {
-        let (secret, info) = (Salt::new(HKDF_SHA256, salt).extract(&key.secret), [&MAGIC[..]]);
+        let secret = Salt::new(HKDF_SHA256, salt).extract(&key.secret);
+        let info = [&MAGIC[..]];
         let derived = secret.expand(&info, &AES_256_GCM).expect("HKDF gives up to 8,160 bytes");
         Self { key: LessSafeKey::new(derived.into()), name: name.to_owned(), next: 0 }
     }
@@ -65,7 +66,8 @@ impl Chunks {
 
     /// Appends the encrypted chunk to `out`.
     fn seal(&mut self, content: &[u8], is_last: bool, out: &mut Vec<u8>) {
-        let (nonce, begin) = (self.nonce(is_last), out.len());
+        let nonce = self.nonce(is_last);
+        let begin = out.len();
         out.extend_from_slice(content);
         let tag = self.key.seal_in_place_separate_tag(nonce, Aad::from(&self.name), &mut out[begin..]);
         out.extend_from_slice(tag.expect("a chunk is shorter than the limit of 64 GiB").as_ref());
@@ -93,7 +95,8 @@ pub(crate) struct Sealer {
 impl Sealer {
     /// Chooses a salt, and the newest key.
     pub(crate) fn new(keys: &Keys, name: &str) -> Self {
-        let (key, mut salt) = (keys.newest(), [0; SALT_BYTES]);
+        let key = keys.newest();
+        let mut salt = [0; SALT_BYTES];
         SystemRandom::new().fill(&mut salt).expect("the system gives random numbers");
         let mut header = MAGIC.to_vec();
         header.extend_from_slice(key.name.as_bytes());
@@ -203,7 +206,8 @@ pub(crate) async fn open(
         return Err(Error::Undecryptable { url });
     }
     let header = begin.split_to(HEADER_BYTES);
-    let (key_name, salt) = (key_name(&header), &header[MAGIC.len() + NAME_BYTES..]);
+    let key_name = key_name(&header);
+    let salt = &header[MAGIC.len() + NAME_BYTES..];
     let Some(keys) = keys else { return Err(Error::Encrypted { url, key: key_name }) };
     let Some(key) = keys.find(&key_name) else {
         return Err(Error::UnknownKey { url, key: key_name, file: keys.file().to_owned() });
@@ -334,8 +338,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_key_replaces_an_old_one() {
-        let (old, both, new) = (keys(&[("a", 1)]), keys(&[("a", 1), ("b", 2)]), keys(&[("b", 2)]));
-        let (first, second) = (sealed(&old, "log/1", b"1", 9), sealed(&both, "log/2", b"2", 9));
+        let old = keys(&[("a", 1)]);
+        let both = keys(&[("a", 1), ("b", 2)]);
+        let new = keys(&[("b", 2)]);
+        let first = sealed(&old, "log/1", b"1", 9);
+        let second = sealed(&both, "log/2", b"2", 9);
         assert_eq!(opened(Some(&both), "log/1", &first, 9).await, Ok(b"1".to_vec()));
         assert_eq!(opened(Some(&new), "log/2", &second, 9).await, Ok(b"2".to_vec()));
         let url = "s3://b/log/1".to_owned();

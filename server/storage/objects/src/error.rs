@@ -128,7 +128,8 @@ impl Error {
 
     /// Explains a text with the status and the body of a response. `missing` tells that the status was 404.
     fn from_response(text: &str, missing: bool, scheme: &str, url: String) -> Self {
-        let (code, reason) = (element(text, "Code").unwrap_or_default(), reason_in(text));
+        let code = element(text, "Code").unwrap_or_default();
+        let reason = reason_in(text);
         if COLD.contains(&code) {
             let usual = if scheme == "az" { "Archive" } else { "Glacier" };
             let class = element(text, "AccessTier").or(element(text, "StorageClass")).unwrap_or(usual);
@@ -172,7 +173,8 @@ pub(crate) struct NoCredentials(pub(crate) String);
 impl NoCredentials {
     /// Explains the error of a source of credentials.
     pub(crate) fn of(error: &object_store::Error) -> Self {
-        let (cause, mut text) = (cause(error), String::new());
+        let cause = cause(error);
+        let mut text = String::new();
         if !cause.is::<Lost>() && !cause.is::<Self>() {
             text.push_str("cannot get credentials: ");
         }

@@ -76,7 +76,8 @@ impl Keys {
     /// # Errors
     /// If the file cannot be read, has no key, or has an invalid line.
     pub fn read(path: &Path) -> Result<Self, KeyFileError> {
-        let (mut bytes, mut text) = (Vec::new(), String::new());
+        let mut bytes = Vec::new();
+        let mut text = String::new();
         let read = File::open(path).and_then(|mut file| {
             file.read_to_end(&mut bytes)?;
             text = gotext::decode(&bytes).map_err(io::Error::other)?;
@@ -182,7 +183,8 @@ mod tests {
             fs::write(&path, text).expect("written");
             Keys::read(&path)
         };
-        let (base64, hex) = (BASE64_STANDARD.encode([7; 32]), "0A".repeat(32));
+        let base64 = BASE64_STANDARD.encode([7; 32]);
+        let hex = "0A".repeat(32);
         let keys =
             read(&format!("\u{feff}# archive\r\n\n2026-06 {base64}\n  2026-12\t{hex}\n")).expect("two keys");
         assert_eq!((&keys.newest().name[..], keys.newest().secret), ("2026-12", [10; 32]));

@@ -47,7 +47,8 @@ mod tests {
             ("gs", 10_000, 5 << 30, 5 << 40),
             ("az", 50_000, 4000 * MIB, 50_000 * 4000 * MIB),
         ] {
-            let (limits, usual) = (Limits::of(scheme), parts_max * 8 * MIB);
+            let limits = Limits::of(scheme);
+            let usual = parts_max * 8 * MIB;
             for len in [0, 1, usual, usual + 1, 90_000_000_000, object_max - 1, object_max] {
                 let part = limits.part_bytes(len).expect("it fits") as u64;
                 assert!(part <= part_max && len.div_ceil(part) <= parts_max, "{scheme} {len}: {part}");

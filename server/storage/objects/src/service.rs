@@ -69,7 +69,8 @@ impl Service {
     }
 
     async fn ask(&self, request: HttpRequest) -> Result<Response<Bytes>, String> {
-        let (began, mut tries) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut tries = 0;
         loop {
             let answer = timeout(ANSWER_MAX, self.ask_once(request.clone())).await;
             let answer = answer.unwrap_or_else(|_| Err("no answer".to_owned()));

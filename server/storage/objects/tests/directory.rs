@@ -68,9 +68,12 @@ async fn removes_only_abandoned_files() {
     let mut upload = store.upload("base/1");
     upload.write(b"half").await.unwrap();
     let base = dir.path().join("base");
-    let (written, abandoned, new) = (base.join(&names(&base)[0]), base.join(".a.part"), base.join(".b.part"));
+    let written = base.join(&names(&base)[0]);
+    let abandoned = base.join(".a.part");
+    let new = base.join(".b.part");
     // Another program may have unfinished files in the same directory.
-    let (object, other) = (base.join("a.part"), dir.path().join(".a.part"));
+    let object = base.join("a.part");
+    let other = dir.path().join(".a.part");
     for file in [&abandoned, &new, &object, &other] {
         fs::write(file, "x").unwrap();
     }

@@ -131,7 +131,8 @@ impl Case {
     }
 
     fn done(&self) -> Callback {
-        let (acknowledged, count) = (self.acknowledged.clone(), self.steps.len());
+        let acknowledged = self.acknowledged.clone();
+        let count = self.steps.len();
         Box::new(move |result| {
             if result.is_ok() {
                 acknowledged.fetch_max(count, Ordering::Relaxed);

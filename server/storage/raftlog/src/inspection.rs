@@ -64,7 +64,8 @@ impl Inspection {
     /// Replaces the vote by one that the owner knows from elsewhere. The log stores it when it opens.
     pub fn set_vote(&mut self, vote: Bytes) {
         self.recovered.index.vote = Some(vote.clone());
-        (self.recovered.summary.vote, self.has_new_vote) = (Some(vote), true);
+        self.recovered.summary.vote = Some(vote);
+        self.has_new_vote = true;
     }
 
     /// The first entries of a range, with about `bytes_max` bytes. Empty: the log lacks the first one.

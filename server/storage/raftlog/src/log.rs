@@ -80,7 +80,8 @@ impl Log {
         let (tasks, inbox) = mpsc::channel();
         let mut writer = open_writer(inspection, disk.clone(), options, observer, TaskRunner::Thread(tasks))?;
         let queue = Arc::new(Queue::default());
-        let (index, spares) = (writer.index.clone(), writer.spares.clone());
+        let index = writer.index.clone();
+        let spares = writer.spares.clone();
         let spawn = |error| Error::io("start a thread for", &path, error);
         let spare = thread::Builder::new()
             .name("log-spare".into())
@@ -120,7 +121,8 @@ impl Log {
     ) -> Result<Self, Error> {
         let writer = open_writer(inspection, disk.clone(), options, observer.clone(), TaskRunner::Inline)?;
         let index = writer.index.clone();
-        let (manual, threads) = (Some(Manual { writer: Mutex::new(writer), observer }), Mutex::new(None));
+        let manual = Some(Manual { writer: Mutex::new(writer), observer });
+        let threads = Mutex::new(None);
         Ok(Self { shared: Arc::new(Shared { disk, index, queue: Arc::default(), manual, threads }) })
     }
 
@@ -426,7 +428,8 @@ fn open_writer(
 /// The first segment of a new log.
 fn first_segment(disk: &Arc<dyn Disk>, options: &Options) -> Result<(Segment, Current), Error> {
     let seq = options.first_segment;
-    let (name, len) = (segment::new_name(options, seq, 0), options.first_segment_bytes.max(4096));
+    let name = segment::new_name(options, seq, 0);
+    let len = options.first_segment_bytes.max(4096);
     let path = disk.path(&name);
     let file: Arc<dyn File> = disk.create(&name).map_err(|error| Error::io("create", &path, error))?;
     spare::allocate(&*file, len, options.fsync).map_err(|error| Error::io("allocate", &path, error))?;

@@ -229,7 +229,8 @@ impl Replay {
             }
         }
         let Recovered { index, crc, unsynced, .. } = &mut self.recovered;
-        (*crc, *unsynced) = (head.crc, head.synced.into());
+        *crc = head.crc;
+        *unsynced = head.synced.into();
         index.segments.back_mut().expect("it is being read").end = offset + head.size();
         Ok(())
     }
@@ -311,7 +312,8 @@ impl Replay {
             return self.recovered.damage.iter_mut().for_each(|damage| damage.lacks_entries = true);
         }
         self.recovered.index.apply_truncation(0);
-        (self.recovered.index.begin, self.kept_from) = (index, index);
+        self.recovered.index.begin = index;
+        self.kept_from = index;
     }
 
     fn hides_end(&self) -> bool {
@@ -338,8 +340,10 @@ impl Replay {
             }
         }
         summary.committed = summary.committed.min(summary.last);
-        (index.purged, index.last) = (summary.purged, summary.last);
-        (index.vote, index.committed) = (summary.vote.clone(), summary.committed);
+        index.purged = summary.purged;
+        index.last = summary.last;
+        index.vote = summary.vote.clone();
+        index.committed = summary.committed;
         recovered
     }
 }

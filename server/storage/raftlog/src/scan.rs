@@ -59,7 +59,8 @@ impl<'a> Scan<'a> {
 
     /// Fills the window page by page.
     fn read_around_bad_sectors(&mut self) -> Result<(), Error> {
-        let (mut at, mut rest) = (self.start, &mut self.window[..]);
+        let mut at = self.start;
+        let mut rest = &mut self.window[..];
         while !rest.is_empty() {
             let page = at - at % badsector::PAGE;
             let len = rest.len().min((page + badsector::PAGE - at) as usize);

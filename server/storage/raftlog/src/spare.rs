@@ -199,7 +199,8 @@ impl Spares {
                 segment.file.drop_cache().ok();
                 let name = self.next_name();
                 self.disk.rename(&segment.name, &name).map_err(|error| Error::io("rename", &path, error))?;
-                let (file, len) = (segment.file.clone(), segment.len);
+                let file = segment.file.clone();
+                let len = segment.len;
                 self.ready.lock().spares.push(Spare { name, file, len, is_recycled: true });
             } else {
                 self.remove(&segment.name)?;

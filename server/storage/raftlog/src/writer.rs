@@ -228,7 +228,8 @@ impl Writer {
     fn write_buffer(&mut self) -> Result<(), Error> {
         let current = &mut self.current;
         if !self.buffer.is_empty() {
-            let (begin, end) = (Instant::now(), current.written + self.buffer.len() as u64);
+            let begin = Instant::now();
+            let end = current.written + self.buffer.len() as u64;
             // Zeros fill the rest of a new page. Otherwise Linux first reads that page of a recycled file from the disk.
             let page_end = end.next_multiple_of(PAGE as u64).min(current.len).max(end);
             if page_end > current.written.next_multiple_of(PAGE as u64) {
@@ -403,6 +404,7 @@ impl Header {
 
 /// Fills a part of a file with zeros.
 fn zero(file: &dyn File, part: Range<u64>) -> std::io::Result<()> {
-    let (zeros, end) = ([0; PAGE], part.end);
+    let zeros = [0; PAGE];
+    let end = part.end;
     part.step_by(PAGE).try_for_each(|at| file.write_at(&zeros[..PAGE.min((end - at) as usize)], at))
 }

@@ -62,7 +62,8 @@ impl Lack {
 /// # Errors
 /// The part that is lost.
 pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) -> Result<(), Lack> {
-    let (damage, last) = (log.damage().cloned(), log.state().last);
+    let damage = log.damage().cloned();
+    let last = log.state().last;
     if let Some(damage) =
         damage.as_ref().filter(|it| it.lacks_entries || mutants::breaks(Rule::IgnoreHarmless))
     {
@@ -89,7 +90,8 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
     if has_all {
         return Ok(());
     }
-    let (term, recorded_term) = (term_of(log.vote().as_ref()), term_of(synced.vote.as_ref()));
+    let term = term_of(log.vote().as_ref());
+    let recorded_term = term_of(synced.vote.as_ref());
     if reach(term, last) < reach(recorded_term, synced.state.last) {
         let [found, recorded] = [last, synced.state.last].map(|id| id.map_or(0, |id| state_index(id.index)));
         let [term, recorded_term] = [term, recorded_term].map(|term| FOUNDING_TERM + term);
@@ -102,7 +104,8 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
 
 /// Checks that the log continues the state.
 pub(crate) fn reaches_log(applied: state::LogId, purged: Option<LogId>) -> Result<(), Lack> {
-    let (applied, purged) = (applied.index, purged.map_or(0, |purged| state_index(purged.index)));
+    let applied = applied.index;
+    let purged = purged.map_or(0, |purged| state_index(purged.index));
     if applied < purged { Err(Lack::State { applied, purged }) } else { Ok(()) }
 }
 

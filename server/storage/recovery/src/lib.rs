@@ -95,7 +95,8 @@ pub fn inspect_on(
     options: state::Options,
     accepts: Accepts,
 ) -> anyhow::Result<Usable> {
-    let (forces, stored) = (accepts == Accepts::LostEnd, Stored { disk, places, member_id, accepts });
+    let forces = accepts == Accepts::LostEnd;
+    let stored = Stored { disk, places, member_id, accepts };
     let fence = Format::of(&places.member).fence()?;
     if mutants::breaks(Rule::JudgeFirst) {
         state::State::open(options.clone()).ok();

@@ -107,13 +107,15 @@ fn begin(
     losses: &mut Vec<String>,
 ) -> anyhow::Result<(Options, Option<LogId>)> {
     let options = |dir: &Path| Options { open_files_max: datadir::storage_files_max(), ..Options::new(dir) };
-    let (stored, new) = (options(&places.state), options(&scratch.join("state")));
+    let stored = options(&places.state);
+    let new = options(&scratch.join("state"));
     let is_complete =
         |applied| read_log(places, applied).is_ok_and(|mut log| judge(&mut log, end, applied).is_ok());
     let applied = |remains: &Option<Remains>| remains.as_ref().and_then(Remains::applied);
     let mut remains = Remains::by_manifest(&stored, scratch)?;
     if let Ok(Some(waiting)) = waiting(places, applied(&remains).unwrap_or_default()) {
-        let (applied, image) = (position(&waiting), Database::open(&places.mixed_dir().join(DATABASE))?);
+        let applied = position(&waiting);
+        let image = Database::open(&places.mixed_dir().join(DATABASE))?;
         state::snapshot::follow(new.clone(), &image, Sent { applied, roster: waiting.roster })?;
         return Ok((new, Some(applied)));
     }

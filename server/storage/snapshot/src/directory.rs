@@ -300,7 +300,8 @@ impl LogContent {
     /// Returns the owner and the members, if the log is complete.
     fn restored(self) -> Option<Restored> {
         let owner = self.owner?;
-        let (member_id, cluster_id) = (owner.node_id?, owner.cluster_id?);
+        let member_id = owner.node_id?;
+        let cluster_id = owner.cluster_id?;
         let all = self.members.len() as u64;
         if !self.ids.contains(&member_id) || self.committed != all || self.snapshot != all {
             return None;

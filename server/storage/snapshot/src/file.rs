@@ -176,7 +176,8 @@ const CHUNK: usize = 1 << 18;
 /// # Errors
 /// When the file cannot be read or written.
 pub fn append_digest(path: &Path) -> io::Result<()> {
-    let (mut file, mut hasher) = (File::options().read(true).append(true).open(path)?, Hasher::default());
+    let mut file = File::options().read(true).append(true).open(path)?;
+    let mut hasher = Hasher::default();
     io::copy(&mut io::BufReader::with_capacity(CHUNK, &file), &mut hasher)?;
     file.write_all(&hasher.finish().0)
 }

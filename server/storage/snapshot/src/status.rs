@@ -113,7 +113,8 @@ mod tests {
     /// Computes hash, revision and number of keys from the rows in memory.
     fn naive(memory: &Memory) -> (u32, i64, u64) {
         let mut bytes = Vec::new();
-        let (mut revision, mut live) = (0, BTreeSet::new());
+        let mut revision = 0;
+        let mut live = BTreeSet::new();
         for (name, rows) in &memory.0 {
             bytes.extend_from_slice(name);
             for (key, value) in rows {

@@ -152,7 +152,8 @@ impl Report {
 
     fn add(&mut self, place: Place<'_>, severity: Severity, text: String) {
         if self.findings.len() < FINDINGS_MAX {
-            let (bucket, key) = (place.bucket.map(str::to_owned), place.key.map(<[u8]>::to_vec));
+            let bucket = place.bucket.map(str::to_owned);
+            let key = place.key.map(<[u8]>::to_vec);
             self.findings.push(Finding { bucket, key, page: place.page, severity, text });
         }
     }

@@ -85,7 +85,8 @@ impl Table {
         request: &pb::AlarmRequest,
     ) -> pb::AlarmResponse {
         let is_active = |table: &Self| table.active.iter().any(|(kind, _)| *kind == request.alarm);
-        let (was_active, response) = (is_active(self), self.apply(batch, request));
+        let was_active = is_active(self);
+        let response = self.apply(batch, request);
         if is_active(self) != was_active {
             let enforced =
                 self.enforced_by_3_5.insert(if was_active { AlarmType::None as i32 } else { request.alarm });

@@ -124,7 +124,8 @@ impl State {
             // later.
             mvcc.commit(mvcc.applied(), mvcc.entry_hash())?;
         }
-        let (applied, entry_hash) = (mvcc.applied(), mvcc.entry_hash());
+        let applied = mvcc.applied();
+        let entry_hash = mvcc.entry_hash();
         let row_sum = RowSum { since: applied.index, value: 0 };
         let reader = Reader::new(Source {
             storage: storage.clone(),
@@ -174,7 +175,9 @@ impl State {
         awaited: Awaited<'_>,
     ) -> Result<Applied, Fault> {
         let mut done = Applied { replies: Vec::with_capacity(entries.size_hint().0), ..Applied::default() };
-        let (mut staged, mut bytes, mut reply_bytes) = (0, 0, 0);
+        let mut staged = 0;
+        let mut bytes = 0;
+        let mut reply_bytes = 0;
         while reply_bytes < reply_bytes_max
             && let Some(Entry { log_id, mut body }) = entries.next()
         {
@@ -216,7 +219,8 @@ impl State {
             done.replies.push(reply);
             if staged >= ENTRIES_MAX || bytes >= BYTES_MAX || self.at_marker {
                 self.mvcc.commit(self.applied, self.entry_hash)?;
-                (staged, bytes) = (0, 0);
+                staged = 0;
+                bytes = 0;
             }
             if std::mem::take(&mut self.at_marker) {
                 self.reader.mark()?;

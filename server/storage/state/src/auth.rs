@@ -150,7 +150,8 @@ impl Store {
     /// Reads users and roles. `applied`: the log index of the last applied entry.
     pub(crate) fn load(storage: &Storage, applied: u64) -> Result<Self, Fault> {
         let corrupt = |e: prost::DecodeError| Fault::Corrupt { what: "user or role", detail: e.to_string() };
-        let (mut roles, mut users) = (Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut users = Vec::new();
         for row in rows(storage, Table::Roles) {
             let (name, role) = row?;
             roles.push(authpb::Role { name, ..authpb::Role::decode(role).map_err(corrupt)? });

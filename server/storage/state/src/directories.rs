@@ -38,7 +38,8 @@ impl Directories {
     /// The directory of the current state, which may not exist yet, and whether `db.current` agrees. If that file is lost or
     /// damaged, the newest received state is the current one.
     pub(crate) fn current(&self) -> Result<(PathBuf, bool), Fault> {
-        let (pointer, existing) = (self.sibling(".current"), self.existing()?);
+        let pointer = self.sibling(".current");
+        let existing = self.existing()?;
         let newest = existing.iter().flatten().max().map(|number| (self.numbered(*number), false));
         let name = match fs::read(&pointer) {
             Ok(name) => String::from_utf8_lossy(&name).trim_end().to_owned(),

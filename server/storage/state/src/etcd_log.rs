@@ -158,7 +158,8 @@ pub fn op(body: Body) -> Option<Op> {
         }),
         Body::ClusterVersion(request) => Op::ClusterVersion(ClusterVersion { version: request.version }),
         Body::Publication(request) => {
-            let (member_id, attributes) = (request.member_id, request.attributes?);
+            let member_id = request.member_id;
+            let attributes = request.attributes?;
             Op::MemberAttributes(MemberAttributes {
                 member_id,
                 name: attributes.name,

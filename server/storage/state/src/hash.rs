@@ -42,7 +42,8 @@ const CHUNK: usize = 1 << 20;
 
 /// Hashes the records up to a revision; 0 means the current one.
 pub(crate) fn kv(view: &View, revision: i64) -> Result<Result<HashKv, Refusal>, Fault> {
-    let (compacted, current) = (view.compacted(), view.revision());
+    let compacted = view.compacted();
+    let current = view.revision();
     if revision > 0 && revision < compacted {
         return Ok(Err(Refusal::Compacted));
     }

@@ -97,7 +97,8 @@ impl Inspection {
             Repair::None | Repair::StandIn => {}
             Repair::Discard => manifest::discard(&dir)?,
             Repair::Manifest(manifest, fault) => {
-                let (path, applied_index) = (manifest.path.display(), content.applied.index);
+                let path = manifest.path.display();
+                let applied_index = content.applied.index;
                 tracing::warn!(%path, %fault, applied_index, "the state goes on from the valid part of its manifest");
                 manifest.repair()?;
             }

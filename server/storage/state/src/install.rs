@@ -52,14 +52,16 @@ impl State {
             next.retire();
             return Err(fault);
         }
-        let (ours, theirs) = (self.applied(), next.applied());
+        let ours = self.applied();
+        let theirs = next.applied();
         if theirs.index < ours.index {
             next.retire();
             let detail = format!("it ends at entry {}, this state at {}", theirs.index, ours.index);
             return Err(Fault::Corrupt { what: "state received", detail });
         }
         if mutants::on(Mutant::InstallNothing) {
-            (self.applied, self.entry_hash) = (next.applied(), next.entry_hash());
+            self.applied = next.applied();
+            self.entry_hash = next.entry_hash();
             next.retire();
             return Ok(());
         }

@@ -354,7 +354,8 @@ mod tests {
     fn a_lease_has_only_its_own_keys() {
         let dir = tempfile::tempdir().expect("a folder");
         let (state, _reader) = State::open(Options::new(dir.path().join("db"))).expect("open");
-        let (ids, mut batch) = ([1, 2, i64::MAX, i64::MIN, -2, -1], state.storage.batch());
+        let ids = [1, 2, i64::MAX, i64::MIN, -2, -1];
+        let mut batch = state.storage.batch();
         for id in ids {
             put_record(&mut batch, id, &[]);
             attach(&mut batch, id.to_string().as_bytes(), 0, id);

@@ -92,7 +92,8 @@ fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, Fau
 }
 
 fn valid_len(bytes: &[u8]) -> usize {
-    let (mut at, mut end) = (0, 0);
+    let mut at = 0;
+    let mut end = 0;
     while let Some((&[a, b, c, d, low, high], rest)) = bytes.get(at..).and_then(<[u8]>::split_first_chunk) {
         // The checksum covers the type too.
         let Some(checked) = rest.get(..=usize::from(u16::from_le_bytes([low, high]))) else { break };

@@ -80,7 +80,8 @@ pub(crate) type Published = Arc<ArcSwap<Cluster>>;
 
 impl Table {
     pub(crate) fn load(storage: &Storage) -> Result<Self, Fault> {
-        let (cluster, membership) = (Cluster::read(storage)?, membership(storage)?);
+        let cluster = Cluster::read(storage)?;
+        let membership = membership(storage)?;
         let table = Self { cluster, membership, published: Published::default() };
         table.publish();
         Ok(table)

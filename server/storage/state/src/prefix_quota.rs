@@ -67,7 +67,9 @@ pub(crate) fn check(mvcc: &mut Mvcc, limits: &[PrefixLimit], puts: &[&PutRequest
     let mut puts: Vec<_> = puts.iter().filter(|put| !put.ignore_value).collect();
     puts.sort_by_key(|put| &put.key);
     for PrefixLimit { prefix, bytes: limit } in limits {
-        let (mut before, mut after, mut is_small) = (0, 0, true);
+        let mut before = 0;
+        let mut after = 0;
+        let mut is_small = true;
         let first = puts.partition_point(|put| put.key < prefix);
         for put in puts[first..].iter().take_while(|put| put.key.starts_with(prefix)) {
             let old = mvcc.lookup(&put.key)?.map(|record| u64::from(record.value_len));

@@ -119,14 +119,16 @@ impl PinnedRows {
     /// If RocksDB cannot read, or the data is damaged.
     pub fn digest(&self) -> Result<Vec<u64>, Fault> {
         let of_pieces = |table: Table| {
-            let (mut hash, mut from) = (0, Some(Bytes::new()));
+            let mut hash = 0;
+            let mut from = Some(Bytes::new());
             while let Some(key) = from {
                 let span = Span { table: table.into(), from: key, exact: true, cost_max: DIGEST_PIECE_COST };
                 let piece = self.piece(&span, || true)?;
                 if let Some(detail) = piece.damage {
                     return Err(Fault::Corrupt { what: "stored data", detail });
                 }
-                (hash, from) = (piece.parts.iter().map(|part| part.hash).fold(hash, mix), piece.until);
+                hash = piece.parts.iter().map(|part| part.hash).fold(hash, mix);
+                from = piece.until;
             }
             Ok(hash)
         };
@@ -223,7 +225,8 @@ impl PinnedRows {
         let rows = &mut tables[table as usize];
         let mut next = rows.at_or_after(&span.from)?;
         // The hash and the last key of the rows that no part covers yet.
-        let (mut run, mut last) = (None, Vec::new());
+        let mut run = None;
+        let mut last = Vec::new();
         while let Some((key, value)) = next {
             if piece.cost > 0 && (piece.cost >= span.cost_max || !has_time()) {
                 return Ok(false);

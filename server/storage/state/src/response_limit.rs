@@ -30,7 +30,8 @@ pub(crate) fn drop_records(txn: &mut pb::TxnRequest) {
         match operation {
             // Its revision can still make the transaction fail.
             Request::RequestRange(range) => {
-                let (key, revision) = (range.key.clone(), range.revision);
+                let key = range.key.clone();
+                let revision = range.revision;
                 *range = pb::RangeRequest { key, revision, count_only: true, ..Default::default() };
             }
             Request::RequestPut(put) => put.prev_kv = false,
@@ -156,7 +157,8 @@ pub(crate) fn on_path<'a>(request: &'a pb::TxnRequest, path: &[bool]) -> Vec<&'a
         let operations = if txn::next_branch(&mut path) { &txn.success } else { &txn.failure };
         operations.iter().rev().filter_map(|operation| operation.request.as_ref())
     };
-    let (mut open, mut operations): (Vec<_>, _) = (branch(request).collect(), Vec::new());
+    let mut open: Vec<_> = branch(request).collect();
+    let mut operations = Vec::new();
     while let Some(operation) = open.pop() {
         operations.push(operation);
         if let Request::RequestTxn(nested) = operation {

@@ -151,7 +151,8 @@ pub fn select(view: &View, request: &pb::TxnRequest) -> Result<Result<Selected, 
             return Ok(Err(refusal));
         }
     }
-    let (mut selected, mut budget) = (Vec::with_capacity(operations.len()), Budget::new());
+    let mut selected = Vec::with_capacity(operations.len());
+    let mut budget = Budget::new();
     for request in ranges(operations) {
         let mut query = query(request)?;
         if selected.is_empty() && operations.len() > 1 && mutants::sometimes(Mutant::TornRead, 10) {

@@ -26,7 +26,8 @@ impl Store {
     }
 
     fn put(&mut self, key: &'static str, value: &'static str, lease: i64) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.apply(Op::Put(pb::PutRequest { key, value, lease, ..Default::default() }));
     }
 

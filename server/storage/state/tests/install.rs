@@ -81,10 +81,12 @@ fn a_crash_during_an_install_leaves_the_old_or_the_new_state() {
         let mut ours = random_world(&mut generator, 8 << 20, 1..60);
         let mut theirs = random_world(&mut generator, 8 << 20, 80..120);
         ours.flush();
-        let (old, new) = (Digest::of(&mut ours), Digest::of(&mut theirs));
+        let old = Digest::of(&mut ours);
+        let new = Digest::of(&mut theirs);
         let files = theirs.dir().join("files");
         theirs.reader().checkpoint(&files).expect("a checkpoint");
-        let (pointer, unfinished) = ("db.current", "db.current.new");
+        let pointer = "db.current";
+        let unfinished = "db.current.new";
         type Step<'a> = &'a dyn Fn(&Path);
         let write =
             |dir: &Path, name: &str, text: &str| std::fs::write(dir.join(name), text).expect("written");
@@ -205,7 +207,8 @@ fn readers_continue_during_installs() {
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
-                let (mut last, mut rounds) = (0, 0);
+                let mut last = 0;
+                let mut rounds = 0;
                 while !stop.load(Ordering::Relaxed) {
                     let view = reader.view();
                     assert!(view.applied().index >= last);

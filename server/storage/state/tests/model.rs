@@ -105,7 +105,8 @@ fn an_expiry_revokes_only_the_grant_that_it_names() {
         let command = Command { op: Some(revoke()), lease_granted_at, ..Default::default() };
         EntryBody::Command(prost::Message::encode_to_vec(&command).into())
     };
-    let (mut world, mut generator) = (World::new(MUCH_MEMORY), Generator::new(1));
+    let mut world = World::new(MUCH_MEMORY);
+    let mut generator = Generator::new(1);
     world.append(vec![grant(), body(revoke()), grant(), expiry(1)]);
     assert_eq!(world.reader().lease(7).map(|lease| lease.granted_at), Some(3));
     world.reopen(End::Clean, &mut generator);

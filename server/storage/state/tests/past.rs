@@ -97,13 +97,15 @@ fn a_transaction_reads_the_past_that_its_own_group_has_written() {
     let mut generator = Generator::new(1);
     let mut world = World::new(8 << 20);
     for _ in 0..3 {
-        let (mut bodies, mut revision) = (Vec::new(), world.model.revision);
+        let mut bodies = Vec::new();
+        let mut revision = world.model.revision;
         for n in 0..200 {
             bodies.push(body(Op::Put(put("k", n))));
             revision += 1;
             if n % 5 == 4 {
                 let range = |key: &'static str, range_end: &'static str, revision| {
-                    let (key, range_end) = (key.into(), range_end.into());
+                    let key = key.into();
+                    let range_end = range_end.into();
                     Request::RequestRange(pb::RangeRequest { key, range_end, revision, ..Default::default() })
                 };
                 bodies.push(txn([
@@ -281,7 +283,8 @@ fn long_replies_end_a_call() {
     let mut world = World::new(8 << 20);
     let long = pb::PutRequest { key: "k".into(), value: vec![b'v'; 1000].into(), ..Default::default() };
     world.append(vec![body(Op::Put(long))]);
-    let (revision, index) = (world.model.revision, world.log.len() as u64);
+    let revision = world.model.revision;
+    let index = world.log.len() as u64;
     let mut entries = (1..=5).map(|number| {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
         let body = txn([Request::RequestRange(range), Request::RequestPut(put("other", 1))]);

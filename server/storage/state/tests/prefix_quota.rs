@@ -57,15 +57,18 @@ fn refuses(keys: &mut BTreeMap<String, usize>, puts: &BTreeMap<String, usize>) -
 #[test]
 fn limits_decide_like_a_naive_map() {
     for seed in 0..10 {
-        let (mut random, dir) = (StdRng::seed_from_u64(seed), tempfile::tempdir().expect("a directory"));
-        let (mut keys, mut outcomes) = (BTreeMap::new(), [0; 2]);
+        let mut random = StdRng::seed_from_u64(seed);
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut keys = BTreeMap::new();
+        let mut outcomes = [0; 2];
         let key = |random: &mut StdRng| -> String {
             (0..random.random_range(1..5)).map(|_| if random.random() { 'a' } else { 'b' }).collect()
         };
         for _restart in 0..3 {
             let (mut state, reader) = State::open(Options::new(dir.path().join("db"))).expect("open");
             for _group in 0..30 {
-                let (mut ops, mut expected) = (Vec::new(), Vec::new());
+                let mut ops = Vec::new();
+                let mut expected = Vec::new();
                 for _ in 0..random.random_range(1..10) {
                     let count = random.random_range(0..4);
                     let puts: BTreeMap<_, _> =

@@ -28,7 +28,8 @@ fn put(key: &'static str) -> EntryBody {
 
 /// All parts of a table. With `has_time` false, each piece has one row.
 fn parts(pinned: &PinnedRows, table: Table, exact: bool, has_time: bool) -> Vec<Part> {
-    let (mut parts, mut next) = (Vec::new(), Some(Bytes::new()));
+    let mut parts = Vec::new();
+    let mut next = Some(Bytes::new());
     while let Some(from) = next {
         let span = Span { table: table.into(), from: from.clone(), exact, cost_max: 16 << 10 };
         let piece = pinned.piece(&span, || has_time).expect("read");
@@ -44,7 +45,8 @@ fn parts(pinned: &PinnedRows, table: Table, exact: bool, has_time: bool) -> Vec<
 fn pieces_do_not_depend_on_groups_restarts_or_the_progress_of_compactions() {
     seeds::run(4, &[], |seed| {
         let mut generator = Generator::new(seed);
-        let (mut first, mut second) = (World::new(8 << 20), World::with_pause(256 << 10, FOR_EVER));
+        let mut first = World::new(8 << 20);
+        let mut second = World::with_pause(256 << 10, FOR_EVER);
         let mut records_differed = false;
         for round in 0..12 {
             let from = first.log.len();

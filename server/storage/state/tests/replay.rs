@@ -68,7 +68,8 @@ fn same_log_same_state() {
 fn row_sums_keep_their_distance() {
     seeds::run(6, &[], |seed| {
         let mut generator = Generator::new(seed);
-        let (mut first, mut second) = (World::new(8 << 20), World::new(256 << 10));
+        let mut first = World::new(8 << 20);
+        let mut second = World::new(256 << 10);
         let mut sums = vec![0u64];
         for _ in 0..400 {
             let body = generator.entry(&first.model);

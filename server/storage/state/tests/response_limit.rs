@@ -118,7 +118,8 @@ fn records_and_envelopes(response: &pb::TxnResponse) -> (usize, usize) {
 #[test]
 fn the_forecast_has_the_length_of_the_real_answer() {
     for seed in 0..8 {
-        let (mut generator, mut world) = (Generator::new(seed), World::new(8 << 20));
+        let mut generator = Generator::new(seed);
+        let mut world = World::new(8 << 20);
         for step in 0..400 {
             let request = generator.txn(world.model.revision);
             let view = world.reader().view();

@@ -160,7 +160,8 @@ fn etcd_counts_a_live_key(world: &World) -> bool {
 /// A restored state behaves as the model does, after any kind of end, with finished and unfinished compactions.
 #[test]
 fn a_restored_state_matches_the_saved_one() {
-    let (images, half_done) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
+    let images = std::cell::Cell::new(0);
+    let half_done = std::cell::Cell::new(0);
     seeds::run(8, &[], |seed| {
         let mut generator = Generator::new(seed);
         let pause = if generator.chance(50) { FOR_EVER } else { Duration::ZERO };
@@ -211,7 +212,8 @@ fn a_round_trip_changes_nothing() {
         assert_eq!(second["members"].len(), MEMBERS.len());
         assert!(second["members_removed"].is_empty());
         // An unfinished compaction continues as soon as the state is open.
-        let (left, before) = (second.remove("key").expect("there"), first.remove("key").expect("there"));
+        let left = second.remove("key").expect("there");
+        let before = first.remove("key").expect("there");
         assert!(left.iter().all(|row| before.contains(row)));
         let compactions = |rows: &Rows| -> Vec<_> {
             let is_one = |(name, _): &&(Vec<u8>, Vec<u8>)| name.ends_with(b"CompactRev");
@@ -229,7 +231,8 @@ fn an_image_is_consistent() {
     let mut generator = Generator::new(1);
     let mut world = World::new(MEMORY);
     let reader = world.reader().clone();
-    let (stop, dir) = (AtomicBool::new(false), tempfile::tempdir().expect("a folder"));
+    let stop = AtomicBool::new(false);
+    let dir = tempfile::tempdir().expect("a folder");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut images = 0;
@@ -252,7 +255,8 @@ fn an_image_is_consistent() {
             }
         });
         for index in 1..400 {
-            let (key, value) = (generator.key(), index.to_string().into());
+            let key = generator.key();
+            let value = index.to_string().into();
             let op = Op::Put(proto::etcdserverpb::PutRequest { key, value, ..Default::default() });
             world.append(vec![EntryBody::Command(Command::from(op).encode_to_vec().into())]);
         }
@@ -494,7 +498,8 @@ proptest! {
         let file = write(&Image(image), dir.path(), "image");
         if let Ok(done) = import(&file, dir.path(), None) {
             let (_state, reader) = State::open(options(dir.path(), MEMORY, Duration::ZERO)).expect("open");
-            let (view, everything) = (reader.view(), Query::all(KeyRange::From(vec![0].into())));
+            let view = reader.view();
+        let everything = Query::all(KeyRange::From(vec![0].into()));
             prop_assert_eq!((view.revision(), view.compacted()), (done.revision, done.compacted));
             let mut rows = view.range(&everything).expect("read").expect("the newest");
             while rows.next_chunk(1000).expect("read").is_some() {}
@@ -522,7 +527,8 @@ fn many_records_are_restored() {
     image.insert("key".into(), (2..RECORDS + 2).map(|main| record(main, &key(main))).collect());
     let file = write(&Image(image), dir.path(), "image");
     let database = Database::open(&file).expect("an image");
-    let (started, mut steps) = (std::time::Instant::now(), vec![]);
+    let started = std::time::Instant::now();
+    let mut steps = vec![];
     let done = restore(options(dir.path(), MEMORY, FOR_EVER), &database, &parameters(), &mut |step| {
         steps.push(step);
     })

@@ -23,7 +23,8 @@ impl Source for Rows {
             }
             for at in 0..RECORDS {
                 // Batches end within a main revision.
-                let (main, sub) = (2 + at / 7, at % 7);
+                let main = 2 + at / 7;
+                let sub = at % 7;
                 let kv = KeyValue {
                     key: format!("k{}", at % 1000).into(),
                     create_revision: main,
@@ -91,7 +92,8 @@ fn a_restore_continues_after_a_kill() {
 fn set_rows(dir: &std::path::Path, image: &Database, rows: usize) {
     let options = rocksdb::Options::default();
     let db = rocksdb::DB::open_cf(&options, dir, rocksdb::DB::list_cf(&options, dir).unwrap()).unwrap();
-    let (column, mut batch) = (db.cf_handle("rev").unwrap(), rocksdb::WriteBatch::default());
+    let column = db.cf_handle("rev").unwrap();
+    let mut batch = rocksdb::WriteBatch::default();
     for (at, row) in image.bucket(b"key").unwrap().unwrap().rows().enumerate() {
         let (key, value) = row.unwrap();
         if at < rows { batch.put_cf(column, key, value) } else { batch.delete_cf(column, key) }

@@ -116,7 +116,8 @@ fn outage(cluster: &Cluster) -> Option<Finding> {
     }
     let voters = || cluster.members.iter().filter(|member| !member.is_learner);
     let in_state = |states: &[State]| voters().filter(|member| states.contains(&member.state())).count();
-    let (answering, quorum) = (in_state(&[State::NoLeader, State::Corrupt]), voters().count() / 2 + 1);
+    let answering = in_state(&[State::NoLeader, State::Corrupt]);
+    let quorum = voters().count() / 2 + 1;
     if answering >= quorum {
         let fact =
             "The cluster has no leader and accepts no writes, although enough members answer".to_owned();

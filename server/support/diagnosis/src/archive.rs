@@ -74,7 +74,8 @@ fn overdue((member, archive): Reported<'_>, duty: &OverdueDuty) -> Finding {
         "expiry" => ("the expiry of old objects", "Until then, the archive grows."),
         other => (other, ""),
     };
-    let (name, since) = (member.label(), time(duty.seconds as f64));
+    let name = member.label();
+    let since = time(duty.seconds as f64);
     let reason = match &duty.error[..] {
         "" => "the store is slow, or does not answer",
         error => error,
@@ -96,8 +97,8 @@ fn turned_off(cluster: &Cluster, without: &[Reported<'_>]) -> Option<Finding> {
 }
 
 fn without_flag(member: &Member, (other, archive): Reported<'_>) -> Finding {
-    let (name, advice) =
-        (member.label(), format!("Restart it with --archive={}, as {} has it.", archive.url, other.label()));
+    let name = member.label();
+    let advice = format!("Restart it with --archive={}, as {} has it.", archive.url, other.label());
     let finding = match leads(member) {
         true => Finding::fault(
             "archive",
@@ -148,7 +149,9 @@ fn other_url((first, expected): Reported<'_>, (member, archive): Reported<'_>) -
 /// Compares the keys of a member with the key by which another one encrypts.
 fn other_keys((member, own): Reported<'_>, (other, theirs): Reported<'_>) -> Option<Finding> {
     let used = theirs.keys.last()?;
-    let (name, other, key) = (member.label(), other.label(), &used.name);
+    let name = member.label();
+    let other = other.label();
+    let key = &used.name;
     let fact = match own.keys.iter().find(|key| key.name == used.name) {
         None => format!("{name} lacks the key {key}, by which {other} encrypts the archive"),
         Some(own) if own != used => {
@@ -214,7 +217,8 @@ mod tests {
     }
 
     fn lag(archive: &mut Archive) {
-        (archive.lag_ms, archive.is_behind) = (300_000, true);
+        archive.lag_ms = 300_000;
+        archive.is_behind = true;
     }
 
     fn began(second: u64) -> Option<SuspectBranch> {

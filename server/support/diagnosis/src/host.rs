@@ -41,7 +41,8 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
 }
 
 fn disk(member: &Member) -> Option<Finding> {
-    let (label, Disk { log_sync, state_commit, hangs, seconds }) = (member.label(), member.disk?);
+    let label = member.label();
+    let Disk { log_sync, state_commit, hangs, seconds } = member.disk?;
     let run = ["journalctl -k -n 50 --no-pager"];
     if hangs {
         let fact = format!("The disk of {label} hangs: a write to the log has taken more than 2 s so far");
@@ -67,7 +68,8 @@ fn disk(member: &Member) -> Option<Finding> {
 }
 
 fn space(member: &Member) -> Option<Finding> {
-    let (space, label) = (member.space?, member.label());
+    let space = member.space?;
+    let label = member.label();
     let [free, total] = [space.free, space.total].map(|bytes| size(i64::try_from(bytes).unwrap_or(i64::MAX)));
     let advice = "Enlarge the disk, or move other files off it. Leave the files of the member as they are.";
     let finding = if space.refuses_writes {
@@ -87,7 +89,8 @@ fn clocks(cluster: &Cluster) -> Option<Finding> {
     let mut clocks: Vec<_> =
         cluster.members.iter().filter_map(|member| Some((member.clock?, member))).collect();
     clocks.sort_by(|(a, _), (b, _)| a.ahead.total_cmp(&b.ahead));
-    let ((slow, behind), (fast, ahead)) = (*clocks.first()?, *clocks.last()?);
+    let (slow, behind) = *clocks.first()?;
+    let (fast, ahead) = *clocks.last()?;
     let difference = fast.ahead - slow.ahead;
     if difference - fast.error - slow.error <= CLOCK_DIFFERENCE_MAX {
         return None;
@@ -110,7 +113,8 @@ fn clocks(cluster: &Cluster) -> Option<Finding> {
 /// A certificate that ends soon, or has ended. `member`: the member that uses it; `None`: the observer.
 fn ends(member: Option<&Member>, certificate: &Certificate, now: i64) -> Option<Finding> {
     let Certificate { used_for, file, begin, end } = certificate;
-    let (left, validity) = (end - now, end.saturating_sub(*begin));
+    let left = end - now;
+    let validity = end.saturating_sub(*begin);
     if left > CERTIFICATE_ENDS_SOON.min(validity / 5) {
         return None;
     }

@@ -81,9 +81,12 @@ pub struct Finding {
 
 impl Finding {
     fn new(severity: Severity, check: &'static str, fact: String, advice: &str) -> Self {
-        let (member, commands, guide) = (String::new(), Vec::new(), String::new());
+        let member = String::new();
+        let commands = Vec::new();
+        let guide = String::new();
         // Names, URLs and errors come from the members, and may contain escape codes of terminals.
-        let (fact, advice) = (text::printable(&fact), text::printable(advice));
+        let fact = text::printable(&fact);
+        let advice = text::printable(advice);
         Self { severity, check, member, fact, advice, commands, guide }
     }
 

@@ -228,7 +228,8 @@ fn unused(member: &Member) -> Option<Finding> {
     if unused < UNUSED_BYTES_MIN || unused < status.db_size_in_use {
         return None;
     }
-    let (label, all) = (member.label(), size(status.db_size));
+    let label = member.label();
+    let all = size(status.db_size);
     let fact = format!("{} of the {all} that the database of {label} takes on disk are unused", size(unused));
     let advice = match member.needs_defrag {
         true => "Defragment this member. It serves no requests meanwhile.",
@@ -254,7 +255,8 @@ fn different_data(cluster: &Cluster) -> Vec<Finding> {
         let (most_frequent, most) = hashes.iter().max_by_key(|(_, members)| members.len())?;
         let others = hashes.iter().filter(|(hash, _)| *hash != most_frequent);
         let others: Vec<&Member> = others.flat_map(|(_, members)| members.iter().copied()).collect();
-        let (wrong, right) = (labels(&others), labels(most));
+        let wrong = labels(&others);
+        let right = labels(most);
         let is_majority = most.len() > voters / 2;
         let fact = match is_majority {
             _ if others.is_empty() => return None,

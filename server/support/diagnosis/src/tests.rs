@@ -319,7 +319,8 @@ fn without_a_leader_the_majority_comes_first_and_no_member_is_replaced() {
         let mut cluster = healthy();
         for (member, state) in cluster.members.iter_mut().zip(states) {
             silence(member);
-            (member.state_without_status, member.is_listed) = (state, is_listed);
+            member.state_without_status = state;
+            member.is_listed = is_listed;
             member.silent_peers = vec![(1, 1e5), (2, 1e5), (3, 1e5)];
         }
         let findings = diagnose(&cluster);
@@ -356,7 +357,8 @@ fn the_commands_for_a_full_quota_fit_the_members() {
     let commands = |change: fn(&mut Member)| {
         let mut cluster = healthy();
         cluster.alarms.push(AlarmMember { member_id: 1, alarm: AlarmType::Nospace.into() });
-        (status(&mut cluster, 0).db_size_in_use, status(&mut cluster, 0).db_size) = (2 << 30, 2 << 30);
+        status(&mut cluster, 0).db_size_in_use = 2 << 30;
+        status(&mut cluster, 0).db_size = 2 << 30;
         cluster.members.iter_mut().for_each(change);
         diagnose(&cluster)[0]
             .commands
@@ -407,7 +409,8 @@ fn short_lived_certificates_end_soon_in_their_last_fifth() {
     let hours = |left: i64| {
         let mut cluster = healthy();
         let certificate = &mut cluster.members[0].certificates[0];
-        (certificate.begin, certificate.end) = (NOW + (left - 24) * 3600, NOW + left * 3600);
+        certificate.begin = NOW + (left - 24) * 3600;
+        certificate.end = NOW + left * 3600;
         diagnose(&cluster).iter().map(|finding| finding.severity).collect::<Vec<_>>()
     };
     assert_eq!((hours(12), hours(4)), (vec![], vec![Severity::Warning]));

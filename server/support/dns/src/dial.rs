@@ -62,7 +62,8 @@ async fn resolve(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<Vec
 }
 
 async fn first_connection(addresses: Vec<SocketAddr>, local: Option<IpAddr>) -> io::Result<TcpStream> {
-    let (mut addresses, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    let mut addresses = addresses.into_iter();
+    let mut attempts = JoinSet::new();
     let mut failed = io::Error::other("the host has no address");
     loop {
         if let Some(address) = addresses.next() {

@@ -35,7 +35,8 @@ pub fn usage_error(tool: &Tool, path: &[&str], message: &str) -> Failure {
 
 /// The error for an unknown command, with similar commands as suggestions.
 pub fn unknown_command(tool: &Tool, word: &OsStr) -> Failure {
-    let (text, name) = (gotext::quote(word.as_encoded_bytes()), tool.name);
+    let text = gotext::quote(word.as_encoded_bytes());
+    let name = tool.name;
     let mut message = format!("unknown command {text} for \"{name}\"");
     let like = similar_commands(&(tool.command)(), &word.to_string_lossy().to_lowercase());
     if !like.is_empty() {
@@ -173,7 +174,8 @@ fn print_parse_error(tool: &Tool, error: &clap::Error, args: &[OsString]) -> Fai
 
 /// The commands on a command line that clap could not parse.
 fn command_path(root: &Command, args: &[OsString]) -> Vec<String> {
-    let (mut here, mut path) = (root, Vec::new());
+    let mut here = root;
+    let mut path = Vec::new();
     for word in args.iter().skip(1).take_while(|word| *word != "--") {
         if let Some(next) = word.to_str().and_then(|word| here.find_subcommand(word)) {
             path.push(next.get_name().to_owned());
@@ -190,7 +192,8 @@ pub fn explain(error: &clap::Error, args: &[OsString]) -> String {
         Some(ContextValue::Strings(texts)) => texts.join(" "),
         _ => String::new(),
     };
-    let (flag, value) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
+    let flag = text(ContextKind::InvalidArg);
+    let value = text(ContextKind::InvalidValue);
     let name = flag.split([' ', '=', '[']).next().unwrap_or_default().to_owned();
     match error.kind() {
         ErrorKind::UnknownArgument if name.starts_with("--") => format!("unknown flag: {name}"),

@@ -20,7 +20,8 @@ pub fn run(tool: &Tool, words: &[OsString]) -> Result<(), Failure> {
         Some("fish") => Shell::Fish,
         Some("powershell") => Shell::PowerShell,
         _ => {
-            let (shell, name) = (gotext::quote(shell.as_encoded_bytes()), tool.name);
+            let shell = gotext::quote(shell.as_encoded_bytes());
+            let name = tool.name;
             return Err(Failure::general(format!("invalid argument {shell} for \"{name} completion\"")));
         }
     };

@@ -46,7 +46,8 @@ pub fn options(tool: &Tool) -> String {
 
 /// The last command on the path that exists, and the path to it.
 fn find<'a>(root: &'a Command, path: &[String]) -> (&'a Command, Vec<String>) {
-    let (mut command, mut known) = (root, Vec::new());
+    let mut command = root;
+    let mut known = Vec::new();
     while let Some(next) = path.get(known.len()).and_then(|name| args::subcommand(command, name.as_ref())) {
         command = next;
         known.push(next.get_name().to_owned());

@@ -130,17 +130,22 @@ fn console_line(level: &str, message: &str, fields: &[(&str, Value<'_>)], now: S
 /// `civil_from_days`.
 pub fn timestamp(time: SystemTime, fraction: bool) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (seconds, micros) = (since.as_secs(), since.subsec_micros());
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
+    let seconds = since.as_secs();
+    let micros = since.subsec_micros();
+    let days = seconds / 86_400;
+    let second = seconds % 86_400;
     let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
+    let era = shifted / 146_097;
+    let day_of_era = shifted % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let index = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * index + 2) / 5 + 1;
     let month = if index < 10 { index + 3 } else { index - 9 };
     let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     let fraction = if fraction { format!(".{micros:06}") } else { String::new() };
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
 }

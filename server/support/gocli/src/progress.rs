@@ -37,7 +37,8 @@ impl Progress {
     /// Reports `done` of `total`. The bar disappears when all are done.
     pub fn set(&mut self, done: u64, total: u64) {
         if done >= total {
-            (self.start, self.bar) = (Instant::now(), None);
+            self.start = Instant::now();
+            self.bar = None;
             return;
         }
         if self.bar.is_none() && self.start.elapsed() < SHOWN_AFTER {

@@ -29,7 +29,8 @@ impl NoProxy {
     /// Returns true if an entry matches. An IPv6 address has no brackets.
     pub fn covers(&self, host: &str, port: u16) -> bool {
         let address = host.parse::<IpAddr>().ok().map(|address| address.to_canonical());
-        let (host, port) = (host.to_lowercase(), port.to_string());
+        let host = host.to_lowercase();
+        let port = port.to_string();
         self.0.iter().any(|exception| exception.covers(&host, address, &port))
     }
 }

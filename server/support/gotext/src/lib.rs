@@ -147,7 +147,8 @@ pub fn duration(value: Duration) -> String {
         1_000..1_000_000 => (1_000, "µs"),
         1_000_000..1_000_000_000 => (1_000_000, "ms"),
         _ => {
-            let (hours, minutes) = (nanos / 3_600_000_000_000, nanos / 60_000_000_000 % 60);
+            let hours = nanos / 3_600_000_000_000;
+            let minutes = nanos / 60_000_000_000 % 60;
             let seconds = decimal(nanos % 60_000_000_000, 1_000_000_000);
             return match (hours, minutes) {
                 (0, 0) => format!("{seconds}s"),
@@ -202,7 +203,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             "m" => 60.0,
             "h" => 3600.0,
             _ => {
-                let (name, text) = (quote(name.as_bytes()), quote(text.as_bytes()));
+                let name = quote(name.as_bytes());
+                let text = quote(text.as_bytes());
                 return Err(format!("time: unknown unit {name} in duration {text}"));
             }
         };

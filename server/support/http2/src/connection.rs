@@ -81,7 +81,8 @@ where
     let ended = poll_fn(|context| connection.poll(context, stop.as_mut())).await;
     if connection.is_closed {
         // If the client sends something to a closed socket, its system discards the last frames that it has received.
-        let (mut rest, mut discarded) = (connection.stream.take(CLOSING_BYTES), tokio::io::sink());
+        let mut rest = connection.stream.take(CLOSING_BYTES);
+        let mut discarded = tokio::io::sink();
         drop(timeout(CLOSING_MAX, tokio::io::copy(&mut rest, &mut discarded)).await);
     }
     ended
@@ -283,7 +284,8 @@ where
             self.streams = Slab::new();
             self.places = FxHashMap::default();
             self.new = Vec::new();
-            (self.without_window, self.without_space) = (Places::default(), Places::default());
+            self.without_window = Places::default();
+            self.without_space = Places::default();
         }
     }
 

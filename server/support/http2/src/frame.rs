@@ -91,7 +91,8 @@ impl Head {
 
     /// The encoded head.
     pub fn bytes(self) -> [u8; HEAD_LEN] {
-        let (len, stream) = ((self.len as u32).to_be_bytes(), self.stream.to_be_bytes());
+        let len = (self.len as u32).to_be_bytes();
+        let stream = self.stream.to_be_bytes();
         [len[1], len[2], len[3], self.kind, self.flags, stream[0], stream[1], stream[2], stream[3]]
     }
 

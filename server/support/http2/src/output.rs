@@ -76,7 +76,8 @@ impl Output {
                 flags |= END_HEADERS;
             }
             self.frame(kind, flags, stream, part);
-            (kind, flags) = (CONTINUATION, 0);
+            kind = CONTINUATION;
+            flags = 0;
         }
     }
 
@@ -113,7 +114,8 @@ impl Output {
             all.put_slice(&payload);
         }
         all.put_slice(&self.short);
-        (self.short, self.short_at_end) = (all, self.len);
+        self.short_at_end = self.len;
+        self.short = all;
     }
 
     fn added(&mut self, short: usize) {
@@ -236,7 +238,8 @@ mod tests {
     proptest! {
         #[test]
         fn bytes_are_sent_in_order(lens in prop::collection::vec(0..3 * COPIED_MAX, 0..80), taken in 1..100_000usize, copied in 0..100usize) {
-            let (mut output, mut expected) = (Output::default(), BytesMut::new());
+            let mut output = Output::default();
+            let mut expected = BytesMut::new();
             for (stream, len) in lens.into_iter().enumerate() {
                 let payload = Bytes::from(vec![stream as u8; len]);
                 Head { len, kind: DATA, flags: 0, stream: stream as u32 }.write(&mut expected);

@@ -167,7 +167,8 @@ mod tests {
     async fn no_wake_up_is_lost() {
         let mut group = Group::default();
         for _ in 0..200 {
-            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let mut there = Vec::new();
+            let mut back = Vec::new();
             for _ in 0..50 {
                 let (sender, receiver) = oneshot::channel();
                 there.push(sender);

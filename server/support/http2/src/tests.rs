@@ -112,7 +112,9 @@ async fn bodies_of_any_size_arrive_whole() {
     let sizes = [0, 1, 100, 5000, 20_000, 1_000_000, 1_000_000, 3, 400_000, 16_384];
     let exchanges = sizes.into_iter().enumerate().map(|(at, size)| {
         let body: Vec<u8> = (0..size).map(|byte| (byte * 7 + at) as u8).collect();
-        let (client, path, trailers) = (client.clone(), if at % 3 == 0 { "/" } else { "/x" }, at % 2 == 0);
+        let client = client.clone();
+        let path = if at % 3 == 0 { "/" } else { "/x" };
+        let trailers = at % 2 == 0;
         tokio::spawn(async move {
             let (status, received, sent) = exchange(client, path, body.clone(), trailers).await;
             assert_eq!(status, if path == "/" { 200 } else { 404 });

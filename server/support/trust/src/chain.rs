@@ -155,7 +155,8 @@ impl<'a> Search<'a> {
     }
 
     fn has_signed(&self, parent: &Certificate, child: &Certificate) -> bool {
-        let (key, signature) = (parent.key(), child.signature());
+        let key = parent.key();
+        let signature = child.signature();
         self.algorithms.all.iter().any(|algorithm| {
             algorithm.public_key_alg_id().as_ref() == key.algorithm
                 && algorithm.signature_alg_id().as_ref() == signature.algorithm
@@ -168,7 +169,8 @@ impl<'a> Search<'a> {
         if certificate.unhandled() {
             return Err(CertificateError::UnhandledCriticalExtension);
         }
-        let (time, (begins, ends)) = (self.now, certificate.valid());
+        let time = self.now;
+        let (begins, ends) = certificate.valid();
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let at = |seconds: i64| {
             UnixTime::since_unix_epoch(std::time::Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
@@ -238,7 +240,8 @@ fn is_slow(parent: &Certificate, child: &Certificate) -> bool {
 
 /// The error for an authority that has the issuer's name, but did not sign the certificate or must not sign any.
 fn unknown_authority(authority: &Certificate, why: &CertificateError) -> CertificateError {
-    let (why, name) = (describe_certificate(why), cut(authority.common_name().unwrap_or_default()));
+    let why = describe_certificate(why);
+    let name = cut(authority.common_name().unwrap_or_default());
     other(format!(
         "certificate signed by unknown authority (possibly because of {why:?} while trying to verify candidate authority certificate {name:?})"
     ))

@@ -36,7 +36,8 @@ struct Network {
 impl Subtrees {
     /// Reads the subtrees, and whether Go knows the kind of all of them.
     fn read(list: Element<'_>) -> Result<(Subtrees, bool), CertificateError> {
-        let (mut read, mut whole) = (Subtrees::default(), true);
+        let mut read = Subtrees::default();
+        let mut whole = true;
         for subtree in elements(list.content)? {
             let parts = elements(subtree.content)?;
             let name = parts.first().ok_or_else(|| malformed("invalid NameConstraints extension"))?;
@@ -72,7 +73,9 @@ impl Constraints {
         {
             return Err(malformed("invalid NameConstraints extension"));
         }
-        let (mut permitted, mut excluded, mut whole) = (Subtrees::default(), Subtrees::default(), true);
+        let mut permitted = Subtrees::default();
+        let mut excluded = Subtrees::default();
+        let mut whole = true;
         for list in lists {
             let (subtrees, all) = Subtrees::read(list)?;
             whole &= all;
@@ -93,7 +96,8 @@ impl Constraints {
 
     /// Refuses names that the constraints do not allow.
     pub fn check(&self, names: &Names) -> Result<(), CertificateError> {
-        let (permitted, excluded) = (&self.permitted, &self.excluded);
+        let permitted = &self.permitted;
+        let excluded = &self.excluded;
         for host in &names.hosts {
             check_domain("DNS name", host, Some(host), [&permitted.hosts, &excluded.hosts], |_| false)?;
         }
@@ -187,7 +191,8 @@ fn is_domain(name: &str) -> bool {
 
 /// Whether a host is in a domain. A domain without a leading dot also matches the host of that exact name.
 fn is_below(host: &str, domain: &str) -> bool {
-    let (host, domain) = (host.to_ascii_lowercase(), domain.to_ascii_lowercase());
+    let host = host.to_ascii_lowercase();
+    let domain = domain.to_ascii_lowercase();
     let Some(rest) = host.strip_suffix(&domain) else { return false };
     domain.is_empty() || domain.starts_with('.') || rest.is_empty() || rest.ends_with('.')
 }

@@ -151,7 +151,8 @@ const CURVES: [(Curve, AlgorithmIdentifier, usize); 3] = [
 
 /// The curve and the secret number of a key in the form PKCS#8 or SEC1. `None` for all other keys.
 fn scalar(key: &[u8]) -> Option<(Curve, Vec<u8>)> {
-    let (mut fields, mut oid) = (der::sequence(key).ok()?, None);
+    let mut fields = der::sequence(key).ok()?;
+    let mut oid = None;
     if let [_, algorithm, inner, ..] = fields[..]
         && algorithm.tag() == der::SEQUENCE
     {

@@ -72,7 +72,8 @@ impl Names {
     /// The names to list in an error about this host: addresses for an address, hosts for a host. If there are none
     /// of that kind, the other kind.
     pub(crate) fn for_error(&self, host: &ServerName<'_>) -> Vec<String> {
-        let (hosts, addresses) = (first_names(&self.hosts), first_names(&self.addresses));
+        let hosts = first_names(&self.hosts);
+        let addresses = first_names(&self.addresses);
         let (first, second) = match host {
             ServerName::IpAddress(_) => (addresses, hosts),
             _ => (hosts, addresses),

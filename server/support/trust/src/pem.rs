@@ -70,7 +70,8 @@ pub fn private_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 /// # Errors
 /// When there is none. The text describes the first damaged block, or says that `what` is missing.
 pub fn blocks(text: &[u8], what: &str, is_wanted: impl Fn(&Block) -> bool) -> Result<Vec<Block>, String> {
-    let (mut found, mut problem) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut problem = None;
     // The label of the current block, and its lines so far.
     let mut open: Option<(&str, Vec<&str>)> = None;
     let text = String::from_utf8_lossy(text);

@@ -122,7 +122,8 @@ fn date(time: UnixTime) -> String {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let Ok(time) = ASN1Time::from_timestamp(seconds) else { return seconds.to_string() };
     let time = time.to_datetime();
-    let (date, clock) = (time.date(), time.time());
+    let date = time.date();
+    let clock = time.time();
     format!(
         "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z",
         date.year(),

@@ -132,7 +132,8 @@ fn no_bit_of_a_certificate_can_be_changed() {
 fn an_imitated_root_is_not_trusted() {
     let like =
         |params| with(params, |params| params.key_identifier_method = KeyIdMethod::PreSpecified(vec![7; 20]));
-    let (root, imitated) = (TestCert::root(like(authority("root"))), TestCert::root(like(authority("root"))));
+    let root = TestCert::root(like(authority("root")));
+    let imitated = TestCert::root(like(authority("root")));
     let leaf_of = |issuer| {
         TestCert::signed_by(issuer, with(leaf(), |leaf| leaf.use_authority_key_identifier_extension = true))
     };
@@ -166,7 +167,8 @@ fn only_authorities_sign_certificates() {
     // Certificates of version 1 have no mark for authorities. They may sign only if they are trusted roots.
     let old = |parts: &mut Vec<Vec<u8>>| drop((parts.remove(0), parts.pop()));
     let middle = TestCert::signed_by(&root, authority("middle"));
-    let (leaf, old_middle) = (TestCert::signed_by(&middle, leaf()), middle.changed(&root.key, old));
+    let leaf = TestCert::signed_by(&middle, leaf());
+    let old_middle = middle.changed(&root.key, old);
     refused(show(&root.der, &[&leaf.der, &old_middle], HOST), "not authorized to sign other certificates");
     show(&old_middle, &[&leaf.der], HOST).unwrap();
 }
@@ -395,7 +397,8 @@ fn malformed_serial_numbers_and_names_are_refused() {
     let leaf = TestCert::signed_by(&root, leaf());
     let with_part = |at: usize, part: Vec<u8>| leaf.changed(&root.key, |parts| parts[at] = part);
     let attribute = tlv(0x30, &[&[6, 3, 0x55, 4, 3][..], &tlv(12, b"leaf")].concat());
-    let (null, set) = (vec![5, 0], tlv(0x31, &attribute));
+    let null = vec![5, 0];
+    let set = tlv(0x31, &attribute);
     show(&root.der, &[&with_part(1, vec![2, 2, 0, 0x80])], HOST).unwrap();
     show(&root.der, &[&with_part(5, tlv(0x30, &set))], HOST).unwrap();
     for (at, part) in [

@@ -56,8 +56,8 @@ fn names(name: &str) {
 }
 
 pub fn samples() -> Vec<Vec<u8>> {
-    let (branch, at) =
-        (Branch { cluster_id: 7, id: u64::MAX }, Moment { index: 6, revision: 2, time: 1 << 40 });
+    let branch = Branch { cluster_id: 7, id: u64::MAX };
+    let at = Moment { index: 6, revision: 2, time: 1 << 40 };
     let mut samples = vec![
         sample(&[NAME], [Base { branch, at }.to_string()]),
         sample(&[NAME], [Log { branch, base: 3, first: 4, end: at }.to_string()]),
@@ -69,7 +69,8 @@ pub fn samples() -> Vec<Vec<u8>> {
         let entries =
             (first..).zip(bodies).map(|(index, body)| Entry { log_id: LogId { term: 2, index }, body });
         let object = Part { branch, entries: entries.collect(), moments: vec![at] }.encode();
-        let (covered, mut content) = (&object[..object.len() - SHA256_OUTPUT_LEN], Vec::new());
+        let covered = &object[..object.len() - SHA256_OUTPUT_LEN];
+        let mut content = Vec::new();
         FrameDecoder::new(&covered[MAGIC.len()..]).read_to_end(&mut content).expect("our own object");
         let mut deflated =
             flate2::write::DeflateEncoder::new(MAGIC_DEFLATE.to_vec(), flate2::Compression::fast());

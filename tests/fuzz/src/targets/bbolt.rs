@@ -54,7 +54,8 @@ pub fn run(input: &[u8]) {
 }
 
 fn file(mut input: Input<'_>) -> Vec<u8> {
-    let (mode, mut file) = (input.byte(), Vec::new());
+    let mode = input.byte();
+    let mut file = Vec::new();
     let page_size = if mode & HAS_SMALL_PAGES == 0 { PAGE_SIZE } else { 1024 };
     for Input(page) in input.pieces().take(PAGES_MAX) {
         file.extend_from_slice(page);
@@ -90,7 +91,8 @@ impl Rows {
     fn read(database: &Database, must_find: bool) -> Result<Self, snapshot::bbolt::Error> {
         let mut all = Self::default();
         for bucket in database.buckets()? {
-            let (mut rows, mut len) = (BTreeMap::new(), 0);
+            let mut rows = BTreeMap::new();
+            let mut len = 0;
             for row in bucket.rows() {
                 let (key, value) = row?;
                 assert!(rows.last_key_value().is_none_or(|(last, _)| *last < key), "out of order");
@@ -114,7 +116,8 @@ impl Rows {
         };
         for version in 1..=revisions {
             let at = RevisionKey { main: version + 1, sub: 0, tombstone: version == 5 };
-            let (key, value) = ("key".into(), vec![0; value_len].into());
+            let key = "key".into();
+            let value = vec![0; value_len].into();
             let row = match at.tombstone {
                 true => KeyValue { key, ..KeyValue::default() },
                 false => {

@@ -58,11 +58,12 @@ pub fn run(input: &[u8]) {
     };
     let chain: Vec<CertificateDer<'_>> =
         input.pieces().take(CHAIN_MAX).map(|piece| der(piece).into()).collect();
-    let (leaf, root) = (&chain[0], &chain[chain.len() - 1]);
+    let leaf = &chain[0];
+    let root = &chain[chain.len() - 1];
     let between = chain.get(1..chain.len() - 1).unwrap_or_default();
     let verify = |leaf: &CertificateDer<'_>, roots| {
-        let (verifier, now) =
-            (Verifier::new(roots, &PROVIDER), UnixTime::since_unix_epoch(Duration::from_secs(NOW)));
+        let verifier = Verifier::new(roots, &PROVIDER);
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         match mode & IS_CLIENT {
             0 => verifier.verify_server_cert(leaf, between, &host, &[], now).map(drop),
             _ => verifier.verify_client_cert(leaf, between, now).map(drop),

@@ -36,14 +36,15 @@ struct Setup {
 }
 
 static SETUP: LazyLock<Setup> = LazyLock::new(|| {
-    let (runtime, directory) =
-        (Builder::new_current_thread().build().expect("a runtime"), directory("objects"));
+    let runtime = Builder::new_current_thread().build().expect("a runtime");
+    let directory = directory("objects");
     let keys = directory.join("keys");
     fs::write(&keys, format!("old {}\nnew {}\n", "01".repeat(32), "02".repeat(32))).expect("space");
     let store = Store::open(&format!("file://{}", directory.display())).expect("a directory");
     let store = store.with_keys(Some(Keys::read(&keys).expect("valid keys")));
     let object = |len: usize| {
-        let (name, content) = (len.to_string(), (0..len).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+        let name = len.to_string();
+        let content = (0..len).map(|at| (at % 251) as u8).collect::<Vec<_>>();
         runtime.block_on(store.replace(&name, &content[..])).expect("space");
         let file = fs::read(directory.join(&name)).expect("the new object");
         (name, content, file)
@@ -54,7 +55,8 @@ static SETUP: LazyLock<Setup> = LazyLock::new(|| {
 
 pub fn run(input: &[u8]) {
     let Setup { runtime, directory, store, objects } = &*SETUP;
-    let (mut input, mut file) = (Input(input), Vec::new());
+    let mut input = Input(input);
+    let mut file = Vec::new();
     let (name, content, valid) = input.choose(objects);
     for mut piece in input.pieces().take(PIECES_MAX) {
         let part = match objects.get(usize::from(piece.byte() % (VERBATIM + 1))) {

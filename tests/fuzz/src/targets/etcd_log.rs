@@ -36,10 +36,12 @@ static DATABASE: LazyLock<PathBuf> = LazyLock::new(|| {
 });
 
 pub fn run(input: &[u8]) {
-    let (mut files, mut crc) = (vec![(FIRST.to_owned(), Vec::new())], 0);
+    let mut files = vec![(FIRST.to_owned(), Vec::new())];
+    let mut crc = 0;
     let mut is_framed = true;
     for mut piece in Input(input).pieces() {
-        let (number, kind) = (files.len(), piece.byte() % 8);
+        let number = files.len();
+        let kind = piece.byte() % 8;
         let (_, file) = &mut files[number - 1];
         match kind {
             NEW_FILE if number < FILES_MAX => {
@@ -81,7 +83,8 @@ fn check_members(restored: &Restored) {
 
 fn record(kind: u8, crc: u32, data: &[u8]) -> Vec<u8> {
     let mut record = message(1, &[kind.into(), crc.into()], data);
-    let (len, padding) = (record.len() as u64, record.len().wrapping_neg() % 8);
+    let len = record.len() as u64;
+    let padding = record.len().wrapping_neg() % 8;
     record.resize(record.len() + padding, 0);
     let mark = if padding == 0 { 0 } else { (0x80 | padding as u64) << 56 };
     [&(mark | len).to_le_bytes(), &record[..]].concat()

@@ -61,7 +61,8 @@ fn read_with(
     stream: &[u8],
     piece: usize,
 ) -> Vec<Message> {
-    let (mut frames, mut messages) = (Frames::default(), Vec::new());
+    let mut frames = Frames::default();
+    let mut messages = Vec::new();
     for bytes in stream.chunks(piece) {
         frames.push(bytes);
         while let Some(message) = pop(&mut frames).transpose() {

@@ -17,13 +17,16 @@ use crate::input::{Input, sample};
 const ENCODED_MAX: usize = 20;
 
 pub fn run(input: &[u8]) {
-    let (mut ours, mut theirs) = (Decoder::new(), loona_hpack::Decoder::new());
+    let mut ours = Decoder::new();
+    let mut theirs = loona_hpack::Decoder::new();
     theirs.set_max_allowed_table_size(4096);
-    let (mut encoder, mut client) = (Encoder::new(), loona_hpack::Decoder::new());
+    let mut encoder = Encoder::new();
+    let mut client = loona_hpack::Decoder::new();
     for Input(block) in Input(input).pieces() {
         let mut fields = Vec::new();
         let our_result = ours.decode(block, |field, size| fields.push((summary(field), size)));
-        let (mut expected, mut headers) = (Vec::new(), HeaderMap::new());
+        let mut expected = Vec::new();
+        let mut headers = HeaderMap::new();
         let their_result = theirs.decode_with_cb(block, |name, value| {
             let field = Name::parse(&name).with(Bytes::copy_from_slice(&value));
             expected.push((summary(&field), name.len() + value.len() + 32));
@@ -46,7 +49,8 @@ pub fn run(input: &[u8]) {
         if let [0x20..0x40, ..] = block {
             encoder.resize(block.len() * 256);
         }
-        let (status, mut encoded) = (StatusCode::from_u16(200 + block.len() as u16 % 400), BytesMut::new());
+        let status = StatusCode::from_u16(200 + block.len() as u16 % 400);
+        let mut encoded = BytesMut::new();
         let status = status.expect("three digits");
         encoder.encode(Some(status), &headers, &mut encoded);
         let texts = headers.iter().map(|(name, value)| (name.as_str().into(), value.as_bytes().to_vec()));
@@ -74,15 +78,18 @@ fn summary(field: &Field) -> (u8, u32, u32) {
 fn resizes_late(block: &[u8]) -> bool {
     fn number(block: &mut Input<'_>, mask: u8) -> usize {
         let mut number = usize::from(block.byte() & mask);
-        let (mut continues, mut shift) = (number == usize::from(mask), 0);
+        let mut continues = number == usize::from(mask);
+        let mut shift = 0;
         while continues {
             let next = block.byte();
             number += usize::from(next & 0x7f) << shift;
-            (continues, shift) = (next >= 0x80, shift + 7);
+            continues = next >= 0x80;
+            shift = shift + 7;
         }
         number
     }
-    let (mut block, mut has_field) = (Input(block), false);
+    let mut block = Input(block);
+    let mut has_field = false;
     while let Some(&first) = block.0.first() {
         let (mask, is_literal) = match first {
             0x80.. => (0x7f, false),

@@ -58,7 +58,8 @@ pub fn run(input: &[u8]) {
         ping_timeout: Duration::from_secs(10),
     };
     let (stream, socket) = tokio::io::duplex(if choice & 8 == 0 { 1 << 20 } else { 1000 });
-    let (memory, stop) = (Pressure::default(), Notify::new());
+    let memory = Pressure::default();
+    let stop = Notify::new();
     let mut client =
         Client { stream, sent: PREFACE.to_vec(), written: 0, received: Vec::new(), is_open: true };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -128,7 +129,9 @@ struct Client {
 
 impl Client {
     async fn step(&mut self, mut step: Input<'_>, memory: &Pressure, stop: &Notify) {
-        let (kind, flags, stream) = (step.byte() % (SPACE + 1), step.byte(), u32::from(step.byte()));
+        let kind = step.byte() % (SPACE + 1);
+        let flags = step.byte();
+        let stream = u32::from(step.byte());
         match kind {
             _ if self.sent.len() > SENT_MAX => {}
             LONG_DATA => {
@@ -216,7 +219,8 @@ struct Stream {
 
 fn check(sent: &[u8], received: &[u8]) {
     let mut streams = HashMap::from([(0, Stream::default())]);
-    let (mut window, mut frame_max) = (frame::WINDOW as usize, frame::PAYLOAD_MAX);
+    let mut window = frame::WINDOW as usize;
+    let mut frame_max = frame::PAYLOAD_MAX;
     let number = |bytes| u32::from_be_bytes(Input(bytes).array()) as usize;
     for (head, payload) in frames(sent) {
         let stream = streams.entry(head.stream).or_default();
@@ -240,7 +244,8 @@ fn check(sent: &[u8], received: &[u8]) {
         }
         stream.is_request_complete |= head.kind <= frame::HEADERS && head.has(END_STREAM);
     }
-    let (mut decoder, mut data_len) = (loona_hpack::Decoder::new(), 0);
+    let mut decoder = loona_hpack::Decoder::new();
+    let mut data_len = 0;
     for (head, payload) in frames(received) {
         assert!(head.len <= frame_max && head.kind <= frame::WINDOW_UPDATE, "{head:?}");
         let stream = streams.get_mut(&head.stream).expect("the client has used the stream");
@@ -277,9 +282,11 @@ fn check(sent: &[u8], received: &[u8]) {
 
 pub fn samples() -> Vec<Vec<u8>> {
     let step = |kind, flags, stream, payload: &[u8]| [&[kind, flags, stream], payload].concat();
-    let (all, exchange) = (END_HEADERS | END_STREAM, || vec![EXCHANGE]);
+    let all = END_HEADERS | END_STREAM;
+    let exchange = || vec![EXCHANGE];
     let grpc = [&POST[..], b"\x41\x04host\x40\x02te\x08trailers\x5c\x015"].concat();
-    let (get, put) = ([0x82, 0x86, 0x84], b"\x02\x03PUT\x86\x84");
+    let get = [0x82, 0x86, 0x84];
+    let put = b"\x02\x03PUT\x86\x84";
     let scripts = [
         vec![step(frame::HEADERS, END_HEADERS, 1, &grpc), step(frame::DATA, END_STREAM, 1, b"hello")],
         vec![

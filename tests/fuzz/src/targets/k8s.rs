@@ -15,7 +15,8 @@ pub fn run(value: &[u8]) {
     let entry =
         Entry { key: b"/registry/a", create_revision: 1, mod_revision: 1, version: 1, lease: 0, value };
     let options = Options { managed_fields: true };
-    let ((json, json_error), (_, yaml_error)) = (entry.json(options), entry.yaml(options));
+    let (json, json_error) = entry.json(options);
+    let (_, yaml_error) = entry.yaml(options);
     assert_eq!(json.matches('\n').count(), 1);
     serde_json::from_str::<IgnoredAny>(&json).expect("JSON");
     assert_eq!(json_error.is_some(), yaml_error.is_some());

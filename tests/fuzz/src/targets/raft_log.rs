@@ -29,7 +29,8 @@ const HEAD_LEN: usize = 40;
 const COMPUTED_LEN: usize = 16;
 
 pub fn run(input: &[u8]) {
-    let (disk, files) = (FakeDisk::new(0), segments(Input(input)));
+    let disk = FakeDisk::new(0);
+    let files = segments(Input(input));
     files.iter().for_each(|(name, bytes)| disk.put(name, bytes.clone()));
     let Ok(log) = open(&disk) else {
         return assert!(
@@ -79,7 +80,8 @@ fn content(log: &Log) -> (State, Option<Bytes>, Vec<Entry>) {
 
 /// The names and contents of the files.
 fn segments(input: Input<'_>) -> Vec<(String, Vec<u8>)> {
-    let (mut files, mut before) = (Vec::<Vec<u8>>::new(), 0);
+    let mut files = Vec::<Vec<u8>>::new();
+    let mut before = 0;
     for mut piece in input.pieces() {
         let flags = piece.byte();
         if files.is_empty() || flags & NEW_SEGMENT != 0 && files.len() < SEGMENTS_MAX {

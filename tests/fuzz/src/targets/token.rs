@@ -53,7 +53,8 @@ static VERIFIERS: LazyLock<[Jwt; 5]> = LazyLock::new(|| {
 
 pub fn run(input: &[u8]) {
     let mut input = Input(input);
-    let (jwt, mode) = (input.choose(&*VERIFIERS), input.byte() % 3);
+    let jwt = input.choose(&*VERIFIERS);
+    let mode = input.byte() % 3;
     let parts: Vec<_> = input.pieces().map(|piece| piece.0).collect();
     let encoded = parts.iter().map(|part| BASE64.encode(part)).collect::<Vec<_>>().join(".");
     if mode != SIGNED {

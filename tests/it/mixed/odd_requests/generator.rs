@@ -65,7 +65,9 @@ impl Generator {
     }
 
     fn change_of_users(&mut self) -> (&'static str, Vec<u8>) {
-        let (user, role, keys) = (self.one(USERS), self.one(ROLES), [self.one(KEYS), self.end()]);
+        let user = self.one(USERS);
+        let role = self.one(ROLES);
+        let keys = [self.one(KEYS), self.end()];
         let rare = self.chance(0.1);
         match self.random.random_range(0..40) {
             0..3 => (
@@ -107,7 +109,8 @@ impl Generator {
             } else {
                 number(self.one([4, 5, 6, 8]), self.one([0, 1, 2]))
             };
-            let (result, target) = (self.random.random_range(0..5), self.random.random_range(0..6));
+            let result = self.random.random_range(0..5);
+            let target = self.random.random_range(0..6);
             let compare = [
                 number(1, result),
                 number(2, target),
@@ -147,7 +150,8 @@ impl Generator {
 
     /// Sometimes adds an unknown field, or one of the wrong type.
     fn odd(&mut self, message: Vec<u8>) -> Vec<u8> {
-        let (known, depth) = (self.random.random_range(1..5), self.one([1, 150]));
+        let known = self.random.random_range(1..5);
+        let depth = self.one([1, 150]);
         let field = match self.random.random_range(0..150) {
             0 => bytes(99, b"unknown"),
             1 => [varints([known << 3 | 5]), vec![1; 4]].concat(),

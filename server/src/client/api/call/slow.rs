@@ -33,7 +33,8 @@ impl Times {
 
     /// Logs a call that ends at the time `now`, if it was slow. etcd 3.7: the message and the first two fields.
     pub fn log_if_slow(&self, node: &Node, code: Code, now: Instant) {
-        let (took, slow) = (now - self.started, node.settings().slow_request);
+        let took = now - self.started;
+        let slow = node.settings().slow_request;
         // A call without a message says nothing about this member.
         if slow.is_zero()
             || took <= slow

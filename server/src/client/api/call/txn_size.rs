@@ -38,7 +38,8 @@ fn measure_within(txn: &[u8], depth: usize, items_left: &mut usize) -> Size {
             operations: usize::MAX,
         };
     }
-    let (mut lists, mut size) = ([0_usize; 3], Size::default());
+    let mut lists = [0_usize; 3];
+    let mut size = Size::default();
     for (number, item) in messages(txn).filter(|(number, _)| (COMPARE..=FAILURE).contains(number)) {
         let Some(left) = items_left.checked_sub(1) else { break };
         *items_left = left;

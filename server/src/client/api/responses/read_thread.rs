@@ -32,7 +32,8 @@ pub async fn run<R: Send + 'static, T: Send + 'static>(
 ) -> T {
     let is_moved = TO_MOVE.get() > 0 && !are_cached(&rows);
     let read = move || {
-        let (began, done) = (Instant::now(), read(rows));
+        let began = Instant::now();
+        let done = read(rows);
         (done, began.elapsed() > QUICK && has_used_disk())
     };
     let (done, has_waited) = if is_moved {

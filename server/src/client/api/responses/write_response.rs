@@ -88,8 +88,8 @@ mod tests {
     use crate::node::test_member::TestMember;
 
     async fn pieces(node: &Node, response: impl Long) -> Vec<u8> {
-        let (mut body, mut received) =
-            (encode(node, response, None).expect("a response").into_body(), vec![]);
+        let mut body = encode(node, response, None).expect("a response").into_body();
+        let mut received = vec![];
         while let Some(frame) = body.frame().await {
             let piece = frame.expect("a frame").into_data().unwrap_or_default();
             assert!(piece.len() < PIECE_MAX, "a piece of {} bytes", piece.len());

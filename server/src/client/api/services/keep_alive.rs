@@ -68,7 +68,8 @@ fn in_batches(
     requests: impl Stream<Item = Result<Request, Failure>>,
 ) -> impl Stream<Item = Result<Response, Failure>> {
     let mut requests = Box::pin(requests.fuse());
-    let (mut waiting, mut responses) = (FuturesOrdered::new(), Vec::new().into_iter());
+    let mut waiting = FuturesOrdered::new();
+    let mut responses = Vec::new().into_iter();
     futures::stream::poll_fn(move |context| {
         while responses.len() == 0 {
             let mut batch = Vec::new();

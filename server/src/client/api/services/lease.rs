@@ -67,12 +67,14 @@ pub async fn time_to_live(
 
 /// True if the lease has many keys, or long ones. False if this member does not know the lease.
 fn has_many_keys(node: &Node, id: i64) -> Result<bool, Failure> {
-    let (mut from, mut bytes) = (Vec::new(), 0);
+    let mut from = Vec::new();
+    let mut bytes = 0;
     for _ in 0..FEW_KEYS {
         let Some(key) = node.reader().first_lease_key(id, &from).map_err(read_failure)? else {
             return Ok(bytes > SHORT_BYTES);
         };
-        (from, bytes) = ([&key[..], &[0]].concat(), bytes + key.len());
+        from = [&key[..], &[0]].concat();
+        bytes = bytes + key.len();
     }
     Ok(true)
 }

@@ -56,7 +56,8 @@ pub async fn read(node: &Node, mut query: Query, serializable: bool) -> Answer {
     let estimate = if short {
         0
     } else if cost::sorts_the_past(&view, &query) {
-        let (view, query) = (view.clone(), query.clone());
+        let view = view.clone();
+        let query = query.clone();
         Box::pin(node.connection().blocking(move || cost::of_range(&view, &query))).await?
     } else {
         cost::of_range(&view, &query)?

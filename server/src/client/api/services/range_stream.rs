@@ -126,7 +126,8 @@ impl Chunks {
                     let size = next_size(self.size, self.estimate, self.target).min(self.limit - self.sent);
                     // An eighth more, because the rows differ in size.
                     self.estimate = self.estimate.div_ceil(self.size as usize) * size as usize / 8 * 9;
-                    (self.query.range, self.size) = (rest, size);
+                    self.query.range = rest;
+                    self.size = size;
                     return Ok(((message, memory), Some(self)));
                 }
             }
@@ -153,12 +154,14 @@ impl Chunks {
         }
         let before = self.sent;
         self.sent += rows.len() as i64;
-        let (count, more) = (before + rows.count, rows.more);
+        let count = before + rows.count;
+        let more = rows.more;
         rows = rows.part_of(count.min(self.limit));
         rows.read_ahead = self.read_ahead.take();
         if more && self.sent < self.limit {
             let (message, last_key) = message(&Frame::none(), &mut rows)?;
-            (self.left, self.read_ahead) = (Some((count - self.sent) as u64), rows.read_ahead);
+            self.left = Some((count - self.sent) as u64);
+            self.read_ahead = rows.read_ahead;
             let rest = after(&self.query.range, last_key);
             return Ok(Ok(Chunk::More(message, rest)));
         }
@@ -232,7 +235,9 @@ mod tests {
     const TARGET: usize = 1_572_864;
 
     fn sizes(total: i64, row: usize) -> Vec<i64> {
-        let (mut sizes, mut sent, mut size) = (Vec::new(), 0, FIRST_CHUNK);
+        let mut sizes = Vec::new();
+        let mut sent = 0;
+        let mut size = FIRST_CHUNK;
         while sent < total {
             let taken = size.min(total - sent);
             sizes.push(taken);

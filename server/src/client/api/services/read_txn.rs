@@ -41,7 +41,8 @@ pub async fn run(node: &Node, request: pb::TxnRequest) -> Answer {
 
 /// Reads on threads that may wait for the disk.
 async fn run_large(node: &Node, view: View, request: pb::TxnRequest) -> Answer {
-    let (header, connection) = (node.header(view.revision()), node.connection());
+    let header = node.header(view.revision());
+    let connection = node.connection();
     let estimate = move || {
         let of_branch = |operations| cost::of_ranges(&view, ranges(operations));
         let bytes = of_branch(&request.success).and_then(|bytes| Ok(bytes.max(of_branch(&request.failure)?)));
@@ -65,7 +66,8 @@ fn select(header: pb::ResponseHeader, view: &View, request: &pb::TxnRequest) -> 
     let head = pb::TxnResponse { header: Some(header), succeeded: selected.succeeded, responses: Vec::new() };
     let mut parts = Parts::of(&head);
     for rows in selected.ranges {
-        let (mut operation, mut range) = (Parts::default(), Parts::default());
+        let mut operation = Parts::default();
+        let mut range = Parts::default();
         Frame::new(&selected.header, rows.more, rows.count).add(&mut range, rows);
         operation.add_message(field::RANGE, range);
         parts.add_message(field::RESPONSES, operation);

@@ -91,7 +91,8 @@ async fn start(node: Node) -> Result<ReceiverStream<Message>, Status> {
 
 /// Reads the state and sends it.
 fn read(reader: &Reader, messages: &Messages) {
-    let (wanted, started) = (|| !messages.is_closed(), Instant::now());
+    let wanted = || !messages.is_closed();
+    let started = Instant::now();
     // The place for an error is reserved first, because the queue may be full when the error occurs.
     let Ok(end) = messages.try_reserve() else { return };
     let Some(permit) = READ_PERMITS.acquire(&wanted) else { return };
@@ -149,7 +150,8 @@ struct Sending<'a> {
 impl<'a> Sending<'a> {
     fn begin(image: &Image<'_>, messages: &'a Messages, permit: ReadPermit) -> Result<Self, ExportError> {
         let plan = Plan::of(image)?;
-        let (total, version) = (plan.len(), image.storage_version().to_owned());
+        let total = plan.len();
+        let version = image.storage_version().to_owned();
         info!(
             "total-bytes" = total,
             size = in_si_units(total),
@@ -171,7 +173,8 @@ impl<'a> Sending<'a> {
     }
 
     fn send(mut self, image: &Image<'_>) -> Result<(), ExportError> {
-        let (plan, total) = (self.plan.clone(), self.left);
+        let plan = self.plan.clone();
+        let total = self.left;
         plan.write(image, &mut |bytes| self.add(bytes))?;
         self.flush()?;
         let digest = std::mem::take(&mut self.hasher).finish();
@@ -280,7 +283,8 @@ fn in_si_units(bytes: u64) -> String {
         if size < 1000.0 {
             break;
         }
-        (size, unit) = (size / 1000.0, larger);
+        size = size / 1000.0;
+        unit = larger;
     }
     let digits = usize::from(size < 10.0 && unit != "B");
     format!("{size:.digits$} {unit}")

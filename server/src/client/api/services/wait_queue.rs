@@ -228,7 +228,8 @@ pub async fn next_events(connection: &Connection, stream: &mut Stream) -> Result
             Some(Item::History { parts, .. }) => return Ok(parts.concat().into()),
             Some(Item::Postponed { mut response, .. }) => {
                 let _memory = connection.take_for_response(response.read_bytes(usize::MAX)).await;
-                let (store, mut events) = (stream.store(), BytesMut::new());
+                let store = stream.store();
+                let mut events = BytesMut::new();
                 let read = move || (response.read(&*store, &mut events, usize::MAX), response, events);
                 let (compacted, response, events) = connection.blocking(read).await;
                 if compacted.map_err(read_failure)?.is_some() {
@@ -341,7 +342,8 @@ mod tests {
         let store = TestStore::new();
         let options = Options { queues_bytes_max: 0, ..Options::default() };
         let hub = Hub::start(std::sync::Arc::new(Source(store.clone())), options).expect("threads");
-        let (connection, mut stream) = (Connection::alone(), hub.open());
+        let connection = Connection::alone();
+        let mut stream = hub.open();
         stream.create(&changes_of(KeyRange::Single("k".into()), 2, false));
         for _ in 0..2 {
             hub.publish(store.apply(&[("k".into(), Some(vec![0; 1000].into()))]).into_iter().collect());

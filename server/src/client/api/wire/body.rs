@@ -293,7 +293,9 @@ impl<B> Monitored<B> {
         series: Option<&'static Series>,
         end_signal: Pin<Box<dyn Future<Output = Status> + Send>>,
     ) -> Self {
-        let (body, counter, started) = (Box::pin(body), Counter::default(), Instant::now());
+        let body = Box::pin(body);
+        let counter = Counter::default();
+        let started = Instant::now();
         Self { body, counter, series, started, end_signal, ended: false }
     }
 

@@ -324,7 +324,8 @@ mod tests {
     #[tokio::test]
     async fn long_messages_wait_for_memory_that_stalled_ones_lose() {
         let member = TestMember::leading(|settings| settings.request_memory = 32 << 20).await;
-        let (stalled, other) = (member.node.for_connection(), member.node.for_connection());
+        let stalled = member.node.for_connection();
+        let other = member.node.for_connection();
         let begin = |node: &crate::node::Node, sent: usize| {
             let sent = Bytes::from(message(&vec![0; 1 << 20])).slice(..PREFIX_LEN + sent);
             let body = RequestBody::converted(stream::iter([Ok(sent)]).chain(stream::pending()));

@@ -139,8 +139,8 @@ impl BodyReader {
             let read = Box::pin(timeout(STALL_CHECK, data(&mut self.body))).await;
             admitted.read += read.iter().flatten().flatten().map(Bytes::len).sum::<usize>();
             // A message also makes progress while it waits for its turn among the messages of its connection.
-            let (sent, (since, before)) =
-                (admitted.read.wrapping_add(connection.received()), admitted.progress);
+            let sent = admitted.read.wrapping_add(connection.received());
+            let (since, before) = admitted.progress;
             if sent.wrapping_sub(before) >= PROGRESS_BYTES {
                 admitted.progress = (Instant::now(), sent);
             } else if since.elapsed() >= STALL_MAX && connection.is_needed() {

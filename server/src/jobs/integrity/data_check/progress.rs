@@ -40,7 +40,8 @@ impl Stored {
         if progress == self.progress {
             return;
         }
-        let (path, bytes) = (self.file.clone(), encode(&progress));
+        let path = self.file.clone();
+        let bytes = encode(&progress);
         self.forget_damaged_files(&progress).await;
         self.progress = progress;
         self.publish();
@@ -70,7 +71,8 @@ impl Stored {
     }
 
     fn publish(&self) {
-        let (Progress { rounds, complete_at, round, .. }, own) = (&self.progress, &METRICS.own);
+        let Progress { rounds, complete_at, round, .. } = &self.progress;
+        let own = &METRICS.own;
         own.data_check_rounds.set(rounds.cast_signed());
         own.data_check_complete.set(complete_at.cast_signed());
         own.data_check_suspects.set(round.as_ref().map_or(0, |round| round.suspects.len() as i64));

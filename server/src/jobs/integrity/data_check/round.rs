@@ -65,7 +65,8 @@ pub(super) fn advance(
         _ if round.suspects.iter().any(|id| members.contains(id) && !answered(id)) => return Step::Waits,
         Outcome::Unclear { from } => {
             round.compared.retain(answered);
-            (round.from, round.exact) = (from, true);
+            round.from = from;
+            round.exact = true;
             return Step::Continues;
         }
         Outcome::Equal { until } => until,
@@ -79,7 +80,11 @@ pub(super) fn advance(
         |until: &Bytes| own.until.is_some() && round.last.as_ref().is_some_and(|last| until > last);
     match (until.filter(|until| !only_new_rows(until)), Table::try_from(round.table + 1)) {
         (Some(until), _) => round.from = until,
-        (None, Ok(next)) => (round.table, round.from, round.last) = (next.into(), Bytes::new(), None),
+        (None, Ok(next)) => {
+            round.table = next.into();
+            round.from = Bytes::new();
+            round.last = None;
+        }
         (None, Err(_)) => return Step::Ends,
     }
     Step::Continues

@@ -16,7 +16,9 @@ const POLL: Duration = Duration::from_millis(500);
 
 /// Returns this member's hash for a compaction that another one has followed. `None`: nobody writes.
 pub(super) async fn stored_hash(node: &Node) -> Option<HashKv> {
-    let (mut before, mut written, mut own) = (node.reader().view(), Instant::now(), None::<HashKv>);
+    let mut before = node.reader().view();
+    let mut written = Instant::now();
+    let mut own = None::<HashKv>;
     loop {
         sleep(POLL).await;
         // A member that is cut off sees no writes.

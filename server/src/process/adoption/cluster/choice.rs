@@ -38,10 +38,8 @@ impl StoppedCluster {
         };
         let newest_trusted = newest_of(&|member, _| !verdict.distrusted.contains_key(&member.id));
         if !missing.is_empty() {
-            let (missing, newest) = (
-                missing.join(", "),
-                newest_trusted.map_or_else(|| "a member with a vote".to_owned(), member_name),
-            );
+            let missing = missing.join(", ");
+            let newest = newest_trusted.map_or_else(|| "a member with a vote".to_owned(), member_name);
             return Ok(Step::Wait(format!(
                 "waiting for {missing}: if these members run, check the network, this member's --peer-* flags and the warnings above. If the cluster moves one member at a time, or must be able to go back, start with --adopt-reversibly: then a majority is enough. To move the cluster as a whole, stop etcd on all members, and start them all with --adopt. If a member is lost, start {newest} with --force-new-cluster too: then it continues alone, without the writes that only the lost member had"
             )));
@@ -99,7 +97,8 @@ impl StoppedCluster {
         &'a self,
         answers: &'a [(&'a Member, Answer)],
     ) -> (Vec<(&'a Member, &'a Stopped)>, Vec<String>) {
-        let (mut reports, mut missing) = (Vec::new(), Vec::new());
+        let mut reports = Vec::new();
+        let mut missing = Vec::new();
         reports.extend(self.own().filter(|own| !own.is_learner).map(|own| (own, &self.stopped)));
         for (member, answer) in answers {
             match answer {

@@ -76,7 +76,8 @@ fn a_damaged_member_stands_back_and_the_newest_sound_one_continues() {
 #[test]
 fn only_a_person_decides_without_a_majority() {
     let all_differ = || [with_data('b', 80, false), with_data('c', 95, false)];
-    let (first, forced) = (cluster(1, false), cluster(1, true));
+    let first = cluster(1, false);
+    let forced = cluster(1, true);
     let text = first.waits_for(&answers(&first, 2, all_differ())).unwrap().unwrap();
     assert!(text.contains("n1, n2, n3") && text.contains("--force-new-cluster"), "{text}");
     assert_eq!(forced.waits_for(&answers(&forced, 2, all_differ())).unwrap(), None);

@@ -85,7 +85,8 @@ impl World {
 
     /// Steps until the first action, or for this time. Returns the last leader, and the action with its time in ms.
     fn run(&mut self, time: Duration) -> (Option<u64>, Option<(u128, Action)>) {
-        let (began, mut pause) = (self.facts.now, Duration::ZERO);
+        let began = self.facts.now;
+        let mut pause = Duration::ZERO;
         loop {
             let output = self.step(pause);
             let elapsed = self.facts.now - began;
@@ -151,7 +152,8 @@ fn a_leader_gives_way_only_to_a_better_one() {
         ids.iter().for_each(|id| w.answer(*id).cannot_call_back = true);
     }
     fn elect_again(w: &mut World) {
-        (w.facts.term, w.facts.vote) = (TERM + 2, Vote::new_committed(TERM + 2, 1));
+        w.facts.term = TERM + 2;
+        w.facts.vote = Vote::new_committed(TERM + 2, 1);
         w.facts.now += ms(1);
     }
     check(1, &[
@@ -255,7 +257,9 @@ fn a_member_tells_the_others_whether_it_should_lead() {
 #[rustfmt::skip]
 fn the_first_election_follows_the_flag() {
     fn restart(w: &mut World, advances: bool) {
-        (w.facts.leader, w.facts.heard_at, w.facts.chance) = (None, None, 0.5);
+        w.facts.leader = None;
+        w.facts.heard_at = None;
+        w.facts.chance = 0.5;
         w.engine = Engine::new(&w.facts, advances);
     }
     check(3, &[

@@ -110,7 +110,8 @@ impl Timer {
         };
         let is_due = self.silence >= patience;
         if is_due {
-            (self.silence, self.chance) = (Duration::ZERO, facts.chance);
+            self.silence = Duration::ZERO;
+            self.chance = facts.chance;
         }
         self.pause = (patience - self.silence).min(timeouts.check_pause()).min(match self.first {
             First::AwaitsPeers => timeouts.retry_pause() / 2,
@@ -122,7 +123,8 @@ impl Timer {
 
     /// Returns true if the early election is due.
     fn step_first(&mut self, facts: &Facts) -> bool {
-        let (Timeouts { heartbeat, election }, term) = (facts.timeouts, facts.vote.leader_id.term);
+        let Timeouts { heartbeat, election } = facts.timeouts;
+        let term = facts.vote.leader_id.term;
         match self.first {
             First::AwaitsPeers if facts.answers().count() >= facts.peers.len().clamp(1, PEERS_ENOUGH) => {
                 self.first =
@@ -153,7 +155,8 @@ impl Timer {
 /// The number of voters whose turn comes before that of `me`. A higher preference comes first, and a lost leader last. Without
 /// a leader, the order of equals changes with each term.
 fn rank(me: u64, mut voters: Vec<u64>, preferences: &BTreeMap<u64, Preference>, vote: &Vote) -> u32 {
-    let (leader, count) = (vote.leader_id(), voters.len().max(1) as u64);
+    let leader = vote.leader_id();
+    let count = voters.len().max(1) as u64;
     let lost = vote.is_committed().then_some(leader.voted_for);
     voters.sort_unstable();
     let first = lost.map_or(leader.term, |lost| voters.partition_point(|id| *id <= lost) as u64);

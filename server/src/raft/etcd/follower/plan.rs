@@ -102,7 +102,8 @@ pub fn step(message: Message, log: &Log<'_>) -> Result<Step, Unfit> {
 }
 
 fn append(message: Message, log: &Log<'_>) -> Result<Step, Unfit> {
-    let (start, end) = (start_of(&message), end_of(&message));
+    let start = start_of(&message);
+    let end = end_of(&message);
     let Message { mut entries, commit, .. } = message;
     let ids = || std::iter::once(start).chain(entries.iter().map(id));
     let follows = |(one, next): (LogId, LogId)| {

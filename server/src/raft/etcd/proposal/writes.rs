@@ -49,7 +49,8 @@ impl Etcd {
         let (answer, written) = oneshot::channel();
         // No later term proves that the entry is lost.
         let entry = proposal.entry(self.status.forwarded.register(u64::MAX, answer));
-        let (from, term) = (self.peers.member_id(), term.map(consensus_term));
+        let from = self.peers.member_id();
+        let term = term.map(consensus_term);
         match self.attempt(entry, from, term).await {
             Attempt::Final => reply(written).await,
             Attempt::Refused => Err(Unavailable::NoLeader),
@@ -68,7 +69,9 @@ impl Etcd {
         let memory = Arc::clone(&self.proposal_bytes)
             .try_acquire_many_owned((entry.data.len() + OVERHEAD_BYTES) as u32);
         let Ok(memory) = memory else { return };
-        let (etcd, timeouts, began) = (Arc::clone(self), self.peers.timeouts(), Instant::now());
+        let etcd = Arc::clone(self);
+        let timeouts = self.peers.timeouts();
+        let began = Instant::now();
         tokio::spawn(async move {
             while began.elapsed() < timeouts.silence()
                 && etcd.attempt(entry.clone(), from, None).await == Attempt::Refused
@@ -97,7 +100,8 @@ impl Etcd {
     }
 
     async fn attempt(self: &Arc<Self>, entry: Entry, from: u64, only_in: Option<u64>) -> Attempt {
-        let (me, (leader, term)) = (self.peers.member_id(), self.status.leader());
+        let me = self.peers.member_id();
+        let (leader, term) = self.status.leader();
         if leader != me {
             let message = Message { entries: vec![entry], ..Message::default() };
             let is_sent = only_in.is_none() && self.outbox.propose(leader, message).await;
@@ -106,7 +110,8 @@ impl Etcd {
         let Some(release) = self.release() else { return Attempt::Refused };
         // In Quorate's protocol, which may begin at any time now, followers store the leader's form of the entry.
         let (rules, origin) = self.label(&entry, release, if self.is_sealed() { from } else { me });
-        let (is_change, term) = (entry.kind() == EntryKind::MemberChange, only_in.unwrap_or(term));
+        let is_change = entry.kind() == EntryKind::MemberChange;
+        let term = only_in.unwrap_or(term);
         let command = Command::new(origin, entries::command(entry, &rules));
         if is_change {
             // A task of its own holds the turn even if the client leaves.

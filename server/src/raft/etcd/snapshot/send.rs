@@ -43,7 +43,8 @@ impl Etcd {
         progressed: impl Fn() + Clone + Send + 'static,
     ) -> anyhow::Result<u64> {
         ensure!(!self.is_importing(), "this member still imports etcd's database");
-        let (link, term) = (self.peers.link(to)?, term_of(&vote));
+        let link = self.peers.link(to)?;
+        let term = term_of(&vote);
         let message = Message {
             kind: Kind::Snapshot.into(),
             to,
@@ -51,8 +52,10 @@ impl Etcd {
             term,
             ..Message::default()
         };
-        let ((planned, plan), (pieces, body)) = (oneshot::channel(), mpsc::channel(PIECES_MAX));
-        let (reader, has_read) = (self.settings.reader.clone(), progressed.clone());
+        let (planned, plan) = oneshot::channel();
+        let (pieces, body) = mpsc::channel(PIECES_MAX);
+        let reader = self.settings.reader.clone();
+        let has_read = progressed.clone();
         threads::start("snapshot", async move {
             let wanted = || {
                 has_read();
@@ -89,7 +92,8 @@ fn export(
     planned: oneshot::Sender<(LogId, u64)>,
     pieces: &Pieces,
 ) -> Result<(), ExportError> {
-    let (plan, last) = (Plan::of(image)?, image.applied());
+    let plan = Plan::of(image)?;
+    let last = image.applied();
     planned.send((last, plan.len())).map_err(|_| ExportError::Unwanted)?;
     let snapshot = image.roster().raft_snapshot(Position { term: last.term, index: last.index });
     let snapshot = Some(Snapshot::decode(&snapshot[..]).expect("it was just encoded"));

@@ -69,7 +69,8 @@ impl Frames {
 
     fn entries(&mut self) -> anyhow::Result<Option<Message>> {
         let Some(count) = self.number(1) else { return Ok(None) };
-        let (mut parts, mut at) = (Vec::new(), 1 + PREFIX_LEN);
+        let mut parts = Vec::new();
+        let mut at = 1 + PREFIX_LEN;
         for _ in 0..count {
             let Some(end) = self.end_of_part(at)? else { return Ok(None) };
             parts.push(at + PREFIX_LEN..end);

@@ -37,10 +37,8 @@ impl Etcd {
             async move {
                 // etcd can do without the second stream. But it would keep the dead one of a replaced etcd, and at its
                 // failure count this member as inactive for good.
-                let (messages, appends) = (
-                    etcd.listen(&link, "message", Frames::pop),
-                    etcd.listen(&link, "msgapp", Frames::pop_append),
-                );
+                let messages = etcd.listen(&link, "message", Frames::pop);
+                let appends = etcd.listen(&link, "msgapp", Frames::pop_append);
                 tokio::join!(messages, appends, etcd.post(&link), etcd.probe(&link));
             }
         };
@@ -70,7 +68,8 @@ impl Etcd {
     }
 
     async fn post(&self, link: &Link) {
-        let (mut posts, timeouts) = (self.outbox.posts(link.id), self.peers.timeouts());
+        let mut posts = self.outbox.posts(link.id);
+        let timeouts = self.peers.timeouts();
         while let Some(message) = posts.recv().await {
             let call = self.client.call(link, Request::post("/raft"), message.encode_to_vec().into());
             if !matches!(timeout(timeouts.request(), call).await, Ok(Ok(_))) {
@@ -84,7 +83,8 @@ impl Etcd {
     async fn listen(self: &Arc<Self>, link: &Link, stream: &str, pop: Pop) {
         loop {
             let Err(error) = self.read_stream(link, stream, pop).await;
-            let (peer, error) = (link.name(), error.root_cause().to_string());
+            let peer = link.name();
+            let error = error.root_cause().to_string();
             if LOGGED.allow(&format!("{peer} {}", without_current_time(&error))) {
                 warn!(remote_peer_id = peer, error, "lost TCP streaming connection with remote peer");
             }
@@ -162,7 +162,8 @@ impl Etcd {
             self.client.open(link, Request::get("/version"), Body::empty()).await?.into_parts();
         ensure!(head.status.is_success(), "it answers {}", head.status);
         let Versions { etcdserver } = serde_json::from_slice(&read(body).await?)?;
-        let (release, mut programs) = (Release::parse(&etcdserver)?, self.programs.lock());
+        let release = Release::parse(&etcdserver)?;
+        let mut programs = self.programs.lock();
         programs.insert(link.id, Some(release).filter(|_| !head.headers.contains_key(PROGRAM)));
         // Quorate only repeats a release.
         let lowest = programs.values().flatten().min().copied().or(self.release()).unwrap_or(release);

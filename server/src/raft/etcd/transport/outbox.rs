@@ -50,7 +50,8 @@ impl Outbox {
 
     /// The frames for a member. Its earlier stream ends.
     pub fn open(&self, to: u64) -> impl Stream<Item = Bytes> + use<> {
-        let ((messages, short), (entries, long)) = (mpsc::channel(MESSAGES_MAX), mpsc::channel(LONG_MAX));
+        let (messages, short) = mpsc::channel(MESSAGES_MAX);
+        let (entries, long) = mpsc::channel(LONG_MAX);
         let mut streams = self.streams.lock();
         streams.retain(|_, queues| !queues.messages.is_closed());
         streams.insert(to, Queues { messages, entries });
@@ -159,7 +160,8 @@ mod tests {
     #[tokio::test]
     async fn appends_and_heartbeats_have_different_streams() {
         let outbox = Outbox::new(1);
-        let (mut messages, mut appends) = (Box::pin(outbox.open(2)), Box::pin(outbox.open_for_appends(2)));
+        let mut messages = Box::pin(outbox.open(2));
+        let mut appends = Box::pin(outbox.open_for_appends(2));
         assert!([Kind::Append, Kind::Heartbeat].into_iter().all(|kind| outbox.send(
             kind,
             2,

@@ -56,7 +56,8 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         // The leader may have sent its state meanwhile.
         let Some(finding) = self.status.fence.finding() else { return Ok(()) };
         let kept = self.keep_state(finding.cause)?;
-        let (log, given) = (&self.log, self.given());
+        let log = &self.log;
+        let given = self.given();
         let mut later = |applied| {
             committed_after(log, applied, given)
                 .map_err(|source| Fault::Io { path: files.to_owned(), source })

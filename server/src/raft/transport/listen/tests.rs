@@ -79,7 +79,8 @@ fn served(scheme: &str, flags: &str) -> Served {
     let url = format!("{scheme}://{}", socket.local_addr().unwrap());
     let config = config(&format!("--listen-peer-urls={url} --initial-advertise-peer-urls={url} {flags}"));
     let tls = Acceptor::for_peers(&config).unwrap();
-    let (grpc, http) = (DeferredService::default(), PeerHttp::default());
+    let grpc = DeferredService::default();
+    let http = PeerHttp::default();
     let (stop, stopping) = watch::channel(false);
     let sockets = vec![(Listener::Tcp(socket), Url::parse(&url).unwrap())];
     let thread = serve(sockets, tls, &grpc, http.clone(), Limits::new(&config), stopping).unwrap();
@@ -193,12 +194,14 @@ async fn a_channel_connects_again() {
 
 #[tokio::test]
 async fn members_verify_each_others_certificates() {
-    let (pki, stranger) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let stranger = Pki::new();
     pki.issue("a", &["127.0.0.1"]);
     pki.issue("elsewhere", &["192.0.2.1"]);
     stranger.issue("a", &["127.0.0.1"]);
     let flags = |pki: &Pki, name: &str| {
-        let (cert, key) = (pki.path(&format!("{name}.pem")), pki.path(&format!("{name}.key")));
+        let cert = pki.path(&format!("{name}.pem"));
+        let key = pki.path(&format!("{name}.key"));
         format!("--peer-client-cert-auth --peer-cert-file={cert} --peer-key-file={key}")
     };
     let trusting = |from: &Pki, name: &str, ca: &Pki| {
@@ -257,14 +260,16 @@ async fn names_of_peers_can_be_limited() {
 /// After a certificate was replaced, the next connection must use the new one, without a restart.
 #[tokio::test]
 async fn new_connections_use_a_replaced_certificate() {
-    let (pki, stranger) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let stranger = Pki::new();
     pki.issue("server", &["127.0.0.1"]);
     stranger.issue("client", &["127.0.0.1"]);
     for kind in ["pem", "key"] {
         fs::copy(stranger.path(&format!("client.{kind}")), pki.path(&format!("client.{kind}"))).unwrap();
     }
     let flags = |name: &str| {
-        let (cert, key) = (pki.path(&format!("{name}.pem")), pki.path(&format!("{name}.key")));
+        let cert = pki.path(&format!("{name}.pem"));
+        let key = pki.path(&format!("{name}.key"));
         let ca = pki.path("ca.pem");
         format!("--peer-cert-file={cert} --peer-key-file={key} --peer-trusted-ca-file={ca}")
     };
@@ -278,7 +283,8 @@ async fn new_connections_use_a_replaced_certificate() {
 
 #[tokio::test]
 async fn generated_certificates_are_not_verified() {
-    let (a, b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let a = tempfile::tempdir().unwrap();
+    let b = tempfile::tempdir().unwrap();
     let port = served("https", &format!("--peer-auto-tls --data-dir={}", a.path().display()));
     start(&port.grpc);
     let dialer = dialer(&format!("--peer-auto-tls --data-dir={}", b.path().display()));

@@ -34,7 +34,8 @@ impl Source for Rows {
         for bucket in Bucket::ALL {
             visitor.bucket(bucket.name().as_bytes())?;
             if bucket == Bucket::Key {
-                let (key, create_revision) = ("k".into(), 5);
+                let key = "k".into();
+                let create_revision = 5;
                 let kv =
                     KeyValue { key, create_revision, mod_revision: 5, version: 1, ..KeyValue::default() };
                 let at = RevisionKey { main: 5, sub: 0, tombstone: false };
@@ -72,7 +73,8 @@ fn member(id: u64, name: &str) -> snapshot::schema::Member {
 fn dir_of(outside: bool, rows: &Rows, members: Vec<snapshot::schema::Member>) -> TestDir {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("data");
-    let (snap, inside) = (data.join("member/snap"), data.join("member/wal"));
+    let snap = data.join("member/snap");
+    let inside = data.join("member/wal");
     let wal = if outside { root.path().join("wal") } else { inside };
     fs::create_dir_all(&snap).unwrap();
     fs::create_dir_all(&wal).unwrap();
@@ -154,7 +156,8 @@ fn other_spellings_and_links_lead_to_the_same_directory() {
 
     let moved = |part: &str| {
         let dir = restored_dir(false, &Rows);
-        let (here, there) = (dir.data.join(part), dir.root.path().join("another disk"));
+        let here = dir.data.join(part);
+        let there = dir.root.path().join("another disk");
         fs::rename(&here, &there).unwrap();
         symlink(&there, &here).unwrap();
         dir
@@ -184,7 +187,8 @@ fn a_start_continues_after_a_kill() {
         &|dir| {
             let opened = dir.open().unwrap();
             let files = opened.restored_dir().unwrap();
-            let (image, places) = (Database::open(&files.db).unwrap(), opened.create_dirs(files).unwrap());
+            let image = Database::open(&files.db).unwrap();
+            let places = opened.create_dirs(files).unwrap();
             let nodes = founders(&founding(dir.restored.clone()));
             let membership = restored::membership(&nodes, BTreeSet::from([4, 9])).unwrap();
             let order = Restore { applied: restored::begin(2), membership, nodes };

@@ -52,7 +52,8 @@ impl Source for Rows {
 }
 
 fn database(version: &'static str) -> (tempfile::NamedTempFile, Database) {
-    let (rows, mut bytes) = (Rows(version), Vec::new());
+    let rows = Rows(version);
+    let mut bytes = Vec::new();
     let written = Plan::of(&rows).unwrap().write(&rows, &mut |piece| {
         bytes.extend_from_slice(piece);
         Ok(())
@@ -132,7 +133,9 @@ fn a_transaction_is_refused_only_if_the_releases_disagree() {
 #[test]
 fn passwords_of_etcd_3_4_are_hashed() {
     let add = |name: &str, password: &str, hashed: &str| {
-        let (name, password, hashed_password) = (name.into(), password.into(), hashed.into());
+        let name = name.into();
+        let password = password.into();
+        let hashed_password = hashed.into();
         by("root", Body::UserAdd(pb::AuthUserAddRequest { name, password, hashed_password, options: None }))
     };
     let delete = by("root", Body::UserDelete(pb::AuthUserDeleteRequest { name: "alice".into() }));

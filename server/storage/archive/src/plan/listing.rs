@@ -118,13 +118,15 @@ impl Listing {
             .filter(|(branch, _)| branch.cluster_id == current.cluster_id)
             .map(|(_, time)| time)
             .collect();
-        let (mut later, mut left) = (now, keep);
+        let mut later = now;
+        let mut left = keep;
         for &earlier in times.range(..now).rev() {
             let pause = later.duration_since(earlier).ok()?.min((keep / 4).max(PAUSE_BELIEVED));
             if pause >= left {
                 break;
             }
-            (later, left) = (earlier, left - pause);
+            later = earlier;
+            left = left - pause;
         }
         later.checked_sub(left)
     }

@@ -87,7 +87,9 @@ impl Place {
             Some(_) => Step::Upload,
             None => {
                 let gap = Gap { from: self.archived.revision, to: now.revision };
-                (self.base, self.archived, self.begin) = (None, now, now.index);
+                self.base = None;
+                self.archived = now;
+                self.begin = now.index;
                 Step::Skipped(gap)
             }
         }
@@ -128,7 +130,8 @@ impl Place {
     /// The store has lost entries after `hole`, which an earlier call of [`Place::first_hole`] has found. Only a state
     /// after all archived entries is sure to follow them.
     pub fn entries_lost(&mut self, hole: Moment) -> Gap {
-        (self.base, self.begin) = (None, self.archived.index);
+        self.begin = self.archived.index;
+        self.base = None;
         Gap { from: hole.revision, to: self.archived.revision }
     }
 

@@ -29,7 +29,8 @@ impl World {
     fn resume(&mut self) -> Option<Leader> {
         self.answer()?;
         if let Some((branch, record)) = self.last().record {
-            let (bases, logs) = (self.store.bases_of(branch), self.store.logs_of(branch));
+            let bases = self.store.bases_of(branch);
+            let logs = self.store.logs_of(branch);
             let first_in_log = self.purged.max(record.index) + 1;
             let survey = Survey { record, applied: self.now().index, first_in_log, bases, logs };
             let agrees = survey.unrecorded().is_none_or(|log| {
@@ -50,7 +51,8 @@ impl World {
     }
 
     fn work(&mut self, Leader { place, uploading }: &mut Leader) -> Option<()> {
-        let (now, branch) = (self.now(), place.branch());
+        let now = self.now();
+        let branch = place.branch();
         self.upload_entries(place)?;
         self.check(place)?;
         if self.chance(50)

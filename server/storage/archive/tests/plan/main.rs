@@ -107,12 +107,14 @@ impl World {
 
     /// The entries after `after` and up to `last` that the leader has, and the index of the first one.
     fn entries(&self, after: u64, last: u64) -> (u64, &[Entry]) {
-        let (after, last) = (after.max(self.purged), last.min(self.log.len() as u64));
+        let after = after.max(self.purged);
+        let last = last.min(self.log.len() as u64);
         (after + 1, self.log.get(after as usize..last as usize).unwrap_or_default())
     }
 
     fn append(&mut self, writes: bool) -> &mut Entry {
-        let (id, last) = (self.rng.random(), self.last());
+        let id = self.rng.random();
+        let last = self.last();
         let (state, revision) = if writes { (id, last.revision + 1) } else { (last.state, last.revision) };
         if writes {
             self.acknowledged.push(Acknowledged { state, revision, until: self.time, is_excused: false });
@@ -157,7 +159,8 @@ impl World {
     fn harm(&mut self) {
         // After a copy of the disks, only the newest entries tell the two histories apart.
         let (Some((branch, _)), Some(_)) = (self.last().record, &self.leader) else { return };
-        let (logs, bases) = (self.store.logs_of(branch), self.store.bases_of(branch));
+        let logs = self.store.logs_of(branch);
+        let bases = self.store.bases_of(branch);
         let back = self.rng.random_range(0..4);
         match (self.rng.random_range(0..3), bases.iter().nth_back(back / 3), logs.iter().nth_back(back)) {
             (0, Some(base), _) => self.store.bases.retain(|(other, _)| other.name != *base),
@@ -194,7 +197,8 @@ impl World {
     fn step(&mut self, with_clocks: bool) {
         // A cluster can be quiet for longer than `keep`.
         self.time += if self.chance(3) { self.rng.random_range(10_000..200_000) } else { 1000 };
-        let (state, time) = (self.last().state, self.time);
+        let state = self.last().state;
+        let time = self.time;
         // A state that comes back from a copy of the disks is not acknowledged again.
         self.acknowledged
             .last_mut()
@@ -260,7 +264,9 @@ fn no_acknowledged_state_is_lost_without_a_report() {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step(seed % 2 == 0));
         // Without faults, the archive becomes complete, and old objects go.
-        (world.failures, world.member_skew, world.store_skew) = (0, 0, 0);
+        world.failures = 0;
+        world.member_skew = 0;
+        world.store_skew = 0;
         for _ in 0..40 {
             world.time += 20_000;
             world.append(true);

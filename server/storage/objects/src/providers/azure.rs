@@ -69,7 +69,8 @@ fn settings(variables: &Variables) -> Result<Vec<Setting<Key>>, String> {
         && let Some(account) = value(&settings, Key::Endpoint).and_then(in_endpoint)
         && check("AZURE_ACCOUNT_NAME", account).is_ok()
     {
-        let (variable, value) = ("the endpoint".to_owned(), account.to_owned());
+        let variable = "the endpoint".to_owned();
+        let value = account.to_owned();
         settings.push(Setting { variable, key: Key::AccountName, value });
     }
     Ok(settings)
@@ -87,7 +88,8 @@ fn connection_string(text: &str) -> Result<Vec<Setting<Key>>, String> {
     let parts: Option<Vec<(&str, &str)>> = parts.collect();
     let parts = parts.ok_or(format!("{CONNECTION_STRING} must have the form Name=value;Name=value"))?;
     let part = |name: &str| parts.iter().find(|part| part.0.eq_ignore_ascii_case(name)).map(|part| part.1);
-    let (protocol, suffix) = (part("DefaultEndpointsProtocol"), part("EndpointSuffix"));
+    let protocol = part("DefaultEndpointsProtocol");
+    let suffix = part("EndpointSuffix");
     let composed = part("AccountName")
         .zip(suffix)
         .map(|(account, suffix)| format!("{}://{account}.blob.{suffix}", protocol.unwrap_or("https")));

@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn endpoints_follow_the_variables() {
-        let (url, china) = (("AWS_ENDPOINT_URL", "http://a"), ("AWS_REGION", "cn-north-1"));
+        let url = ("AWS_ENDPOINT_URL", "http://a");
+        let china = ("AWS_REGION", "cn-north-1");
         let hosted = ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true");
         let europe = ("AWS_DEFAULT_REGION", "eusc-de-east-1");
         let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://m/");
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn without_the_service_of_the_host_another_source_is_needed() {
-        let (off, role) = ((METADATA_DISABLED, "True"), ("AWS_ROLE_ARN", "role"));
+        let off = (METADATA_DISABLED, "True");
+        let role = ("AWS_ROLE_ARN", "role");
         for (given, is_refused) in [
             (&[off][..], true),
             (&[off, role], true),

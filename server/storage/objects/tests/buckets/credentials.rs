@@ -41,7 +41,8 @@ async fn renewed_tokens_are_checked() {
         () => (200, String::new()),
     });
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let (url, path) = (format!("{}/agent", server.url), file.path().to_str().expect("text"));
+    let url = format!("{}/agent", server.url);
+    let path = file.path().to_str().expect("text");
     let source =
         [("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url[..]), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path)];
     let store = s3_without_keys(&server, &source);
@@ -87,8 +88,8 @@ async fn a_host_without_a_role_is_no_missing_object() {
 #[tokio::test]
 async fn azure_takes_the_variables_of_its_own_tools() {
     let server = Server::start(|_| (200, String::new()));
-    let (url, text) =
-        (&server.url[..], format!("AccountName=first;AccountKey=a2V5;BlobEndpoint={};", server.url));
+    let url = &server.url[..];
+    let text = format!("AccountName=first;AccountKey=a2V5;BlobEndpoint={};", server.url);
     let separate = [
         ("AZURE_STORAGE_ACCOUNT", "second"),
         ("AZURE_STORAGE_KEY", "a2V5"),
@@ -179,7 +180,9 @@ async fn google_exchanges_the_token_of_an_external_account() {
         () => (200, String::new()),
     });
     let dir = tempfile::tempdir().expect("a directory");
-    let (token, file, url) = (dir.path().join("token"), dir.path().join("account.json"), &server.url);
+    let token = dir.path().join("token");
+    let file = dir.path().join("account.json");
+    let url = &server.url;
     fs::write(&token, "outer\n").expect("written");
     let format = json!({"type": "json", "subject_token_field_name": "jwt"});
     let from_url = json!({"url": format!("{url}/issuer"), "headers": {"Metadata": "True"}, "format": format});

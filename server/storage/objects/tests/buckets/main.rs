@@ -125,7 +125,8 @@ async fn an_unknown_upload_may_be_complete() {
         () if request.head.starts_with("head") => (200, String::new()),
         () => accept(request),
     });
-    let (mut upload, content) = (s3(&server).upload("b"), vec![0; (8 << 20) + 1]);
+    let mut upload = s3(&server).upload("b");
+    let content = vec![0; (8 << 20) + 1];
     upload.write(&content).await.expect("written");
     assert_eq!(upload.create().await, Ok(Created::AlreadyThere));
     upload.write(&content).await.expect("written");
@@ -149,7 +150,8 @@ async fn the_key_of_the_customer_completes_an_upload_with_checksums() {
         ("AWS_SSE_CUSTOMER_KEY_BASE64", "a2V5"),
     ];
     let store = open("s3://bucket", &variables).expect("a store");
-    let (mut upload, content) = (store.upload("b"), vec![0; (8 << 20) + 1]);
+    let mut upload = store.upload("b");
+    let content = vec![0; (8 << 20) + 1];
     upload.write(&content).await.expect("written");
     assert_eq!(upload.create().await, Ok(Created::Yes));
     upload.write(&content).await.expect("written");

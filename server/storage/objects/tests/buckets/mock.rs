@@ -34,7 +34,8 @@ impl Server {
             for mut stream in listener.incoming().flatten() {
                 let Some(request) = read(&stream) else { continue };
                 let (status, body) = answer(&request);
-                let (len, body) = (body.len(), if request.head.starts_with("head") { "" } else { &body });
+                let len = body.len();
+                let body = if request.head.starts_with("head") { "" } else { &body };
                 seen.lock().expect("a lock").push(request);
                 let fields =
                     "ETag: \"1\"\r\nLast-Modified: Sun, 20 Dec 2026 22:50:00 GMT\r\nConnection: close";
@@ -51,7 +52,8 @@ impl Server {
 }
 
 fn read(stream: &TcpStream) -> Option<Request> {
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         reader.read_line(&mut head).ok().filter(|len| *len > 0)?;
     }

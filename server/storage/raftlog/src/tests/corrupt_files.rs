@@ -454,7 +454,8 @@ fn random_records(random: &mut StdRng) -> Files {
             committed: maybe(random),
         };
         let mut put = |random: &mut StdRng, file: &mut Vec<u8>, kind, log_id, payload: &[u8]| {
-            let (tag, synced) = (random.random_range(0..3), random.random_range(0..=file.len() as u32));
+            let tag = random.random_range(0..3);
+            let synced = random.random_range(0..=file.len() as u32);
             let prev = if random.random_ratio(1, 200) { random.random() } else { crc };
             let epoch = segment::epoch(seq);
             crc = record::encode(

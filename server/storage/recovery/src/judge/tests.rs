@@ -34,8 +34,10 @@ impl Member {
 
     /// A new leader, entries, a flush of the state, a purge or a new record. Writes fail after a fault of the disk.
     fn step(&mut self, random: &mut StdRng) {
-        let (log, done) = (&self.log, || Box::new(drop));
-        let (last, synced) = (log.state().last, log.synced().expect("it syncs"));
+        let log = &self.log;
+        let done = || Box::new(drop);
+        let last = log.state().last;
+        let synced = log.synced().expect("it syncs");
         let next = last.map_or(0, |last| last.index + 1);
         let entry_at = |index| log.read(index..index + 1, 1).ok().and_then(|mut entries| entries.pop());
         match random.random_range(0..10) {
@@ -93,7 +95,8 @@ fn files(disk: &FakeDisk) -> Vec<(String, Vec<u8>)> {
 #[test]
 fn a_power_cut_never_refuses_a_start() {
     seeds::run(1000, &[], |seed| {
-        let (mut member, random) = (Member::new(seed), &mut StdRng::seed_from_u64(seed));
+        let mut member = Member::new(seed);
+        let random = &mut StdRng::seed_from_u64(seed);
         member.disk.arm(random.random_range(0..300), Fault::Death);
         (0..80).for_each(|_| member.step(random));
         // The state of a follower is flushed only after its vote is on disk.
@@ -107,7 +110,8 @@ fn a_power_cut_never_refuses_a_start() {
 fn after_damage_a_start_is_refused_or_has_all_that_was_recorded() {
     let [refused, harmless] = [0; 2].map(AtomicU64::new);
     seeds::run(3000, &[], |seed| {
-        let (mut member, random) = (Member::new(seed), &mut StdRng::seed_from_u64(seed));
+        let mut member = Member::new(seed);
+        let random = &mut StdRng::seed_from_u64(seed);
         (0..random.random_range(2..80)).for_each(|_| member.step(random));
         // A leader's first entry follows its vote at once.
         let next = member.log.state().last.map_or(0, |last| last.index + 1);

@@ -36,7 +36,8 @@ impl Ahead {
             if end - start > AHEAD_MAX {
                 return Ok(bytes.slice(..(end - start) as usize));
             }
-            (self.offset, self.bytes) = (start, bytes);
+            self.offset = start;
+            self.bytes = bytes;
         }
         Ok(self.bytes.slice((start - self.offset) as usize..(end - self.offset) as usize))
     }
@@ -53,10 +54,13 @@ mod tests {
     fn cost(pages: impl Iterator<Item = u64>) -> (u64, u64) {
         let file = Bytes::from_iter((0..PAGES * PAGE).map(|at| (at % 251) as u8));
         let part = |offset: u64, len: u64| file.slice(offset as usize..(offset + len) as usize);
-        let (mut ahead, mut reads, mut bytes) = (Ahead::default(), 0, 0);
+        let mut ahead = Ahead::default();
+        let mut reads = 0;
+        let mut bytes = 0;
         for offset in pages.map(|page| page * PAGE) {
             let found = ahead.read(offset..offset + PAGE, PAGES * PAGE, |offset, len| {
-                (reads, bytes) = (reads + 1, bytes + len);
+                reads = reads + 1;
+                bytes = bytes + len;
                 Ok::<_, ()>(part(offset, len))
             });
             assert_eq!(found, Ok(part(offset, PAGE)));

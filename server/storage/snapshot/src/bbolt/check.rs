@@ -82,7 +82,8 @@ impl<'a> Check<'a> {
     }
 
     fn rows(&mut self, rows: &mut Walk<'a>, progress: &mut impl FnMut(u64, u64)) -> Result<(), Stop> {
-        let (page_size, len) = (self.database.page_size(), self.database.image_len());
+        let page_size = self.database.page_size();
+        let len = self.database.image_len();
         let mut seen = 0_u64;
         while let Some(leaf) = rows.next() {
             seen += 1;
@@ -115,8 +116,10 @@ impl<'a> Check<'a> {
 
     /// Reads the stored freelist, and marks its own pages as used.
     fn freelist(&mut self, page: u64, used: &mut PageSet) -> Result<PageSet, Error> {
-        let (database, header) = (self.database, self.header(page, FREELIST)?);
-        let (base, pages) = (page * database.page_size(), database.pages());
+        let database = self.database;
+        let header = self.header(page, FREELIST)?;
+        let base = page * database.page_size();
+        let pages = database.pages();
         let damaged = |damage| Err(database.damaged(page, base, damage));
         if u64::from(header.overflow) >= pages - page {
             return damaged(Damage::Overflow { overflow: header.overflow, pages });

@@ -134,14 +134,16 @@ pub(super) struct Meta {
 impl Meta {
     /// Decodes a meta; checks magic, version and checksum.
     pub(super) fn parse(bytes: &[u8; META_LEN]) -> Result<Self, Damage> {
-        let (magic, version) = (u32_at(bytes, 0), u32_at(bytes, 4));
+        let magic = u32_at(bytes, 0);
+        let version = u32_at(bytes, 4);
         if magic != MAGIC {
             return Err(Damage::Magic { found: magic });
         }
         if version != VERSION {
             return Err(Damage::Version { found: version });
         }
-        let (stored, computed) = (u64_at(bytes, 56), fnv1a(&bytes[..56]));
+        let stored = u64_at(bytes, 56);
+        let computed = fnv1a(&bytes[..56]);
         if stored != computed {
             return Err(Damage::Checksum { stored, computed });
         }

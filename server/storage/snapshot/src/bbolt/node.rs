@@ -88,7 +88,8 @@ impl Value {
 impl Node {
     /// Reads a page, and returns the number of its overflow pages too. `page` must be a page of the image.
     pub(super) fn page(database: &Database, page: u64) -> Result<(Self, u32), Error> {
-        let (base, page_size) = (page * database.page_size(), database.page_size());
+        let base = page * database.page_size();
+        let page_size = database.page_size();
         let mut window = database.read(base, page_size)?;
         let header = header(&window);
         let damaged = |damage| Err(database.damaged(page, base, damage));
@@ -134,7 +135,8 @@ impl Node {
         header: Header,
         window: Bytes,
     ) -> Result<Self, Error> {
-        let (branch, count) = (header.kind == BRANCH, u32::from(header.count));
+        let branch = header.kind == BRANCH;
+        let count = u32::from(header.count);
         let end = HEADER_LEN as u64 + u64::from(count) * ELEMENT_LEN as u64;
         if end > len {
             return Err(database.damaged(page, base, Damage::Count { count: count.into(), len }));
@@ -176,7 +178,8 @@ impl Node {
         if flags & !BUCKET_FLAG != 0 {
             return damaged(Damage::ElementFlags { element, flags });
         }
-        let (start, len) = (at + u64::from(pos), u64::from(key_len) + u64::from(value_len));
+        let start = at + u64::from(pos);
+        let len = u64::from(key_len) + u64::from(value_len);
         let head = HEADER_LEN as u64 + u64::from(self.count) * ELEMENT_LEN as u64;
         if start < head || start + len > self.len {
             return damaged(Damage::ElementOutOfPage { element, start, len, page_len: self.len });
@@ -193,7 +196,8 @@ impl Node {
         let content = match child {
             Some(child) => Content::Child(child),
             None => {
-                let (at, len) = (start + u64::from(key_len), u64::from(value_len));
+                let at = start + u64::from(key_len);
+                let len = u64::from(value_len);
                 let value = match self.slice(at, len) {
                     Some(value) => Value::Read(value),
                     None => Value::Unread { offset: self.base + at, len },

@@ -278,7 +278,9 @@ fn with(at: usize, bytes: &[u8]) -> (Result<Memory, Problem>, Vec<Problem>) {
 
 #[test]
 fn damage_is_reported_with_its_place() {
-    let (leaf, branch, root) = (2 * PAGE_SIZE, 5 * PAGE_SIZE, 6 * PAGE_SIZE);
+    let leaf = 2 * PAGE_SIZE;
+    let branch = 5 * PAGE_SIZE;
+    let root = 6 * PAGE_SIZE;
     let found = |at, bytes: &[u8]| with(at, bytes).0.expect_err("damaged");
     let here = |at: usize, damage| Problem { page: (at / PAGE_SIZE) as u64, offset: at as u64, damage };
     let two = leaf + HEADER_LEN + 16;
@@ -350,7 +352,9 @@ fn a_stored_freelist_accounts_for_every_page() {
     let sound = Store::random(4, Compaction::Never).memory().image();
     let pages = (sound.len() / PAGE_SIZE) as u64;
     // After the image: the freelist, and two unused pages.
-    let (list, first, second) = (pages, pages + 1, pages + 2);
+    let list = pages;
+    let first = pages + 1;
+    let second = pages + 2;
     let problems = |ids: &[u64]| {
         let mut image = sound.clone();
         image.resize(sound.len() + 3 * PAGE_SIZE, 0);
@@ -400,6 +404,7 @@ fn values_are_slices_of_their_page() {
     let database = Database::open(&file.path).expect("opens");
     let rows: Vec<(Bytes, Bytes)> =
         database.buckets().expect("sound")[0].rows().collect::<Result<_, _>>().expect("sound");
-    let (first, second) = (rows[0].1.as_ptr() as usize, rows[1].1.as_ptr() as usize);
+    let first = rows[0].1.as_ptr() as usize;
+    let second = rows[1].1.as_ptr() as usize;
     assert_eq!(second - first, 64);
 }

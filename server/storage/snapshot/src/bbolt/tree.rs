@@ -35,7 +35,8 @@ impl<E: From<Unwritable>> Pages<'_, E> {
         head: impl FnOnce(&mut Vec<u8>),
         rest: &[&[u8]],
     ) -> Result<u64, E> {
-        let (id, len) = (self.next, used.div_ceil(PAGE_SIZE));
+        let id = self.next;
+        let len = used.div_ceil(PAGE_SIZE);
         self.next += len as u64;
         if self.next > self.limit {
             return Err(Unwritable::Changed.into());
@@ -161,7 +162,8 @@ impl Branch {
         };
         let id = pages.write(BRANCH, count, used, head, &[])?;
         let key = self.children.drain(..count).next().expect("a page has children").0;
-        (self.fit, self.fit_len) = (0, 0);
+        self.fit = 0;
+        self.fit_len = 0;
         self.refit();
         Ok((key, id))
     }

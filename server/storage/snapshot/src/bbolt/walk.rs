@@ -94,7 +94,8 @@ impl Step {
         if self.next >= self.node.count {
             return self.high.clone();
         }
-        let (node, next) = (&mut self.node, self.next);
+        let node = &mut self.node;
+        let next = self.next;
         let peeked = self.peeked.get_or_insert_with(|| node.element(database, next));
         peeked.as_ref().map_or(self.high.clone(), |element| Some(element.key.clone()))
     }

@@ -42,7 +42,8 @@ pub fn write_database<S: Source>(
     // When the queue is full, the rows wait.
     let (pieces, queue) = sync_channel(PIECES_TOGETHER);
     let writer = thread::Builder::new().spawn(move || write_pieces(&file, queue, syncing))?;
-    let (mut begin, mut piece) = (0, Vec::new());
+    let mut begin = 0;
+    let mut piece = Vec::new();
     let read = Plan::write_at_once(rows, &mut |at, bytes| {
         if at != begin + piece.len() as u64 || piece.len() + bytes.len() > PIECE_BYTES {
             progress(begin);
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn the_file_equals_the_image_of_two_passes() {
-        let (dir, mut expected) = (tempfile::tempdir().unwrap(), Vec::new());
+        let dir = tempfile::tempdir().unwrap();
+        let mut expected = Vec::new();
         let mut collect = |piece: &[u8]| {
             expected.extend_from_slice(piece);
             Ok(())

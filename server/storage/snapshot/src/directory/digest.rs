@@ -52,9 +52,13 @@ impl Digest {
     /// # Errors
     /// When the database is damaged so that it cannot be read.
     pub fn of(database: &Database) -> Result<Self, Error> {
-        let (meta, compacted) = (Meta::read(database)?, compacted(database)?);
-        let (fingerprints, mut newest) = (Fingerprints::default(), HashMap::new());
-        let (mut sums, mut steps, mut revision) = (Sums::default(), Steps::default(), compacted.max(1));
+        let meta = Meta::read(database)?;
+        let compacted = compacted(database)?;
+        let fingerprints = Fingerprints::default();
+        let mut newest = HashMap::new();
+        let mut sums = Sums::default();
+        let mut steps = Steps::default();
+        let mut revision = compacted.max(1);
         let mut rows = Rows::of(database)?;
         while let Some((at, value)) = rows.next(&mut |_| {})? {
             if at.main > revision {
@@ -112,7 +116,8 @@ impl Steps {
     /// Records that the revisions from `first` to `last` have these sums.
     fn record(&mut self, first: i64, last: i64, sums: Sums) {
         for power in 0..63 {
-            let (after, until) = ((first - 1) >> power, last >> power);
+            let after = (first - 1) >> power;
+            let until = last >> power;
             if after == until {
                 break;
             }
@@ -194,8 +199,8 @@ mod tests {
     fn a_changed_or_missing_row_makes_a_difference() {
         let sound = Store::random(1, Compaction::Never);
         for at in (0..sound.rows.len()).step_by(sound.rows.len() / 10 + 1).chain([sound.rows.len() - 1]) {
-            let (mut changed, mut lacking) =
-                (Store::random(1, Compaction::Never), Store::random(1, Compaction::Never));
+            let mut changed = Store::random(1, Compaction::Never);
+            let mut lacking = Store::random(1, Compaction::Never);
             let row = *sound.rows.keys().nth(at).expect("a row");
             changed.rows.get_mut(&row).expect("the same rows").value = "damaged".into();
             advance(&mut changed, 5);

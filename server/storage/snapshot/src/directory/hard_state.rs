@@ -37,7 +37,8 @@ impl HardState {
         let lacks = |what: &str| {
             Refusal::Used(format!("its database lacks {what} (start etcd again, and stop it with SIGTERM)"))
         };
-        let (meta, mut roster) = (Meta::read(image)?, Roster::read(image)?);
+        let meta = Meta::read(image)?;
+        let mut roster = Roster::read(image)?;
         let index = meta.consistent_index.unwrap_or_default();
         let Tail { applied_term, lacking, state, last, .. } = Tail::after(index, wal)?;
         if applied_term == 0 {

@@ -22,13 +22,15 @@ pub(super) fn to_json(Roster { members, removed_ids, version }: &Roster) -> Vec<
     };
     let leaf = |parent: &str, name: &str, index, value: String| {
         let mut leaf = node(&format!("{parent}/{name}"), index, Map::new());
-        (leaf["Value"], leaf["Children"]) = (value.into(), Value::Null);
+        leaf["Value"] = value.into();
+        leaf["Children"] = Value::Null;
         (name.to_owned(), leaf)
     };
     let mut listed = Map::new();
     for (index, member) in (1..).zip(members) {
         let key = member_key(member.id);
-        let (path, mut of_raft) = (format!("/0/members/{key}"), json!({ "peerURLs": member.peer_urls }));
+        let path = format!("/0/members/{key}");
+        let mut of_raft = json!({ "peerURLs": member.peer_urls });
         if member.is_learner {
             of_raft["isLearner"] = true.into();
         }

@@ -52,7 +52,8 @@ impl Restored {
     pub fn read_stopped(db: &Path, wal: &Path) -> Result<(Self, LogEnd), Refusal> {
         let image = Database::open(db).map_err(Error::from)?;
         let meta = Meta::read(&image)?;
-        let (applied, rows) = (meta.consistent_index.unwrap_or_default(), member_rows(&image)?);
+        let applied = meta.consistent_index.unwrap_or_default();
+        let rows = member_rows(&image)?;
         let members = known_to_raft(&rows, &meta);
         let has_members = members.is_some();
         let tail = Tail {
@@ -85,8 +86,8 @@ impl Restored {
 /// The members and the keys of the v2 store, as of the end of the log. Begins with the newest snapshot that fits the log.
 fn read_v2(snap: &Path, wal: &Path) -> Result<(Vec<Member>, LogEnd), Refusal> {
     for mut store in v2::Store::saved_in(snap) {
-        let (members, removed_ids) =
-            (std::mem::take(&mut store.members), std::mem::take(&mut store.removed_ids));
+        let members = std::mem::take(&mut store.members);
+        let removed_ids = std::mem::take(&mut store.removed_ids);
         let tail = Tail { applied: store.index, members, removed_ids, only_v2: true, ..Tail::default() };
         let (restored, end) = match tail.read(wal) {
             Err(Refusal::Used(_)) => continue,
@@ -273,7 +274,8 @@ impl Tail {
     }
 
     fn finish(mut self) -> Result<(Restored, LogEnd), Refusal> {
-        let (mut requests, mut removed) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut removed = Vec::new();
         for entry in std::mem::take(&mut self.lacking) {
             let is_committed = entry.index.unwrap_or_default() <= self.state.commit();
             let data = entry.data.unwrap_or_default();
@@ -307,7 +309,8 @@ impl Tail {
             message: "raftpb.ConfChange",
             detail: error.to_string(),
         })?;
-        let (kind, id) = (change.kind.unwrap_or_default(), change.node_id.unwrap_or_default());
+        let kind = change.kind.unwrap_or_default();
+        let id = change.node_id.unwrap_or_default();
         let at = self.members.iter().position(|member| member.id == id);
         if kind == raft::CHANGE_REMOVE_NODE {
             self.removed_ids.extend(at.map(|_| id));

@@ -29,7 +29,8 @@ struct TestRestore {
 impl TestRestore {
     fn of(store: &Store, bump: Option<u64>) -> (Self, Result<Option<Bumped>, Error>) {
         let file = OnDisk::new(&store.memory().file());
-        let (snap, wal) = (file.dir().join("snap"), file.dir().join("wal"));
+        let snap = file.dir().join("snap");
+        let wal = file.dir().join("wal");
         fs::create_dir(&snap).expect("space");
         fs::create_dir(&wal).expect("space");
         let image = Database::open(&file.path).expect("sound");
@@ -63,8 +64,8 @@ fn a_restored_directory_is_read_as_written_and_keeps_the_rows() {
     assert_eq!(made.read().expect("just written"), three());
     assert!(is_database(&made.db()).expect("readable") && !is_database(&made.wal).expect("readable"));
     for bucket in Bucket::ALL {
-        let (before, after) =
-            (TestRestore::rows(&made.file.path, bucket), TestRestore::rows(&made.db(), bucket));
+        let before = TestRestore::rows(&made.file.path, bucket);
+        let after = TestRestore::rows(&made.db(), bucket);
         match bucket {
             Bucket::Members => assert_eq!(after.len(), 3),
             Bucket::MembersRemoved => assert_eq!(after, []),
@@ -228,7 +229,8 @@ fn the_end_of_a_used_log_has_the_requests_that_the_database_lacks() {
 #[test]
 fn raft_decides_which_members_have_a_vote() {
     let (made, _) = TestRestore::of(&Store::random(6, Compaction::Never), None);
-    let (snap, wal) = (made.file.dir().join("other-snap"), made.file.dir().join("other-wal"));
+    let snap = made.file.dir().join("other-snap");
+    let wal = made.file.dir().join("other-wal");
     fs::create_dir(&snap).expect("space");
     fs::create_dir(&wal).expect("space");
     let mut wrong = three();
@@ -244,7 +246,8 @@ fn raft_decides_which_members_have_a_vote() {
 fn without_a_list_of_voters_in_the_database_the_v2_store_has_the_members() {
     let mut store = Store::random(7, Compaction::Never);
     let (made, _) = TestRestore::of(&store, None);
-    (store.meta.conf_state, store.meta.consistent_index) = (None, Some(3));
+    store.meta.conf_state = None;
+    store.meta.consistent_index = Some(3);
     fs::write(made.db(), store.memory().file()).expect("space");
     let ids = || {
         let (read, _) = Restored::read_stopped(&made.db(), &made.wal).expect("sound");

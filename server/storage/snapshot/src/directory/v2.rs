@@ -97,13 +97,15 @@ impl Store {
     /// The store in an encoded Raft snapshot. `None`: the snapshot has no valid one.
     pub fn of_snapshot(snapshot: &[u8]) -> Option<Self> {
         let raft::Snapshot { data, metadata } = raft::Snapshot::decode(snapshot).ok()?;
-        let (metadata, Tree { root }) = (metadata?, serde_json::from_slice(&data?).ok()?);
+        let metadata = metadata?;
+        let Tree { root } = serde_json::from_slice(&data?).ok()?;
         let learners = metadata.conf_state.unwrap_or_default().learners;
         let mut store = Self { index: metadata.index?, ..Self::default() };
         for (id, node) in root.below(&["0", "members"]) {
             let id = member_id(id.as_bytes()).ok()?;
             let part = |name| Member::from_json(node.children.as_ref()?.get(name)?.value.as_bytes()).ok();
-            let (peer_urls, is_learner) = (part("raftAttributes")?.peer_urls, learners.contains(&id));
+            let peer_urls = part("raftAttributes")?.peer_urls;
+            let is_learner = learners.contains(&id);
             store.members.push(Member {
                 id,
                 peer_urls,

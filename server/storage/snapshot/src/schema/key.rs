@@ -42,7 +42,8 @@ impl RevisionKey {
         let (main, rest) = key.split_first_chunk().ok_or(Malformed::RevisionKey)?;
         let (separator, rest) = rest.split_first().ok_or(Malformed::RevisionKey)?;
         let (sub, mark) = rest.split_first_chunk().ok_or(Malformed::RevisionKey)?;
-        let (main, sub) = (i64::from_be_bytes(*main), i64::from_be_bytes(*sub));
+        let main = i64::from_be_bytes(*main);
+        let sub = i64::from_be_bytes(*sub);
         if *separator != b'_' || mark.len() > 1 || main < 0 || sub < 0 {
             return Err(Malformed::RevisionKey);
         }

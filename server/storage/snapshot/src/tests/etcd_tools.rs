@@ -99,7 +99,8 @@ pub(crate) fn json(status: &Status) -> serde_json::Value {
 
 /// Asserts that etcdutl and this crate compute the same figures for a file.
 fn same_figures(tools: &Tools, path: &Path, what: &str) {
-    let (theirs, ours) = (tools.status(path).expect(what), ours(path));
+    let theirs = tools.status(path).expect(what);
+    let ours = ours(path);
     assert_eq!(theirs, json(&ours), "{what}");
     let database = Database::open(path).expect("sound");
     assert_eq!(database.check(&mut |_, _| {}).expect("readable"), [], "{what}");
@@ -214,7 +215,8 @@ fn etcdutl_restores_our_files() {
     let theirs = data.join("member");
     let read = Restored::read(&db, &theirs.join("wal")).expect("a restore");
     assert_eq!(read.members.len(), 1);
-    let (snap, wal) = (file.dir().join("snap"), file.dir().join("wal"));
+    let snap = file.dir().join("snap");
+    let wal = file.dir().join("wal");
     std::fs::create_dir(&snap).expect("space");
     std::fs::create_dir(&wal).expect("space");
     let image = Database::open(&file.path).expect("sound");
@@ -249,7 +251,8 @@ impl Server {
     fn start(etcd: &Path) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         // Sockets in the directory, because another test could take a port.
-        let (client, peer) = ("unix://client:0", "unix://peer:0");
+        let client = "unix://client:0";
+        let peer = "unix://peer:0";
         let endpoint = format!("unix://{}/client:0", text(dir.path()));
         let child = Command::new(etcd)
             .current_dir(dir.path())

@@ -54,7 +54,8 @@ fn read_all(path: &Path) -> bool {
     let buckets = database.buckets().map_err(readable).unwrap_or_default();
     bounded("the list of buckets", 1);
     for bucket in &buckets {
-        let (mut len, mut last) = (0, Vec::new());
+        let mut len = 0;
+        let mut last = Vec::new();
         for row in bucket.rows() {
             match row.map_err(readable) {
                 Ok((key, value)) => {
@@ -238,7 +239,8 @@ fn random_pages(random: &mut StdRng) -> Vec<u8> {
         let mut start = 16 * (1 + usize::from(count.min(200)));
         for element in 0..usize::from(count.min(200)) {
             let place = 16 + element * 16;
-            let (key_len, value_len) = (random.random_range(1..5_u32), random.random_range(0..90_u32));
+            let key_len = random.random_range(1..5_u32);
+            let value_len = random.random_range(0..90_u32);
             let pos = (start - place) as u32;
             let fields = match kind {
                 1 => {

@@ -147,7 +147,8 @@ impl History {
             || kv.create_revision > at.main
             || first != (kv.create_revision == at.main)
         {
-            let (version, created) = (kv.version, kv.create_revision);
+            let version = kv.version;
+            let created = kv.create_revision;
             return report
                 .error(place, format!("version {version} is not possible with create_revision {created}"));
         }
@@ -159,7 +160,8 @@ impl History {
             Some(before) => before.main < kv.create_revision,
         };
         if !follows {
-            let (version, created) = (kv.version, kv.create_revision);
+            let version = kv.version;
+            let created = kv.create_revision;
             let before = before.map_or("did not exist".into(), |before| {
                 format!("had version {}, create_revision {}", before.version, before.created)
             });

@@ -45,7 +45,8 @@ pub(super) fn check(
         if known.is_none() {
             report.note(Place::bucket(&name), "etcd has no such bucket");
         }
-        let (mut rows, mut count) = (bucket.rows(), 0_u64);
+        let mut rows = bucket.rows();
+        let mut count = 0_u64;
         let ended = loop {
             let (key, value) = match rows.next() {
                 Some(Ok(row)) => row,
@@ -107,7 +108,8 @@ impl Facts {
             Bucket::Alarm => {
                 let alarm = Alarm::parse(key)?;
                 if !(1..=2).contains(&alarm.alarm) || !value.is_empty() {
-                    let (kind, len) = (alarm.alarm, value.len());
+                    let kind = alarm.alarm;
+                    let len = value.len();
                     report
                         .note(place, format!("unexpected alarm of type {kind}, with a value of {len} bytes"));
                 }
@@ -156,7 +158,8 @@ impl Facts {
         value: &[u8],
         report: &mut Report,
     ) -> Result<(), Malformed> {
-        let (id, lease) = (lease_id(key)?, Lease::parse(value)?);
+        let id = lease_id(key)?;
+        let lease = Lease::parse(value)?;
         self.leases.insert(id);
         if lease.id != id {
             report.error(place, format!("lease {:x} is stored under the key of lease {id:x}", lease.id));
@@ -210,7 +213,8 @@ impl Facts {
         value: &[u8],
         report: &mut Report,
     ) -> Result<(), Malformed> {
-        let (id, member) = (member_id(key)?, Member::from_json(value)?);
+        let id = member_id(key)?;
+        let member = Member::from_json(value)?;
         self.members.insert(id);
         if member.is_learner {
             self.learners.insert(id);
@@ -238,9 +242,11 @@ impl Facts {
             }
         }
         let meta = Place::bucket(Bucket::Meta.name());
-        let (finished, scheduled) = (self.meta.finished_compact_rev, self.meta.scheduled_compact_rev);
+        let finished = self.meta.finished_compact_rev;
+        let scheduled = self.meta.scheduled_compact_rev;
         if finished > scheduled {
-            let (finished, scheduled) = (finished.unwrap_or(0), scheduled.unwrap_or(0));
+            let finished = finished.unwrap_or(0);
+            let scheduled = scheduled.unwrap_or(0);
             report.note(
                 meta,
                 format!("finishedCompactRev {finished} is greater than scheduledCompactRev {scheduled}"),

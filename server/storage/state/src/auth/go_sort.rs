@@ -27,7 +27,8 @@ fn stable_sort(list: &mut [Permission]) {
 
 /// `before` is the key in front of `list`. After `patience` uneven splits, a heapsort does the rest.
 fn quicksort(mut list: &mut [Permission], mut before: Option<Bytes>, mut patience: u32) {
-    let (mut was_even, mut had_swaps) = (true, false);
+    let mut was_even = true;
+    let mut had_swaps = false;
     while list.len() > SHORT {
         if patience == 0 {
             return heapsort(list);
@@ -42,7 +43,8 @@ fn quicksort(mut list: &mut [Permission], mut before: Option<Bytes>, mut patienc
         let mut samples = [1, 2, 3].map(|quarters| list.len() / 4 * quarters);
         samples.sort_by_key(|at| &list[*at].key);
         list.swap(0, samples[1]);
-        let (pivot, eighth) = (list[0].key.clone(), list.len() / 8);
+        let pivot = list[0].key.clone();
+        let eighth = list.len() / 8;
         if before.as_ref() == Some(&pivot) {
             let (equal, _) = partition(&mut list[1..], |key| *key <= pivot);
             list = &mut list[1 + equal..];
@@ -81,7 +83,8 @@ fn partition(list: &mut [Permission], is_front: impl Fn(&Bytes) -> bool) -> (usi
 
 /// Swaps the three elements in the middle with others, which a xorshift of the length chooses.
 fn scatter(list: &mut [Permission]) {
-    let (len, mut random) = (list.len(), list.len() as u64);
+    let len = list.len();
+    let mut random = list.len() as u64;
     for at in len / 4 * 2 - 1..=len / 4 * 2 + 1 {
         random ^= random << 13;
         random ^= random >> 7;
@@ -115,7 +118,8 @@ mod tests {
     /// The hash is the result of the same steps with `sort.Sort` of Go 1.26.
     #[test]
     fn equal_keys_end_up_as_in_go() {
-        let (mut random, mut hash) = (1_u32, 0_u32);
+        let mut random = 1_u32;
+        let mut hash = 0_u32;
         for keys in (0..3000).map(|round| 1 + round % 40) {
             let mut list = Vec::new();
             for perm_type in 0..55 {

@@ -73,7 +73,8 @@ fn grant(user: &str, role: &str) -> Change {
 }
 
 fn permit(role: &str, key: &str, end: &str, access: i32) -> Change {
-    let (key, range_end) = (key.to_owned().into(), end.to_owned().into());
+    let key = key.to_owned().into();
+    let range_end = end.to_owned().into();
     let perm = Some(authpb::Permission { perm_type: access, key, range_end });
     Change::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: role.into(), perm })
 }
@@ -114,7 +115,8 @@ fn the_user_root_cannot_be_locked_out() {
 #[test]
 fn a_user_writes_only_where_a_role_allows_it() {
     let mut log = Log::with_alice();
-    let (alice, root) = (log.caller("alice"), log.caller("root"));
+    let alice = log.caller("alice");
+    let root = log.caller("root");
     assert!(log.result(alice.clone(), put("b", 0)).is_ok());
     assert_eq!(log.result(alice.clone(), put("c", 0)), Err(AuthError::Denied.into()));
     assert_eq!(log.result(Caller::default(), put("b", 0)), Err(AuthError::NoUser.into()));
@@ -133,7 +135,8 @@ fn a_user_writes_only_where_a_role_allows_it() {
 #[test]
 fn a_lease_with_keys_of_others_is_protected() {
     let mut log = Log::with_alice();
-    let (alice, root) = (log.caller("alice"), log.caller("root"));
+    let alice = log.caller("alice");
+    let root = log.caller("root");
     let revoke = || Op::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 });
     let lease = Op::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 60 });
     log.result(alice.clone(), lease).expect("granted");
@@ -151,7 +154,8 @@ fn the_keys_of_a_lease_may_be_in_several_ranges() {
     let mut log = Log::with_alice();
     log.change(permit("r", "m", "", 1)).expect("changed");
     log.change(permit("r", "x", "\0", 1)).expect("changed");
-    let (alice, root) = (log.caller("alice"), log.caller("root"));
+    let alice = log.caller("alice");
+    let root = log.caller("root");
     log.result(alice.clone(), Op::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 60 })).expect("granted");
     for key in ["a", "a1", "b", "m", "x", "z"] {
         assert!(log.result(alice.clone(), put(key, 7)).is_ok(), "{key}");

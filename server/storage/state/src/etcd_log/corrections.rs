@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn the_majority_decides_each_value_and_otherwise_the_leader() {
-        let (leader, sound) = (member("damaged", 99, 7), member("right", 60, 5));
+        let leader = member("damaged", 99, 7);
+        let sound = member("right", 60, 5);
         assert_eq!(aligned(&[leader.clone(), sound.clone(), sound.clone()], leader.clone()), sound);
         let salted = [leader.clone(), member("salt 2", 60, 6), member("salt 3", 60, 5)];
         assert_eq!(aligned(&salted, leader.clone()), member("damaged", 60, 7));

@@ -68,7 +68,10 @@ fn shorten_puts(txn: &mut TxnRequest) {
     for operation in operations_mut(txn) {
         match operation {
             Request::RequestTxn(nested) => shorten_puts(nested),
-            Request::RequestPut(put) => (put.lease, put.prev_kv) = (0, false),
+            Request::RequestPut(put) => {
+                put.lease = 0;
+                put.prev_kv = false;
+            }
             Request::RequestRange(_) | Request::RequestDeleteRange(_) => {}
         }
     }

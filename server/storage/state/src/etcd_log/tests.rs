@@ -191,7 +191,8 @@ fn an_alignment_removes_all_differences_that_the_digest_leaves_out() {
     let mut followers = [1, 2].map(|number| {
         let mut follower = Follower::of(5, 36);
         for _ in 0..number {
-            let (name, hashed_password) = ("alice".into(), format!("{number}AAA"));
+            let name = "alice".into();
+            let hashed_password = format!("{number}AAA");
             follower.root(Body::UserChangePassword(pb::AuthUserChangePasswordRequest {
                 name,
                 hashed_password,
@@ -237,7 +238,8 @@ fn a_stored_alignment_is_applied() {
     let alignment =
         b"\x08\x01\x10\x07\x1a\x06\x0a\x01u\x1a\x01r\x22\x03\x0a\x01r\x2a\x06\x08\x01\x10\x3c\x18\x05";
     follower.apply_data([field(100, b""), field(100_000, alignment)].concat().into()).unwrap().unwrap();
-    let (users, lease) = (follower.reader.users(), follower.reader.lease(1).unwrap());
+    let users = follower.reader.users();
+    let lease = follower.reader.lease(1).unwrap();
     assert!(users.is_enabled() && users.names() == ["u"] && users.role_names() == ["r"]);
     assert_eq!((users.revision(), lease.ttl, lease.remaining), (7, 60, 5));
 }

@@ -90,7 +90,8 @@ fn field(data: &Bytes, wanted: u64) -> Option<Bytes> {
 /// Takes the number and the value of a field.
 fn next_field(data: &mut Bytes) -> Option<(u64, Value)> {
     let take = |data: &mut Bytes, len: u64| (len <= data.len() as u64).then(|| data.split_to(len as usize));
-    let (mut open_groups, mut first) = (0_usize, None);
+    let mut open_groups = 0_usize;
+    let mut first = None;
     loop {
         let key = varint(data)?;
         let value = match key & 7 {

@@ -42,7 +42,8 @@ impl Bounds {
         let mut at = self.heads.partition_point(|head| *head < wanted);
         // Only keys with the same head need a full comparison.
         let equal = self.heads[at..].partition_point(|head| *head == wanted);
-        let (mut low, mut high) = (0, equal);
+        let mut low = 0;
+        let mut high = equal;
         while low < high {
             let middle = (low + high) / 2;
             if full(at + middle + 1) <= key { low = middle + 1 } else { high = middle }

@@ -89,7 +89,8 @@ impl RowCache {
     pub(super) fn new(bytes_max: usize) -> Self {
         let written = bytes_max / WRITTEN_PART;
         // The cache grows with its rows: an idle member does not need memory for a full cache.
-        let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
+        let hasher = BuildHasherDefault::default();
+        let lifecycle = DefaultLifecycle::default();
         Self {
             read: Cache::with(1024, (bytes_max - written) as u64, ByBytes, hasher, lifecycle),
             written: Mutex::new(Written { commits: VecDeque::new(), bytes: 0, bytes_max: written }),
@@ -134,7 +135,8 @@ impl RowCache {
 
     /// Notes a long list by its first key. Returns true if one of the last lists had the same.
     pub(super) fn is_repeated(&self, start: &[u8]) -> bool {
-        let (list, mut lists) = (crc32c::crc32c(start), self.lists.lock());
+        let list = crc32c::crc32c(start);
+        let mut lists = self.lists.lock();
         let is_repeated = lists.contains(&list);
         lists.push_front(list);
         lists.truncate(LISTS_MAX);
@@ -183,7 +185,8 @@ mod tests {
     #[test]
     fn written_rows_get_more_memory_when_the_data_grows() {
         let cache = RowCache::new(64 << 20);
-        let (mut mains, row) = (1.., Bytes::from(vec![0; 100_000]));
+        let mut mains = 1..;
+        let row = Bytes::from(vec![0; 100_000]);
         for (data_bytes, expected) in [(0, WRITTEN_MIN), (128 << 20, 8 << 20), (1 << 30, 16 << 20)] {
             for main in mains.by_ref().take(200) {
                 cache.add_commit(vec![(Revision { main, sub: 0 }, row.clone())], data_bytes);
@@ -217,7 +220,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_small_row_of_a_watched_key_stays() {
-        let (cache, at) = (RowCache::new(1 << 20), |main| Revision { main, sub: 0 });
+        let cache = RowCache::new(1 << 20);
+        let at = |main| Revision { main, sub: 0 };
         for (old, new, len) in [(1, 3, 500), (3, 4, 500), (2, 5, 5_000)] {
             cache.add_commit(vec![(at(new), vec![0; len].into())], 0);
             cache.follow(at(old), at(new));

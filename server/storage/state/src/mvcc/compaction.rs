@@ -172,7 +172,8 @@ impl Worker {
             return Ok(());
         }
         let started = Instant::now();
-        let (mut next, mut deleted) = (Some(Box::default()), 0);
+        let mut next = Some(Box::default());
+        let mut deleted = 0;
         while let Some(first) = next {
             let (keys, end) = self.keys_to_compact(&first, from, to)?;
             let mut keys = &keys[..];
@@ -243,7 +244,8 @@ impl Worker {
     fn keys_to_compact(&self, first: &[u8], since: i64, to: i64) -> Result<KeysOfPages, Fault> {
         // Changes after this snapshot only add records that this compaction keeps.
         let snapshot = self.shared.current.load_full();
-        let (mut keys, mut read) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut read = 0;
         let mut place = Some(snapshot.table.locate(first));
         while let Some(at) = place {
             let slot = snapshot.table.page(at).slot;
@@ -275,7 +277,8 @@ impl Worker {
             core.commit(shared, page_rows, &[])?;
         }
         let mut step = Step { shared, batch: shared.storage.batch(), compacted, freed: 0, records: 0 };
-        let (mut trimmed, mut done) = (Vec::new(), 0);
+        let mut trimmed = Vec::new();
+        let mut done = 0;
         while done < keys.len().min(KEYS_A_STEP) && step.records < RECORDS_A_STEP.min(self.batch_limit) {
             let key = &keys[done];
             let place = core.table.locate(key);
@@ -371,7 +374,9 @@ impl Step<'_> {
         {
             let pair = decode_row(row)?;
             self.batch.delete(Column::Rev, delete.revision.to_key(true).as_ref());
-            let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);
+            let created = pair.create_revision;
+            let version = pair.version;
+            let lease = pair.lease;
             let value_len = pair.value.len() as u32;
             let back =
                 Entry { modified: put.revision, created, version, lease, value_len, ..Entry::default() };

@@ -70,7 +70,8 @@ impl<'a> Forecast<'a> {
             return Ok(choice.hits.iter().map(|hit| form.field_len(hit)).sum());
         }
         let limit = query.limit().unwrap_or(usize::MAX);
-        let (mut rows, mut len) = (0, 0);
+        let mut rows = 0;
+        let mut len = 0;
         walk(&mut |hit| {
             if query.matches(&hit) {
                 rows += 1;

@@ -71,7 +71,8 @@ pub(super) fn visit_after(
     main: i64,
     visit: &mut impl FnMut(Mark),
 ) -> Result<usize, Fault> {
-    let (mut next, mut bytes) = (blocks.at_or_after(&block_key(key, main + 1))?, 0);
+    let mut next = blocks.at_or_after(&block_key(key, main + 1))?;
+    let mut bytes = 0;
     while let Some((block, marks)) = next.filter(|(block, _)| is_of(block, key)) {
         bytes += block.len() + marks.len();
         read_block(block, marks)?.into_iter().filter(|mark| mark.revision.main > main).for_each(&mut *visit);

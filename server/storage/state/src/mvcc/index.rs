@@ -340,7 +340,8 @@ impl Index {
             let first = if from == 0 { slot.first.clone() } else { page.key(from)[..].into() };
             let end = if to == page.len() { slot.end.clone() } else { Some(page.key(to)[..].into()) };
             let part = page.slice(from, to);
-            let (live, keys) = (part.live(), part.len() as u32);
+            let live = part.live();
+            let keys = part.len() as u32;
             write_counts(next, &first, i64::from(live), i64::from(keys));
             let slot = self.slot(first, end, keys, slot.newest(), Some(Arc::new(part)));
             pages.push((slot, live));
@@ -425,7 +426,8 @@ mod tests {
         let (index, table) = Index::open(&storage, 1 << 20, 1).expect("open");
         let slot = table.slot_of(b"a").clone();
         let place = table.locate(b"a");
-        let (table, changed) = (RefCell::new(table), Cell::new(false));
+        let table = RefCell::new(table);
+        let changed = Cell::new(false);
         let put = |entry: &[u8]| {
             let mut batch = storage.batch();
             batch.put(Column::Idx, b"a", entry);

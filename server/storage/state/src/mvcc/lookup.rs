@@ -211,7 +211,8 @@ impl Lookup<'_> {
             let goes_on = self.find(key, revision)?.map_or(Ok(true), visit)?;
             return Ok((!goes_on).then(|| key.clone()));
         }
-        let (mut place, mut pages) = (Some(self.table.locate(range.start())), 0);
+        let mut place = Some(self.table.locate(range.start()));
+        let mut pages = 0;
         while let Some(at) = place {
             let page = self.table.page(at);
             let slot = page.slot;
@@ -298,7 +299,9 @@ impl Shared {
 /// decompress the same block again. Returns the number of rows read.
 fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_>) -> Result<usize, Fault> {
     let ([(first, _), ..], [.., (last, _)]) = (missing, missing) else { return Ok(0) };
-    let (mut read, mut passed, mut passed_bytes) = (0, 0, 0);
+    let mut read = 0;
+    let mut passed = 0;
+    let mut passed_bytes = 0;
     if last.main - first.main > (PASSED_MAX * missing.len()) as i64 {
         return Ok(read);
     }
@@ -356,14 +359,17 @@ impl Hit {
     /// The newest record of an entry.
     fn newest(entry: &Entry, key_len: usize, key: Bytes) -> Self {
         let &Entry { modified: revision, created, version, lease, .. } = entry;
-        let (value_len, row_len) = (entry.value_len as usize, entry.row_len(key_len));
+        let value_len = entry.value_len as usize;
+        let row_len = entry.row_len(key_len);
         Self { key, revision, created, version, lease, value_len, row_len }
     }
 
     /// A record as a range needs it, read from its row.
     pub(super) fn from_row(key: Bytes, revision: Revision, row: Bytes) -> Result<Self, Fault> {
         let kv = decode_row(row)?;
-        let (created, version, lease) = (kv.create_revision, kv.version, kv.lease);
+        let created = kv.create_revision;
+        let version = kv.version;
+        let lease = kv.lease;
         let value_len = kv.value.len();
         let row_len = kv_len(key.len(), created, revision.main, version, value_len, lease);
         Ok(Self { key, revision, created, version, lease, value_len, row_len })

@@ -111,7 +111,8 @@ impl Page {
         }
         let suffix = &key[self.prefix.len()..];
         let wanted = head(suffix);
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = (low + high) / 2;
             let order = self.starts[middle].head.cmp(&wanted);
@@ -201,7 +202,8 @@ impl Page {
         if from == to {
             return page;
         }
-        let (first, last) = (self.record(from).0, self.record(to - 1).0);
+        let first = self.record(from).0;
+        let last = self.record(to - 1).0;
         let shared = shared(first, last);
         page.prefix = [&self.prefix, &first[..shared]].concat();
         page.starts.reserve_exact(to - from);
@@ -228,7 +230,8 @@ impl Page {
             data.extend_from_slice(entry);
         }
         self.prefix.truncate(shared);
-        (self.data, self.starts) = (data, starts);
+        self.data = data;
+        self.starts = starts;
     }
 
     fn bounds(&self, at: usize) -> (usize, usize) {
@@ -302,7 +305,8 @@ mod tests {
                 prop_assert_eq!(page.get(key.as_bytes()), Some(&value[..]));
             }
             let cut = cut.min(page.len());
-            let (low, high) = (page.slice(0, cut), page.slice(cut, page.len()));
+            let low = page.slice(0, cut);
+        let high = page.slice(cut, page.len());
             prop_assert_eq!([read(&low), read(&high)].concat(), expected);
         }
     }

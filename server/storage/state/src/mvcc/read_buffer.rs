@@ -67,7 +67,8 @@ impl Window {
         self.starts.clear();
         self.starts.push(0);
         self.taken = 0;
-        let (mut end, mut fits) = (0, true);
+        let mut end = 0;
+        let mut fits = true;
         lookup.walk_for(Form::Full, &query.range, query.revision, &mut |hit| {
             if query.matches(&hit) {
                 end += hit.row_len;
@@ -97,7 +98,8 @@ impl Window {
     pub(super) fn read(&mut self, lookup: Lookup<'_>) -> Result<bool, Fault> {
         let helpers = usize::from(self.revisions.len() > ALONE_MAX);
         let mut places = self.places();
-        let (parts, fits) = (Mutex::new(places.chunks_mut(SCANNED_AT_ONCE)), AtomicBool::new(true));
+        let parts = Mutex::new(places.chunks_mut(SCANNED_AT_ONCE));
+        let fits = AtomicBool::new(true);
         together("read-ahead", helpers, || {
             for part in std::iter::from_fn(|| parts.lock().next()) {
                 fits.fetch_and(copy_rows(lookup, part)?, Ordering::Relaxed);

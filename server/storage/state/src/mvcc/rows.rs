@@ -210,7 +210,8 @@ impl Rows {
             place if place.len() == row.len() => place.copy_from_slice(row),
             _ => wrong = Some((at, row.len())),
         };
-        let (lookup, revisions) = (self.view.lookup(), revisions(&hits));
+        let lookup = self.view.lookup();
+        let revisions = revisions(&hits);
         if self.is_read_once() {
             match &mut self.read_ahead {
                 Some(ahead) => ahead.visit(lookup, &hits, self.list_len, &mut put)?,
@@ -244,7 +245,8 @@ impl Rows {
     /// The next records: at least one, and more until their rows have `bytes_max` bytes or more. None after the last
     /// one.
     fn next_hits(&mut self, bytes_max: usize) -> Result<Vec<Hit>, Fault> {
-        let (mut bytes, form) = (0, self.form);
+        let mut bytes = 0;
+        let form = self.form;
         match &mut self.source {
             Source::Hits(hits) => {
                 let mut taken = 0;
@@ -340,7 +342,10 @@ pub(super) fn select(view: &View, query: &Query, revision: i64, counted: Option<
         return rows(count, choice.more, choice.hits.len(), bytes, Source::Hits(choice.hits.into()));
     }
     let limit = query.limit().unwrap_or(usize::MAX);
-    let (mut hits, mut visited, mut len, mut bytes) = (VecDeque::new(), 0, 0, 0);
+    let mut hits = VecDeque::new();
+    let mut visited = 0;
+    let mut len = 0;
+    let mut bytes = 0;
     let mut more = false;
     view.lookup().walk_for(form, &query.range, revision, &mut |hit| {
         visited += 1;

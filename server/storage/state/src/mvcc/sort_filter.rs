@@ -39,9 +39,11 @@ pub(super) fn choose(
     mut fetch: impl FnMut(&[Revision]) -> Result<Vec<Bytes>, Fault>,
 ) -> Result<Choice, Fault> {
     // Sorting is cheap per record, because at least half of the records are new.
-    let (mut hits, hits_max) =
-        (Vec::new(), query.limit().map(|limit| limit.saturating_mul(2).saturating_add(BATCH)));
-    let (mut visited, mut matching, mut all) = (0, 0, true);
+    let mut hits = Vec::new();
+    let hits_max = query.limit().map(|limit| limit.saturating_mul(2).saturating_add(BATCH));
+    let mut visited = 0;
+    let mut matching = 0;
+    let mut all = true;
     let candidates_max = query.candidates_max();
     walk(&mut |hit| {
         visited += 1;

@@ -46,7 +46,8 @@ impl Usages {
     /// Follows the change of a key, with the lengths of its value before and after. `None`: the key does not exist.
     pub fn change(&mut self, key: &[u8], before: Option<u32>, after: Option<u32>) {
         let of = |value: Option<u32>| value.map_or((0, 0), |len| (1, key.len() as u64 + u64::from(len)));
-        let (before, after) = (of(before), of(after));
+        let before = of(before);
+        let after = of(after);
         // All further prefixes of the key are prefixes of `rest`.
         let mut rest = key;
         while let Some((prefix, usage)) =

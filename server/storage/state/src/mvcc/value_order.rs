@@ -35,7 +35,8 @@ type Next = ([u8; KEPT_BYTES], u8);
 
 impl Rank {
     fn of(value: &[u8], pivot: &[u8]) -> Self {
-        let (shared, mut bytes) = (shared(value, pivot), [0; KEPT_BYTES]);
+        let shared = shared(value, pivot);
+        let mut bytes = [0; KEPT_BYTES];
         let len = (value.len() - shared).min(KEPT_BYTES);
         bytes[..len].copy_from_slice(&value[shared..][..len]);
         match value.get(shared).cmp(&pivot.get(shared)) {
@@ -74,7 +75,8 @@ pub(super) fn sort(hits: &mut Vec<Hit>, is_descending: bool, fetch: Fetch<'_>) -
 fn rank(part: &mut [(Rank, usize)], hits: &[Hit], pivot: &[u8], fetch: Fetch<'_>) -> Result<(), Fault> {
     let mut rest = part;
     while !rest.is_empty() && is_wanted() {
-        let (mut revisions, mut bytes) = (Vec::new(), 0);
+        let mut revisions = Vec::new();
+        let mut bytes = 0;
         while let Some((_, at)) = rest.get(revisions.len()).filter(|_| bytes < READ_BYTES) {
             revisions.push(hits[*at].revision);
             bytes += hits[*at].row_len;

@@ -185,7 +185,8 @@ impl View {
     ) -> impl Iterator<Item = Result<(Revision, bool, Bytes), Fault>> {
         let from = from.to_key(false);
         let to = Revision { main: self.revision() + 1, sub: 0 }.to_key(false);
-        let (from, to) = (from.as_ref(), Some(to.as_ref()));
+        let from = from.as_ref();
+        let to = Some(to.as_ref());
         let rows = self.snapshot.epoch.read(
             || self.shared.storage.scan(Column::Rev, from, to),
             |before| before.scan(Column::Rev, from, to),
@@ -199,7 +200,8 @@ impl View {
 
     /// Reads the index as a change of these keys would: their pages, and the row of a single key.
     pub(crate) fn read_index_for_change(&self, range: &KeyRange) -> Result<(), Fault> {
-        let (table, index) = (&self.snapshot.table, &self.shared.index);
+        let table = &self.snapshot.table;
+        let index = &self.shared.index;
         if let KeyRange::Single(key) = range {
             self.shared.storage.get(Column::Idx, key)?;
         }

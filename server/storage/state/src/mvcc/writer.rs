@@ -303,7 +303,8 @@ impl Mvcc {
     }
 
     fn write_staged(&mut self, applied: LogId, entry_hash: EntryHash) -> Result<(), Fault> {
-        (self.applied, self.entry_hash) = (applied, entry_hash);
+        self.applied = applied;
+        self.entry_hash = entry_hash;
         self.stage();
         let Staged { mut core, mut batch, positions, mut entries, rows, .. } =
             self.staged.take().expect("just staged");
@@ -315,7 +316,9 @@ impl Mvcc {
             if staged.newest.is_none() {
                 continue;
             }
-            let (place, new, was_live) = (staged.place, staged.committed.is_none(), staged.was_live());
+            let place = staged.place;
+            let new = staged.committed.is_none();
+            let was_live = staged.was_live();
             let entry = staged.merge(&mut batch, &key)?;
             let from = encoded.len();
             entry.encode(&mut encoded);
@@ -334,8 +337,10 @@ impl Mvcc {
                 live: *live,
             })
             .collect();
-        (core.revision, core.compacted) = (self.revision, self.compacted);
-        (core.applied, core.entry_hash) = (applied, entry_hash);
+        core.revision = self.revision;
+        core.compacted = self.compacted;
+        core.applied = applied;
+        core.entry_hash = entry_hash;
         let data_bytes = usize::try_from(core.in_use).unwrap_or(0);
         self.shared.rows.add_commit(rows, data_bytes);
         self.shared.storage.fit_write_buffers(data_bytes);
@@ -347,11 +352,13 @@ impl Mvcc {
     }
 
     fn stage(&mut self) -> &mut Staged {
-        let (shared, group_len) = (&self.shared, self.group_len);
+        let shared = &self.shared;
+        let group_len = self.group_len;
         self.staged.get_or_insert_with(|| {
             let mut core = shared.core.lock_arc();
             let batch = core.take_batch(&shared.storage);
-            let (entries, rows) = (Vec::with_capacity(group_len), Vec::with_capacity(group_len));
+            let entries = Vec::with_capacity(group_len);
+            let rows = Vec::with_capacity(group_len);
             Staged { core, batch, positions: BTreeMap::new(), entries, rows, leases: BTreeSet::new() }
         })
     }
@@ -368,7 +375,8 @@ impl Mvcc {
     fn write(&mut self, key: Bytes, position: usize, newest: Entry, row: Bytes, event: Bytes) {
         let staged = self.stage();
         let known = &staged.entries[position];
-        let (revision, delete) = (newest.modified, newest.tombstone);
+        let revision = newest.modified;
+        let delete = newest.tombstone;
         let previous = known.record().map(|record| record.modified);
         let before = known.newest.as_ref().or(known.committed.as_ref());
         let previous_len = before.map_or(0, |entry| entry.mark(key.len()).row_len);

@@ -38,7 +38,8 @@ impl<'a> Image<'a> {
     /// An image of the current state. A visit ends early once `wanted` returns false.
     pub(crate) fn of(storage: &'a Storage, wanted: &'a dyn Fn() -> bool) -> Result<Self, Fault> {
         let snapshot = storage.snapshot();
-        let (progress, cluster) = (Progress::read(&snapshot)?, Cluster::read(&snapshot)?);
+        let progress = Progress::read(&snapshot)?;
+        let cluster = Cluster::read(&snapshot)?;
         Ok(Self { snapshot, progress, cluster, wanted })
     }
 
@@ -61,8 +62,8 @@ impl<'a> Image<'a> {
     /// The members and the version of the cluster.
     pub fn roster(&self) -> Roster {
         let Cluster { members, removed, version, .. } = &self.cluster;
-        let (members, removed_ids) =
-            (members.values().map(to_etcd_member).collect(), removed.keys().copied().collect());
+        let members = members.values().map(to_etcd_member).collect();
+        let removed_ids = removed.keys().copied().collect();
         Roster { members, removed_ids, version: version.clone() }
     }
 
@@ -148,7 +149,8 @@ impl<'a> Image<'a> {
     }
 
     fn records(&self, emit: Emit<'_>) -> Result<(), ExportError> {
-        let (mut unchecked, mut last) = (0, Vec::new());
+        let mut unchecked = 0;
+        let mut last = Vec::new();
         let mut emit = |key: &[u8], row: &[u8]| {
             unchecked += 1;
             if unchecked == RECORDS_PER_CHECK {

@@ -269,7 +269,8 @@ impl Import<'_> {
     /// Sets the members of a new cluster. Returns the last entry that the state counts as applied.
     fn members(&mut self, restore: &Restore) -> Result<LogId, ImportError> {
         let mut table = members::Table::load(self.storage)?;
-        let (opaque, nodes) = (restore.membership.clone(), restore.nodes.clone());
+        let opaque = restore.membership.clone();
+        let nodes = restore.nodes.clone();
         table.set(self.mvcc.batch(), restore.applied, opaque, nodes);
         Ok(restore.applied)
     }
@@ -279,7 +280,8 @@ impl Import<'_> {
         let index = meta.consistent_index.filter(|index| *index > 0);
         let of_file = index.map(|index| LogId { term: meta.term.unwrap_or_default(), index });
         let applied = sent.as_ref().map(|sent| sent.applied).or(of_file).ok_or(ImportError::NoPosition)?;
-        let (mut members, mut removed) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut removed = Vec::new();
         self.for_each_row(Bucket::Members, |_, _, value| {
             members.push(schema::Member::from_json(&value)?);
             Ok(())

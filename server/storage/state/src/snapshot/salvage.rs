@@ -91,7 +91,8 @@ impl Remains {
     /// # Errors
     /// If the directories cannot be listed, or the copy cannot be written.
     pub fn by_manifest(options: &Options, scratch: &Path) -> Result<Option<Self>, Fault> {
-        let (directories, mut found) = (Directories::new(options.clone()), Vec::new());
+        let directories = Directories::new(options.clone());
+        let mut found = Vec::new();
         for (at, dir) in directories.all()?.iter().enumerate() {
             for (number, manifest) in Manifest::all(dir)?.iter().enumerate() {
                 let dir = scratch.join(format!("copy-{at}-{number}"));
@@ -119,7 +120,8 @@ impl Remains {
     /// # Errors
     /// The same.
     pub fn by_tables(options: &Options, scratch: &Path) -> Result<Option<Self>, Fault> {
-        let (directories, mut found) = (Directories::new(options.clone()), Vec::new());
+        let directories = Directories::new(options.clone());
+        let mut found = Vec::new();
         for (at, original) in directories.all()?.iter().enumerate() {
             let dir = scratch.join(format!("tables-{at}"));
             let Some(lost) = rebuild(original, &dir)? else { continue };
@@ -217,7 +219,8 @@ fn rebuild(original: &Path, dir: &Path) -> Result<Option<Vec<PathBuf>>, Fault> {
     if Storage::rebuild_manifest(dir).is_err() {
         return Ok(None);
     }
-    let (mut lost, mut rewritten) = (Vec::new(), Vec::new());
+    let mut lost = Vec::new();
+    let mut rewritten = Vec::new();
     for (at, file) in manifest::tables(&dir.join("lost"))?.into_iter().enumerate() {
         let copy = dir.with_extension(format!("imported-{at}"));
         match Storage::rewrite_imported(&file, &copy) {
@@ -254,7 +257,8 @@ impl Source for Remains {
             cluster: Cluster::read(&self.storage).unwrap_or_default(),
             wanted: &|| true,
         };
-        let (has_users, mut leases) = (self.storage.verify_column(Column::Auth).is_ok(), BTreeSet::new());
+        let has_users = self.storage.verify_column(Column::Auth).is_ok();
+        let mut leases = BTreeSet::new();
         if !has_users {
             self.lose(Loss::Users);
         }

@@ -34,7 +34,8 @@ struct Writer {
 
 impl Bulk {
     pub(crate) fn start(storage: &Storage, column: Column) -> Result<Self, Fault> {
-        let ((groups, queue), shared) = (sync_channel(GROUPS_MAX), storage.clone());
+        let (groups, queue) = sync_channel(GROUPS_MAX);
+        let shared = storage.clone();
         let write = move || write_files(&shared, column, queue.into_iter().flatten());
         let thread = Builder::new().name(THREAD.into()).spawn(write);
         let thread = thread.map_err(|source| Fault::Io { path: storage.inner.dir.clone(), source })?;
@@ -67,7 +68,8 @@ impl Drop for Bulk {
 fn write_files(storage: &Storage, column: Column, rows: impl Iterator<Item = Row>) -> Result<(), Fault> {
     let paths = UNFINISHED.map(|name| storage.inner.dir.join(name));
     let options = column_options(column, &table_options(column, &Cache::new_lru_cache(0), Filters::Used));
-    let (mut rows, failed) = (rows.peekable(), |error| storage.fault(error));
+    let mut rows = rows.peekable();
+    let failed = |error| storage.fault(error);
     thread::scope(|scope| {
         let mut previous = None;
         for path in paths.iter().cycle() {

@@ -98,7 +98,8 @@ impl Storage {
     /// [new manifest](Storage::rebuild_manifest) needs. Their rows still count as older than all others.
     pub(crate) fn rewrite_imported(file: &Path, dir: &Path) -> Result<(), Fault> {
         let storage = Self::open(dir, true, &Memory::new(&Options::new(dir)))?;
-        let (db, records) = (storage.db(), storage.handle(Column::Rev));
+        let db = storage.db();
+        let records = storage.handle(Column::Rev);
         db.ingest_external_file_cf(records, vec![file]).map_err(|error| storage.fault(error))?;
         storage.verify_column(Column::Rev)?;
         let mut forced = CompactOptions::default();

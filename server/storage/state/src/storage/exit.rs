@@ -38,7 +38,8 @@ mod tests {
         if let Ok(dir) = std::env::var(DIRECTORY) {
             let (opened, first) = mpsc::channel();
             for number in 0..8 {
-                let (dir, opened) = (format!("{dir}/{number}"), opened.clone());
+                let dir = format!("{dir}/{number}");
+                let opened = opened.clone();
                 std::thread::spawn(move || {
                     let memory = Memory::new(&Options::new(""));
                     while Storage::open(dir.as_ref(), true, &memory)

@@ -44,20 +44,24 @@ impl Generator {
                 let no_password = options.is_some_and(|options| options.no_password);
                 // The API layer removes a password that comes with this option.
                 let password = if no_password { String::new() } else { self.password() };
-                let (name, password) = (self.one_of(USERS).into(), password.into());
+                let name = self.one_of(USERS).into();
+                let password = password.into();
                 Change::UserAdd(User { name, password, options, ..Default::default() })
             }
             28..31 => Change::UserDelete(pb::AuthUserDeleteRequest { name: self.one_of(USERS) }),
             31..36 => {
-                let (name, password) = (self.one_of(USERS).into(), self.password().into());
+                let name = self.one_of(USERS).into();
+                let password = self.password().into();
                 Change::UserChangePassword(User { name, password, ..Default::default() })
             }
             36..50 => {
-                let (user, role) = (self.one_of(USERS), self.one_of(ROLES));
+                let user = self.one_of(USERS);
+                let role = self.one_of(ROLES);
                 Change::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role })
             }
             50..56 => {
-                let (name, role) = (self.one_of(USERS), self.one_of(ROLES));
+                let name = self.one_of(USERS);
+                let role = self.one_of(ROLES);
                 Change::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name, role })
             }
             56..64 => Change::RoleAdd(pb::AuthRoleAddRequest { name: self.one_of(ROLES) }),

@@ -43,7 +43,9 @@ impl Digest {
         let leases = reader.leases();
         let leases =
             leases.into_iter().map(|lease| (lease, reader.lease_keys(lease.id).expect("read"))).collect();
-        let (applied, entry_hash, compacted) = (view.applied(), view.entry_hash(), view.compacted());
+        let applied = view.applied();
+        let entry_hash = view.entry_hash();
+        let compacted = view.compacted();
         drop(view);
         assert!(reader.wait_compacted(compacted, Duration::from_secs(60)), "compaction stands still");
         let hash = reader.hash().expect("read");

@@ -87,7 +87,8 @@ impl Generator {
 
     /// The next entry. It depends on the state in which earlier entries have left the model.
     pub fn entry(&mut self, model: &Naive) -> EntryBody {
-        let (current, mut lease_granted_at) = (model.revision, 0);
+        let current = model.revision;
+        let mut lease_granted_at = 0;
         let op = match self.rng.random_range(0..225) {
             0..70 => Op::Put(self.put()),
             70..90 => Op::DeleteRange(self.delete_range()),
@@ -233,7 +234,8 @@ impl Generator {
         let mut list = |max| -> Vec<pb::RequestOp> {
             (0..self.rng.random_range(0..max)).map(|_| self.operation(current, depth, reads)).collect()
         };
-        let (success, failure) = (list(5), list(4));
+        let success = list(5);
+        let failure = list(4);
         let compare = (0..self.rng.random_range(0..3)).map(|_| self.compare(current)).collect();
         pb::TxnRequest { compare, success, failure }
     }

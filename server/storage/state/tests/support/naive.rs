@@ -97,7 +97,8 @@ impl Naive {
             EntryBody::Command(bytes) => {
                 let command = Command::decode(&bytes[..]).expect("a generated command");
                 let Command { op, lease_granted_at, caller, .. } = command;
-                let (op, caller) = (op.expect("a generated command"), caller.unwrap_or_default());
+                let op = op.expect("a generated command");
+                let caller = caller.unwrap_or_default();
                 self.command(log_id.index, op, lease_granted_at, &caller)
             }
         };
@@ -119,7 +120,8 @@ impl Naive {
         caller: &Caller,
     ) -> Result<Response, Refusal> {
         let alarm = |kind| self.alarms.iter().any(|(active, _)| *active == kind as i32);
-        let (corrupt, no_space) = (alarm(pb::AlarmType::Corrupt), alarm(pb::AlarmType::Nospace));
+        let corrupt = alarm(pb::AlarmType::Corrupt);
+        let no_space = alarm(pb::AlarmType::Nospace);
         match &op {
             Op::Put(_) | Op::LeaseGrant(_) if corrupt => return Err(Refusal::Corrupt),
             Op::Txn(_) | Op::DeleteRange(_) | Op::Compaction(_) if corrupt => return Err(Refusal::Corrupt),
@@ -489,7 +491,8 @@ impl Naive {
     pub fn bump(&mut self, by: i64) {
         let latest = self.rows.last().map_or(0, |row| row.revision.main);
         let revision = Revision { main: latest + by, sub: 0 };
-        let (key, kv) = (Bytes::new(), KeyValue::default());
+        let key = Bytes::new();
+        let kv = KeyValue::default();
         self.live.insert(key.clone(), (revision, kv.clone()));
         self.rows.push(Row { revision, key, put: Some(kv) });
         self.revision = self.compacted.max(revision.main);
@@ -525,7 +528,8 @@ impl Naive {
         let any_live = live.clone().any(|row| !deleted_here(&row.key));
         let mut bytes = b"key".to_vec();
         for row in &self.rows {
-            let (at, tombstone) = (row.revision, row.put.is_none());
+            let at = row.revision;
+            let tombstone = row.put.is_none();
             let skipped = at.main > hash_revision
                 || at.main <= self.compacted && any_live && !keep.contains(&at)
                 || at.main == self.compacted && tombstone;

@@ -72,7 +72,8 @@ impl Users {
 
     /// The next change that is needed until authentication is enabled.
     pub fn change_before_enabled(&self) -> Change {
-        let (name, role) = (|| "root".to_owned(), "root".to_owned());
+        let name = || "root".to_owned();
+        let role = "root".to_owned();
         match self.users.get("root") {
             None => Change::UserAdd(UserRecord { name: name().into(), ..Default::default() }),
             Some(root) if !root.roles.contains("root") => {

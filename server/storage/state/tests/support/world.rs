@@ -69,7 +69,9 @@ impl World {
     pub fn with_pause(memory: usize, compaction_pause: Duration) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let open = Some(open(dir.path(), memory, compaction_pause));
-        let (model, log, outcomes) = (Naive::default(), vec![], vec![]);
+        let model = Naive::default();
+        let log = vec![];
+        let outcomes = vec![];
         let fingerprints = BTreeMap::new();
         Self { dir, memory, compaction_pause, open, model, log, outcomes, flushed: 0, fingerprints }
     }
@@ -84,7 +86,8 @@ impl World {
             changes: vec![],
             token_changes: vec![],
         };
-        let (outcomes, flushed) = (vec![outcome; log.len()], log.len() as u64);
+        let outcomes = vec![outcome; log.len()];
+        let flushed = log.len() as u64;
         let open = Some(open(dir.path(), memory, Duration::ZERO));
         let fingerprints = BTreeMap::new();
         Self {
@@ -122,8 +125,10 @@ impl World {
         );
         assert_eq!(self.state().membership(), checkpoint.membership);
         self.model = other.model.clone();
-        (self.log, self.outcomes) = (other.log.clone(), other.outcomes.clone());
-        (self.flushed, self.fingerprints) = (checkpoint.applied.index, other.fingerprints.clone());
+        self.log = other.log.clone();
+        self.outcomes = other.outcomes.clone();
+        self.flushed = checkpoint.applied.index;
+        self.fingerprints = other.fingerprints.clone();
     }
 
     /// The same world, with its state in another directory.
@@ -225,7 +230,8 @@ impl World {
 
     /// Compares the data that readers see with the model.
     pub fn check(&self, generator: &mut Generator) {
-        let (view, model) = (self.reader().view(), &self.model);
+        let view = self.reader().view();
+        let model = &self.model;
         assert_eq!(view.revision(), model.revision);
         assert_eq!(view.compacted(), model.compacted);
         for _ in 0..4 {
@@ -269,7 +275,8 @@ impl World {
     /// Compares the rights of a caller with the model: to a range, to the keys of a lease, and for a transaction that
     /// only reads.
     fn check_rights(&self, generator: &mut Generator) {
-        let (users, model) = (self.reader().users(), &self.model);
+        let users = self.reader().users();
+        let model = &self.model;
         let caller = generator.caller(&model.users);
         let request = generator.read_txn(model.revision);
         let expected = model.users.check_keys(&caller, &needed(&Op::Txn(request.clone()), &|_| vec![]));
@@ -295,7 +302,8 @@ impl World {
     /// Compares everything: each readable revision, each record, and the rows that are left on disk.
     pub fn check_all(&self, generator: &mut Generator) {
         self.check(generator);
-        let (view, model) = (self.reader().view(), &self.model);
+        let view = self.reader().view();
+        let model = &self.model;
         for revision in model.compacted.max(1)..=model.revision {
             let request = pb::RangeRequest {
                 key: vec![0].into(),
@@ -325,7 +333,8 @@ impl World {
 pub fn check_range(view: &View, model: &Naive, request: &pb::RangeRequest, generator: &mut Generator) {
     let query = Query::from_request(request).expect("valid sort options");
     let answer = view.range(&query).expect("read").map(|mut rows| {
-        let (len, encoded_len) = (rows.len(), rows.encoded_len());
+        let len = rows.len();
+        let encoded_len = rows.encoded_len();
         let mut response = pb::RangeResponse { more: rows.more, count: rows.count, ..Default::default() };
         loop {
             let bytes_max = generator.rng.random_range(1..5000);

@@ -126,8 +126,10 @@ where
         if bytes == self.limits.booked {
             return;
         }
-        (self.limits.booked, self.limits.space) = (bytes, self.memory.book(bytes));
-        let (told, needed) = (self.limits.told, self.limits.needed(self.places.len()));
+        self.limits.space = self.memory.book(bytes);
+        self.limits.booked = bytes;
+        let told = self.limits.told;
+        let needed = self.limits.needed(self.places.len());
         // Only a tick lifts a limit.
         if needed.small_windows && !told.small_windows
             || needed.streams_max.is_some() && told.streams_max.is_none()
@@ -216,7 +218,8 @@ where
                 !moves && stream.window_out <= 0 && self.limits.transit.is_under_way(&mut stream.probe);
             let tick = if is_under_way { Duration::ZERO } else { STALL_CHECK };
             let time = stream.stalled.filter(|_| !moves).map_or(Duration::ZERO, |time| time + tick);
-            (stream.stalled, stream.sent) = (Some(time), if moves { 0 } else { stream.sent });
+            stream.sent = if moves { 0 } else { stream.sent };
+            stream.stalled = Some(time);
             stalled.push((Reverse(time), stream.id, place));
         }
         if let Some(payload) = self.limits.transit.next_ping() {

@@ -117,7 +117,8 @@ where
         let mut padding = 0;
         if head.has(frame::PADDED) {
             let (len, rest) = block.split_first().ok_or(WRONG_PADDING)?;
-            (padding, block) = (usize::from(*len), rest);
+            padding = usize::from(*len);
+            block = rest;
         }
         if head.has(frame::WITH_PRIORITY) {
             let (parent, rest) = block.split_first_chunk().ok_or(WRONG_PADDING)?;

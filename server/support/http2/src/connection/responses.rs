@@ -82,7 +82,8 @@ where
             parts.headers.insert(CONTENT_LENGTH, length.into());
         }
         let stream = &self.streams[place];
-        let (id, is_last) = (stream.id, is_empty || stream.is_head);
+        let id = stream.id;
+        let is_last = is_empty || stream.is_head;
         self.put_headers(id, Some(parts.status), &parts.headers, is_last);
         if is_last {
             return self.finish(place);
@@ -199,7 +200,8 @@ where
             // The client need not send the rest of its request.
             self.reset(self.streams[place].id, Reason::NoError);
         }
-        (self.faults, self.ignored) = (self.faults.saturating_sub(1), 0);
+        self.faults = self.faults.saturating_sub(1);
+        self.ignored = 0;
         self.remove(place);
     }
 

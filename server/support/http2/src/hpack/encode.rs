@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn repeated_headers_need_one_byte() {
-        let (mut encoder, mut decoder) = (Encoder::new(), Decoder::new());
+        let mut encoder = Encoder::new();
+        let mut decoder = Decoder::new();
         let headers = HeaderMap::from_iter(encoder.repeated[..2].to_vec());
         let fields = ["Header(\"content-type\", \"application/grpc\")", "Header(\"grpc-status\", \"0\")"];
         for len in [46, 2, 2] {

@@ -58,7 +58,8 @@ pub fn decode(text: &[u8], into: &mut Vec<u8>) -> Result<(), Undecodable> {
     let groups = &*GROUPS;
     let mut text = text.iter();
     // The next bits of the text are the lowest `have` bits of `bits`.
-    let (mut bits, mut have) = (0u64, 0u32);
+    let mut bits = 0u64;
+    let mut have = 0u32;
     loop {
         while have < 32 {
             let Some(byte) = text.next() else { break };

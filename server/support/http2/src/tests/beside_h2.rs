@@ -119,11 +119,14 @@ async fn connect_to<F: Future<Output = ()> + Send + 'static>(server: fn(DuplexSt
 }
 
 async fn compare(seed: u64) {
-    let (mut ours, mut theirs) = (connect_to(serve_with_ours).await, connect_to(serve_with_h2).await);
-    let (mut steps, mut history) = (Steps::new(StdRng::seed_from_u64(seed)), String::new());
+    let mut ours = connect_to(serve_with_ours).await;
+    let mut theirs = connect_to(serve_with_h2).await;
+    let mut steps = Steps::new(StdRng::seed_from_u64(seed));
+    let mut history = String::new();
     for _ in 0..STEPS_MAX {
         let step = steps.next();
-        let (our, their) = (ours.replies(&step.frames).await, theirs.replies(&step.frames).await);
+        let our = ours.replies(&step.frames).await;
+        let their = theirs.replies(&step.frames).await;
         history +=
             &format!("{:?} for stream {} ({:?}): {:?}\n", step.kind, step.stream, step.state, step.frames);
         if our.go_away.is_some() && our.go_away == their.go_away {

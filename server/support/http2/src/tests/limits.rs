@@ -114,7 +114,8 @@ async fn tiny_frames_are_joined() {
     }
     client.send(frame::DATA, frame::END_STREAM, 1, &[]).await;
     client.frames().await;
-    let (mut body, mut pieces) = (received.recv().await.unwrap(), Vec::new());
+    let mut body = received.recv().await.unwrap();
+    let mut pieces = Vec::new();
     while let Some(frame) = body.frame().await {
         pieces.push(frame.unwrap().into_data().unwrap());
     }

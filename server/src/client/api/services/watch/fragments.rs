@@ -90,7 +90,8 @@ impl Fragments {
         }
         self.response.fragment = true;
         let fixed = self.response.encoded_len();
-        let (mut end, mut rest) = (0, self.events.clone());
+        let mut end = 0;
+        let mut rest = self.events.clone();
         while !rest.is_empty() {
             let (event, after) = first_event(&rest);
             if end > 0 && fixed + end + event.len() >= limit {

@@ -29,12 +29,16 @@ fn append_of(terms: &[u64], after: usize, last: usize, commit: usize) -> Message
 fn only_the_leaders_entries_are_acknowledged_and_committed() {
     seeds::run(300, &[], |seed| {
         let random = &mut StdRng::seed_from_u64(seed);
-        let (mut leader, mut chosen, mut own, mut committed) = (vec![1], 1, Vec::new(), 0);
+        let mut leader = vec![1];
+        let mut chosen = 1;
+        let mut own = Vec::new();
+        let mut committed = 0;
         for term in 2..8 {
             leader.truncate(random.random_range(chosen..=leader.len()));
             leader.extend(vec![term; random.random_range(1..6)]);
             chosen = random.random_range(chosen..=leader.len());
-            let (mut sent, mut matched) = (Vec::new(), 0);
+            let mut sent = Vec::new();
+            let mut matched = 0;
             for _ in 0..random.random_range(0..12) {
                 let after = random.random_range(0..=leader.len());
                 sent.push(append_of(&leader, after, random.random_range(after..=leader.len()), chosen));

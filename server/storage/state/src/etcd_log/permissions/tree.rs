@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn the_search_ends_where_etcds_does() {
         for (minor, expected) in [(6, 806499969), (7, 3704917327)] {
-            let (mut random, mut hash) = (1_u32, 0_u32);
+            let mut random = 1_u32;
+            let mut hash = 0_u32;
             let mut next = |below| {
                 random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
                 ((random >> 16) % below) as u8

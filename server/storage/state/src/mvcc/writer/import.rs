@@ -84,7 +84,8 @@ impl Mvcc {
         run: Run,
         attach: impl Fn(&mut Batch, &[u8], i64, i64),
     ) -> Result<(), Fault> {
-        let (keys, mut records) = (Bytes::from(run.keys), run.records);
+        let keys = Bytes::from(run.keys);
+        let mut records = run.records;
         records.retain(|record| record.entry.modified.main >= self.revision);
         let Some(last) = records.last().map(|record| record.entry.modified.main) else { return Ok(()) };
         // The records of one key keep their order.
@@ -115,7 +116,8 @@ impl Mvcc {
 
     /// Writes the remaining records and the final values. An unfinished compaction continues after the state is opened.
     pub(crate) fn finish_import(&mut self, end: ImportedState) -> Result<(), Fault> {
-        (self.revision, self.compacted) = (end.revision, end.compacted);
+        self.revision = end.revision;
+        self.compacted = end.compacted;
         if end.finished >= 0 {
             put_finished(self.batch(), end.finished);
         }
@@ -138,7 +140,8 @@ mod tests {
 
     /// The keys are out of order, some are deleted, and they change their leases.
     fn record(at: i64) -> (Revision, bool, KeyValue) {
-        let (modified, key) = (Revision { main: 2 + at / 7, sub: at % 7 }, format!("{:03}", at * 31 % KEYS));
+        let modified = Revision { main: 2 + at / 7, sub: at % 7 };
+        let key = format!("{:03}", at * 31 % KEYS);
         let kv =
             KeyValue { key: key.into(), create_revision: 2, version: 1, lease: at % 3, ..Default::default() };
         (modified, at % 5 == 0, kv)
@@ -146,7 +149,8 @@ mod tests {
 
     /// Imports all records in runs of this length, and panics at the record `killed_at` among the new ones.
     fn import(storage: &Storage, run_len: usize, killed_at: usize) -> Mvcc {
-        let (mut mvcc, left) = (Mvcc::open(storage, &Options::new("")).unwrap().0, Cell::new(killed_at));
+        let mut mvcc = Mvcc::open(storage, &Options::new("")).unwrap().0;
+        let left = Cell::new(killed_at);
         for records in Vec::from_iter((0..RECORDS).map(record)).chunks(run_len) {
             let mut run = Run::default();
             records.iter().for_each(|(modified, tombstone, kv)| run.push(*modified, *tombstone, kv, 10));

@@ -46,7 +46,8 @@ impl Import<'_> {
         memory_budget: usize,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Progress, u64, i64), ImportError> {
-        let (Self { image, storage, mvcc, crc }, bucket) = (self, Bucket::Key);
+        let Self { image, storage, mvcc, crc } = self;
+        let bucket = Bucket::Key;
         let rows = image.bucket(bucket.name().as_bytes())?.ok_or(ImportError::NoBucket { bucket })?.rows();
         *crc = crc32c::crc32c_append(*crc, bucket.name().as_bytes());
         let written = last_written(storage)?;
@@ -75,8 +76,12 @@ impl Reading<'_> {
         rows: Rows<'_>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Progress, u64, i64), ImportError> {
-        let (mut taken, mut told, mut last) = (Progress::default(), Progress::default(), Revision::default());
-        let (mut group, mut run, mut already_written) = (Vec::new(), Run::default(), 0);
+        let mut taken = Progress::default();
+        let mut told = Progress::default();
+        let mut last = Revision::default();
+        let mut group = Vec::new();
+        let mut run = Run::default();
+        let mut already_written = 0;
         for row in rows {
             let (key, row) = row?;
             *self.crc = crc32c::crc32c_append(crc32c::crc32c_append(*self.crc, &key), &row);

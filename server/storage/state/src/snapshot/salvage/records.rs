@@ -29,7 +29,8 @@ impl Remains {
         image: &mut Image<'_>,
         emit: Emit<'_>,
     ) -> Result<BTreeSet<i64>, ExportError> {
-        let (progress, mut leases) = (self.progress(), BTreeSet::new());
+        let progress = self.progress();
+        let mut leases = BTreeSet::new();
         let mut emit = |key: &[u8], row: &[u8]| {
             leases.extend(KeyValue::decode(row).ok().map(|record| record.lease).filter(|id| *id != 0));
             emit(key, row)

@@ -109,7 +109,8 @@ impl Steps {
 
     pub fn next(&mut self) -> Step {
         let kinds = if self.random.random_ratio(1, 25) { RARE } else { USUAL };
-        let (kind, last) = (self.choose(kinds), self.streams.keys().last().copied().unwrap_or(0));
+        let kind = self.choose(kinds);
+        let last = self.streams.keys().last().copied().unwrap_or(0);
         let new = (last + 1 + self.choose(&[0, 0, 0, 2])) | 1;
         let open = self.streams.iter().filter(|(_, state)| **state == State::Open).map(|(stream, _)| *stream);
         let (kind, stream) = match (kind, open.choose(&mut self.random)) {
@@ -205,7 +206,8 @@ impl Steps {
     }
 
     fn request(&mut self, is_malformed: bool) -> Vec<(&'static str, &'static str)> {
-        let (method, path) = (self.choose(&["GET", "POST", "POST", "PUT"]), self.choose(&["/", "/a?b"]));
+        let method = self.choose(&["GET", "POST", "POST", "PUT"]);
+        let path = self.choose(&["/", "/a?b"]);
         let mut fields =
             vec![(":method", method), (":scheme", "http"), (":path", path), (":authority", "host")];
         for _ in 0..self.random.random_range(0..3) {
