@@ -9,15 +9,14 @@ pub mod shared;
 pub mod stream;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use state::Block;
-use tokio::time::Instant;
 
 use super::changes::store::Store;
 use super::settings::Options;
 use super::table::Counts;
-use super::table::asking::{self, Asking};
 use super::table::listeners::Listeners;
 use crate::base::threads;
 use catch_up::CatchUp;
@@ -73,25 +72,12 @@ impl Hub {
     }
 
     /// A connection has read a key at this revision. Its listeners of that key report their progress, if their stream has
-    /// asked for progress before, and does not ask now.
+    /// asked for progress before.
     pub fn prompt(&self, listeners: &Listeners, key: &[u8], revision: i64) {
         for (watcher, origin) in listeners.of(key) {
-            let read = Instant::now();
-            let asking = *origin.asking.lock();
-            if asking == Asking::Never {
-                continue;
-            }
-            if !asking.is_expected(read) {
+            if origin.has_asked.load(Ordering::Relaxed) {
                 self.shared.prompt(watcher, &origin, revision);
-                continue;
             }
-            let shared = Arc::clone(&self.shared);
-            tokio::spawn(async move {
-                tokio::time::sleep(asking::PATIENCE).await;
-                if origin.asking.lock().missed(read) {
-                    shared.prompt(watcher, &origin, revision);
-                }
-            });
         }
     }
 

@@ -12,7 +12,6 @@
 //! 3. All responses about a watch are queued under the mutex. So they have the right order: created before events,
 //!    events before the progress that covers them.
 
-pub mod asking;
 mod delivery;
 mod draft;
 mod history;

@@ -1,9 +1,8 @@
 //! The watches of one gRPC stream. No call waits for the table ([`request`](super::request)).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-
-use tokio::time::Instant;
 
 use super::request::Request;
 use super::shared::Shared;
@@ -11,7 +10,6 @@ use crate::watch::changes::store::Store;
 use crate::watch::queue::item::Item;
 use crate::watch::queue::postponed::Postponed;
 use crate::watch::queue::{Popped, Queue};
-use crate::watch::table::asking::Asking;
 use crate::watch::table::listeners::{Listeners, Origin};
 use crate::watch::table::watcher::Create;
 
@@ -49,7 +47,7 @@ impl Stream {
     /// Asks for the revision up to which all watches of the stream have their events. There is no response while one of
     /// them is behind.
     pub fn ask_progress(&self) {
-        *self.origin.asking.lock() = Asking::Asked(Instant::now());
+        self.origin.has_asked.store(true, Ordering::Relaxed);
         self.send(Request::Progress);
     }
 
@@ -68,8 +66,8 @@ impl Stream {
         self.shared.store.clone()
     }
 
-    /// False if the client is known to have cancelled the watch of a postponed response. Otherwise that one is sent before the
-    /// response to the cancellation.
+    /// False if the client has cancelled the watch of a postponed response, so that its events need not be read. While the table
+    /// is locked, this returns true. That is harmless: the events are then sent before the response to the cancellation.
     pub fn wants(&self, response: &Postponed) -> bool {
         self.shared.table.try_lock().is_none_or(|table| table.has(response.watcher()))
     }

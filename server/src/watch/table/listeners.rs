@@ -4,12 +4,12 @@
 //! watch only every 100 ms. From 1.38 on, it also waits for the revision of a transaction that has conflicted.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use state::KeyRange;
 
-use super::asking::Asking;
 use crate::watch::changes::index::{Index, Slot};
 use crate::watch::changes::matcher::WatcherKey;
 use crate::watch::queue::Queue;
@@ -24,15 +24,21 @@ pub struct Origin {
     pub queue: Arc<Queue>,
     /// The listeners of the stream's connection.
     pub listeners: Arc<Listeners>,
-    pub asking: Mutex<Asking>,
+    /// True once the client has asked for progress. Only such a client gets reports after its reads: another one may read again
+    /// after each response, and would never come to rest.
+    pub has_asked: AtomicBool,
     /// Set when the first request is served.
     pub key: OnceLock<StreamKey>,
 }
 
 impl Origin {
     pub fn new(queue: Queue, listeners: Arc<Listeners>) -> Arc<Self> {
-        let asking = Mutex::new(Asking::Never);
-        Arc::new(Self { queue: Arc::new(queue), listeners, asking, key: OnceLock::new() })
+        Arc::new(Self {
+            queue: Arc::new(queue),
+            listeners,
+            has_asked: AtomicBool::new(false),
+            key: OnceLock::new(),
+        })
     }
 }
 

@@ -2,16 +2,14 @@
 
 use super::random::create;
 use super::*;
-use crate::watch::table::asking::PATIENCE;
 
-/// Like [`Hub::prompt`], without the wait for a request.
+/// Like [`Hub::prompt`], also for a stream that has never asked for progress.
 pub(super) fn prompt(shared: &Shared, listeners: &Listeners, key: &[u8], revision: i64) {
     listeners.of(key).iter().for_each(|(watcher, origin)| shared.prompt(*watcher, origin, revision));
 }
 
-/// Regression: a list ended before the answer to kube-apiserver's own request, which then moved its cache further.
-#[tokio::test(start_paused = true)]
-async fn a_report_waits_only_for_a_request_that_is_due() {
+#[test]
+fn only_a_stream_that_has_asked_gets_reports() {
     let store = TestStore::new();
     let shared = Arc::new(Shared::new(Arc::new(Source(store.clone())), Options::default()));
     let hub = Hub::without_threads(shared.clone());
@@ -21,29 +19,15 @@ async fn a_report_waits_only_for_a_request_that_is_due() {
     let any = create(&mut StdRng::seed_from_u64(0), 1);
     client.create(Create { range, start_revision: 0, progress_notify: true, ..any });
     assert!(matches!(client.next(), Some(Item::Created { .. })));
-    // The pause before a read in ms, whether the client then asks, and the responses: at once, to its request, later.
-    let reads = [
-        (0, false, [0, 0, 0]),
-        (100, false, [0, 0, 0]),
-        (0, true, [0, 1, 0]),
-        (50, false, [1, 0, 0]),
-        (50, true, [0, 1, 0]),
-        (100, false, [0, 0, 1]),
-        (100, false, [1, 0, 0]),
-    ];
-    for (revision, (pause, asks, expected)) in (2..).zip(reads) {
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+    for (revision, has_asked) in [(2, false), (3, true)] {
+        if has_asked {
+            client.stream.ask_progress();
+            assert!(matches!(client.next(), Some(Item::Progress { id: -1, .. })));
+        }
         direct::publish(&shared, Vec::from_iter(store.apply(&[("b".into(), Some("v".into()))])));
         dispatcher.step().unwrap();
         hub.prompt(&client.listeners, b"a", revision);
-        let at_once = std::iter::from_fn(|| client.next()).count();
-        if asks {
-            client.stream.ask_progress();
-        }
-        let answers = std::iter::from_fn(|| client.next()).count();
-        tokio::time::sleep(2 * PATIENCE).await;
-        let later = std::iter::from_fn(|| client.next()).count();
-        assert_eq!([at_once, answers, later], expected, "revision {revision}");
+        assert_eq!(client.next().is_some(), has_asked, "revision {revision}");
     }
 }
 
