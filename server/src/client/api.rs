@@ -38,14 +38,13 @@ use services::{
     auth, cluster, election, health, insight, keep_alive, kv, lease, lock, maintenance, quota, snapshot,
 };
 pub use wire::body::Body;
-pub(crate) use wire::deadline;
 pub use wire::dialect::Dialect;
 pub use wire::frames::Wire;
 pub use wire::message::{Counter, Messages, PREFIX_LEN, framed, framed_len, put_prefix};
 use wire::message::{GRPC_ENCODING, GZIP};
 pub(crate) use wire::request_body::{BodyReader, announced_len, skip_body};
 pub use wire::request_body::{BoxError, RequestBody};
-pub use wire::{body, status};
+pub use wire::{body, deadline, status};
 
 use crate::node::admission::Connection;
 use crate::node::{Credentials, Failure, Invalid, Node};
@@ -211,7 +210,7 @@ impl Service {
             }
             _ => {}
         }
-        let (message, _memory) = messages.next_with_memory().await?.ok_or(Invalid::Truncated)?;
+        let (message, _memory) = messages.next_with_memory().await?.ok_or(Invalid::NoMessage)?;
         // These methods have one request message. The response does not wait for the end of the body.
         if let Some(series) = method.series() {
             series.received.inc();

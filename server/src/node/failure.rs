@@ -255,4 +255,7 @@ pub enum Invalid {
     /// The client ended the request before a whole message had arrived.
     #[error("the request ended early")]
     Truncated,
+    /// The client ended a call that needs a request message without one.
+    #[error("the request has no message")]
+    NoMessage,
 }

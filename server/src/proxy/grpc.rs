@@ -35,18 +35,19 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use server::client::api::body::{self, Body, Monitored, Pieces};
-use server::client::api::{Dialect, Messages, RequestBody, Wire, framed};
+use server::client::api::{Dialect, Messages, RequestBody, Wire, deadline, framed};
 use server::client::serve::{Transport, is_grpc, serve_http};
 use server::config::flags::Flags as MemberFlags;
 use server::net::descriptors;
 use server::net::dial::client_ports::Settings;
 use server::net::listen::{self, Accepted, AsyncListener, Listener, Stream as Connection};
 use server::net::tls::Acceptor;
-use server::node::Invalid;
+use server::node::{Failure, Invalid};
 use server::observe::logging;
 use server::observe::metrics::METRICS;
 use server::process::systemd;
 use tokio::sync::watch as signal;
+use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status};
 use tracing::{debug, info};
 
@@ -248,6 +249,7 @@ impl Proxy {
         if let Some(series) = series {
             series.started.inc();
         }
+        let deadline = deadline::of_call(&head.headers, Instant::now()).ok().flatten();
         let mut messages =
             Messages::new(&head.headers, body, self.request_bytes_max.max(REQUEST_BYTES_MAX), None);
         let answered = match (head.uri.path(), &self.proxies) {
@@ -274,7 +276,8 @@ impl Proxy {
             (Some(code), Some(series)) => series.handled(Code::from_bytes(code.as_bytes())),
             (Some(_), None) => {}
             (None, _) => {
-                return response.map(|body| Body::other(Monitored::new(body, series, Box::pin(pending()))));
+                return response
+                    .map(|body| Body::other(Monitored::new(body, series, Box::pin(expiry(deadline)))));
             }
         }
         response
@@ -282,7 +285,7 @@ impl Proxy {
 
     /// Forwards a call with one request message to a member.
     async fn forward(&self, mut head: Parts, mut messages: Messages) -> Result<Response<Body>, Status> {
-        let message = messages.next().await.unwrap_or(Err(Invalid::Truncated))?;
+        let message = messages.next().await.unwrap_or(Err(Invalid::NoMessage))?;
         let length = message.len();
         let max = self.request_bytes_max;
         if length > max {
@@ -343,4 +346,14 @@ impl Proxy {
         });
         responses.buffered(RENEWALS_MAX)
     }
+}
+
+/// Waits for the deadline of a call, and returns the status that ends it. Watches and keep-alives need this: the proxy serves them
+/// itself, so no member sees their deadline.
+async fn expiry(deadline: Option<Instant>) -> Status {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
+    Failure::DeadlineExceeded.into()
 }

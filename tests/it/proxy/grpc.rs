@@ -193,6 +193,21 @@ async fn wait_for_watches(member: &Member, count: usize) -> Result<()> {
     .await
 }
 
+/// Regression: the proxy kept a watch open after its `grpc-timeout`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_ends_at_its_deadline() -> Result<()> {
+    let (proxy, mut member) = start((program(), program()), "grpc-proxy", &[]).await?;
+    let client = proxy.connect().await?;
+    let requests = tokio_stream::once(pb::WatchRequest { request_union: Some(create(0)) });
+    let mut request = tonic::Request::new(requests.chain(tokio_stream::pending()));
+    request.set_timeout(std::time::Duration::from_secs(3));
+    let mut responses = client.watch.clone().watch(request).await?.into_inner();
+    ensure!(responses.message().await?.is_some_and(|response| response.created));
+    let end = tokio::time::timeout(std::time::Duration::from_secs(60), responses.message()).await?;
+    assert_eq!(end.expect_err("the deadline").code(), tonic::Code::DeadlineExceeded);
+    member.finish().await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equal_watches_share_one_on_the_member() -> Result<()> {
     let (proxy, mut member) = start((program(), program()), "grpc-proxy", &[]).await?;

@@ -304,6 +304,7 @@ fn of_invalid(invalid: &Invalid) -> (Code, Cow<'static, str>) {
             "etcdserver: the client received no part of the response for too long, try again".into(),
         ),
         Invalid::Truncated => (Code::Internal, "unexpected EOF".into()),
+        Invalid::NoMessage => (Code::Unknown, "EOF".into()),
     }
 }
 
