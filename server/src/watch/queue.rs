@@ -1,8 +1,8 @@
 //! The queue of responses for one stream, limited in bytes.
 //!
 //! A queue accepts events only while it is below its limit. So it has at most its limit and one response, beside the
-//! drafts that were begun while it had space. When the budget is full, each queue may only use a small share, until the
-//! events for clients that read nothing are taken back. When the budget is overdrawn, long responses are postponed.
+//! drafts that were begun while it had space. When the budget is used up, each queue may only use a small share, until the
+//! events for clients that read nothing are taken back. At twice the budget, it is overdrawn, and large responses are postponed.
 //!
 //! Responses to the client's own requests are small and always accepted. The API reads no further requests while the
 //! queue is full, or while many of its requests are deferred.
@@ -26,7 +26,7 @@ use lane::Lane;
 
 /// Bytes that each queue may always have, even when all queues together are full.
 pub const SHARE_BYTES: usize = 16 << 10;
-/// Bytes that each queue may have until then.
+/// Bytes that each queue may have while the budget is not used up.
 const USUAL_BYTES: usize = 1 << 20;
 /// In a burst, a queue may take this part of the free memory. A watcher that lags must read its events from the disk.
 const BURST_PART: usize = 8;

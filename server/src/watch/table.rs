@@ -63,7 +63,7 @@ pub struct Table {
     dispatched: i64,
     /// Streams whose progress requests wait for the dispatcher, by the revision that they need.
     progress_requests: BTreeMap<i64, Vec<StreamKey>>,
-    /// Likewise, watchers that report their progress after a read.
+    /// Watchers whose connection has read a key. Each reports its progress when the revision of that read is dispatched.
     prompts: BTreeSet<(i64, WatcherKey)>,
     /// Streams whose readers must be woken, because their queues have new responses.
     to_wake: Vec<StreamKey>,

@@ -197,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    /// Without open streams, changes are skipped, and once the dispatcher did not learn of them. Then a progress
+    /// Regression: the dispatcher did not learn of the changes that were skipped without open streams. So a progress
     /// request was answered only after the next change.
     #[tokio::test]
     async fn the_first_stream_wakes_the_dispatcher() {

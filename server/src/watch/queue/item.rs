@@ -8,7 +8,7 @@ use mutants::Mutant;
 use super::postponed::Postponed;
 use crate::watch::changes::encoding::first_event;
 
-/// One response, or several: its revisions, or its fragments. The sender adds the header.
+/// An entry of a queue. The sender adds the header, and may divide the entry into a response for each revision, or into fragments.
 ///
 /// Some clients resume after the revision in a header, and others read until an event has that revision. No header serves
 /// both. So a response that ends where etcd's would end has etcd's header, the store's revision. Any other response has a

@@ -1,7 +1,8 @@
 //! Gives etcd's responses to a watcher that is not live: up to 1,000 revisions each, with the store's revision in the header.
 //!
-//! A step of a sweep finds fewer events than such a response has. So the sweep keeps a draft for the watcher. A draft begins
-//! only if the queue has space, and is then always queued: dropping it would read its events again.
+//! A step of a sweep may find fewer events than such a response has. So the sweep keeps a draft for the watcher. A draft begins
+//! only if the queue has space. A complete draft is queued even if the queue has filled meanwhile, because its events would
+//! otherwise be read again. A draft is dropped only if memory runs out, or if its sweep ends early.
 
 use bytes::Bytes;
 use state::Fault;

@@ -72,7 +72,7 @@ impl Table {
         let listening = watcher.listening.as_mut().expect("only a listener is prompted");
         let awaited = listening.awaited.expect("set with the prompt");
         if awaited > self.dispatched {
-            // A later read waits too.
+            // The client has read again, at a revision that is not dispatched yet. That read needs another report.
             self.prompts.insert((awaited, key));
         } else {
             listening.awaited = None;

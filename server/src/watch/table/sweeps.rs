@@ -132,8 +132,8 @@ impl Table {
             open.sweeping = Sweeping::Paused(own);
             return;
         }
-        // Watchers that began to lag meanwhile get their turn in a new sweep. It takes all watchers again. So this one
-        // continues until it has queued an event for each of them, on average.
+        // Watchers that began to lag meanwhile need a new sweep. A restart costs time for each watcher of this one. So it restarts
+        // only after it has queued as many events as it has watchers. Then restarts never cost more than the events do.
         let watchers = own.sweep.watchers.len();
         if watchers > 0 && (open.lagging.is_empty() || own.events < watchers as u64) {
             open.sweeping = Sweeping::Due(Some(own));
@@ -184,7 +184,8 @@ impl Table {
     /// watchers synced.
     pub fn join(&mut self, sweep: &mut Sweep, max: usize) {
         let Sweep { position, head, .. } = *sweep;
-        // The dispatcher may have passed that revision since. Then the watchers must read on, but their drafts do not wait.
+        // The dispatcher may have passed that revision since. Then the watchers need another sweep. Their drafts are queued anyway,
+        // because under steady writes they would otherwise grow until they are full.
         let may_sync = position > self.dispatched;
         if position <= head || !may_sync && sweep.drafts.is_empty() {
             return;

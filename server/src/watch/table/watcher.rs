@@ -6,8 +6,8 @@ use super::listeners::{Listening, StreamKey};
 use crate::watch::changes::matcher::{Form, Seat, Wanted};
 use crate::watch::queue::postponed::Division;
 
-/// A watcher that has fallen behind by up to this many events still gets a response for each revision. etcd queues as many
-/// responses before it joins revisions (etcd 3.7: `chanBufLen`).
+/// If a sweep delivers at most this many events at once to a live watcher, each revision is still a response of its own. etcd
+/// queues as many responses before it joins revisions (etcd 3.7: `chanBufLen`).
 const SEPARATE_EVENTS_MAX: u32 = 128;
 
 /// A client's request to create a watch.
@@ -51,9 +51,11 @@ pub struct Watcher {
     /// All changes below this revision are queued, or in its draft. If the watcher is synced, also all changes up to
     /// `Table::dispatched`.
     pub next: i64,
-    /// Progress is only reported from this revision on.
+    /// The newest revision that the client has seen in a header, or asked for as its start. A sweep reads the store, which may be
+    /// ahead of the dispatcher. So a progress report waits until the dispatcher has reached this revision: it would otherwise go
+    /// back in time.
     pub floor: i64,
-    /// `OpenStream::floors` contains the floor of this watcher.
+    /// True if the floor is in `OpenStream::floors`, from which it must be removed when the watcher is no longer synced.
     pub counted: bool,
     pub state: State,
 }
@@ -73,8 +75,8 @@ impl Watcher {
         Wanted { matched, form: self.form, next: self.next }
     }
 
-    /// True if a draft for this watcher collects positions, and no events. With fragments, a response has any size. With a
-    /// filter, its events do not tell how many revisions count.
+    /// True if a draft for this watcher collects positions, and no events. With fragments, a response may have any size. With a
+    /// filter, etcd also counts the revisions whose events it removes, and only positions record those.
     pub fn drafts_positions(&self) -> bool {
         self.fragment || self.form.has_filter() || self.lacked_memory
     }
