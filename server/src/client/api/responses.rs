@@ -2,6 +2,7 @@
 
 pub mod cost;
 pub mod parts;
+pub mod range_response;
 pub mod read_thread;
 pub mod size_limit;
 pub mod write_response;

@@ -8,8 +8,9 @@ use proto::etcdserverpb::{self as pb};
 use state::mvcc::{Query, Rows, Sort, Target, View};
 use state::{Fault, KeyRange, response_limit};
 
-use crate::client::api::services::range::{is_past, is_surely_short};
-use crate::node::{Failure, Node, read_failure};
+use super::read_thread::{Thread, is_past, is_surely_short};
+use crate::node::admission::Connection;
+use crate::node::{Failure, Node, Permit, read_failure};
 
 /// Responses with up to this many bytes are sent in one piece. Longer ones need no more memory than this.
 pub const PIECE_MAX: usize = 1 << 20;
@@ -22,11 +23,50 @@ const REMEMBERED_MAX: usize = 4096;
 /// Up to this many operations are estimated on the thread that serves connections.
 const INLINE_OPERATIONS: usize = 16;
 
+/// The memory of a range: first an estimate, then the real size.
+pub struct RangeMemory {
+    estimate: Option<Permit>,
+    sort: Sort,
+}
+
+impl RangeMemory {
+    /// Waits for the estimated memory. A short read needs no estimate.
+    ///
+    /// # Errors
+    /// When the index cannot be read.
+    pub async fn take(
+        connection: &Connection,
+        thread: Thread,
+        view: &View,
+        query: &Query,
+    ) -> Result<Self, Failure> {
+        let bytes = match thread {
+            Thread::Connection => 0,
+            Thread::Blocking if sorts_the_past(view, query) => {
+                let view = view.clone();
+                let query = query.clone();
+                thread.run(connection, move || of_range(&view, &query)).await?
+            }
+            Thread::Blocking => of_range(view, query)?,
+        };
+        Ok(Self { estimate: connection.take_for_response(bytes).await, sort: query.sort })
+    }
+
+    /// Replaces the estimate by the memory for the selected rows and their response.
+    pub async fn fit(self, connection: &Connection, rows: &Rows) -> Option<Permit> {
+        let bytes = rows.encoded_len().min(PIECE_MAX) + of_selected(self.sort, rows.len());
+        match self.estimate {
+            Some(mut permit) => {
+                permit.resize(bytes);
+                Some(permit)
+            }
+            None => connection.take_for_response(bytes).await,
+        }
+    }
+}
+
 /// The memory for a range and its response, in bytes. The length of a long range is estimated from its first rows.
-///
-/// # Errors
-/// When the index cannot be read.
-pub fn of_range(view: &View, query: &Query) -> Result<usize, Failure> {
+fn of_range(view: &View, query: &Query) -> Result<usize, Failure> {
     let (response, selection) = of_response_and_selection(view, query)?;
     Ok(response + selection)
 }
@@ -45,7 +85,7 @@ pub fn of_ranges<'a>(
 
 /// Returns true if a query sorts the keys of an old revision. The sort keeps all these keys in memory, also those that
 /// were deleted later. So the estimate counts the keys at that revision, and may have to wait for the disk.
-pub fn sorts_the_past(view: &View, query: &Query) -> bool {
+fn sorts_the_past(view: &View, query: &Query) -> bool {
     query.sort != Sort::default() && is_past(query, view.revision())
 }
 
@@ -63,16 +103,11 @@ fn of_response_and_selection(view: &View, query: &Query) -> Result<(usize, usize
         if query.sort.target == Target::Value { rows * ROW_BYTES + rows.min(2) * row_len } else { 0 };
     // Later rows may be much longer than the first ones.
     let response = (rows * row_len).clamp(PIECE_MAX / 8, PIECE_MAX);
-    Ok((response, values + of_selected(query, rows)))
+    Ok((response, values + of_selected(query.sort, rows)))
 }
 
-/// The memory for selected rows and their response, in bytes.
-pub fn of_rows(query: &Query, rows: &Rows) -> usize {
-    rows.encoded_len().min(PIECE_MAX) + of_selected(query, rows.len())
-}
-
-fn of_selected(query: &Query, rows: usize) -> usize {
-    ROW_BYTES * if query.sort == Sort::default() { rows.min(REMEMBERED_MAX) } else { rows }
+fn of_selected(sort: Sort, rows: usize) -> usize {
+    ROW_BYTES * if sort == Sort::default() { rows.min(REMEMBERED_MAX) } else { rows }
 }
 
 /// The memory for the whole response to a transaction, in bytes. It is unknown which

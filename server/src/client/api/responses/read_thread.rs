@@ -1,5 +1,6 @@
-//! Chooses the thread for the rows of a short response.
+//! Chooses the thread that reads the rows of a response.
 //!
+//! A read that may touch many rows always uses a thread for blocking work. A short one has the choice.
 //! The thread that serves the connection is the cheapest, even for rows that only the kernel has cached. But while it waits
 //! for the disk, so do all its clients. Nobody can tell beforehand whether a read will wait. So after one has waited, the next
 //! reads that miss the row cache use other threads.
@@ -8,9 +9,14 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{UsageWho, getrusage};
+use state::KeyRange;
+use state::mvcc::{Query, View};
 
 use crate::node::admission::Connection;
+use crate::node::{Failure, read_failure};
 
+/// A read of up to this many rows is short.
+const SHORT_ROWS_MAX: i64 = 128;
 /// After a read from the disk, this many reads use other threads.
 const MOVED_READS: usize = 64;
 /// After a shorter read, the system call to ask for the reason is not worth its time.
@@ -23,7 +29,57 @@ thread_local! {
     static BLOCKS: Cell<i64> = const { Cell::new(0) };
 }
 
-/// Returns the result of `read` for these rows.
+/// The thread that selects the rows of a range.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Thread {
+    /// The thread that serves the connection, for a short read.
+    Connection,
+    /// A thread that may wait for the disk.
+    Blocking,
+}
+
+impl Thread {
+    /// The thread for this query. If the query does not show its size, the keys are counted first, which is cheap at the newest
+    /// revision.
+    pub fn of(view: &View, query: &Query) -> Result<Self, Failure> {
+        if is_surely_short(query, view.revision()) {
+            return Ok(Self::Connection);
+        }
+        if is_past(query, view.revision()) {
+            return Ok(Self::Blocking);
+        }
+        let count = Query { count_only: true, ..query.clone() };
+        let rows = view.range(&count).map_err(read_failure)??;
+        Ok(if rows.count <= SHORT_ROWS_MAX { Self::Connection } else { Self::Blocking })
+    }
+
+    /// Runs `read` on this thread.
+    pub async fn run<T: Send + 'static>(
+        self,
+        connection: &Connection,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        match self {
+            Self::Connection => read(),
+            // Boxed, so that the future of a short read stays small.
+            Self::Blocking => Box::pin(connection.blocking(read)).await,
+        }
+    }
+}
+
+/// Whether the read is short for any content of the store. `now` is the revision of the view.
+pub fn is_surely_short(query: &Query, now: i64) -> bool {
+    let few = (1..=SHORT_ROWS_MAX).contains(&query.limit) && !query.reads_all_keys();
+    matches!(query.range, KeyRange::Single(_)) || (query.count_only || few) && !is_past(query, now)
+}
+
+/// Whether the query reads an old revision. To count keys at an old revision, each index page that has changed since
+/// must be read, perhaps from disk.
+pub fn is_past(query: &Query, now: i64) -> bool {
+    (1..now).contains(&query.revision)
+}
+
+/// Reads the values of a short read: on this thread, unless it has lately waited for the disk.
 pub async fn run<R: Send + 'static, T: Send + 'static>(
     connection: &Connection,
     rows: R,
@@ -56,6 +112,8 @@ fn has_used_disk() -> bool {
 
 #[cfg(test)]
 mod tests {
+    use state::mvcc::{Sort, Target};
+
     use std::thread::{self, ThreadId};
 
     use super::*;
@@ -87,5 +145,27 @@ mod tests {
         }
         assert!(!moves(false, false).await);
         member.end().await;
+    }
+
+    #[test]
+    fn sorting_and_filters_read_all_keys() {
+        let ten = Query { limit: 10, ..Query::all(KeyRange::parse("a".into(), "b".into())) };
+        assert!(is_surely_short(&ten, 9));
+        assert!(!is_surely_short(&Query { limit: 0, ..ten.clone() }, 9));
+        let sort = Sort { target: Target::Mod, ..Sort::default() };
+        assert!(!is_surely_short(&Query { sort, ..ten.clone() }, 9));
+        assert!(!is_surely_short(&Query { min_mod: 3, ..ten }, 9));
+        assert!(is_surely_short(&Query::all(KeyRange::Single("a".into())), 9));
+    }
+
+    /// Regression: a count at an old revision read each page that had changed since, on a thread that serves clients.
+    #[test]
+    fn counting_at_an_old_revision_may_take_long() {
+        let count = Query { count_only: true, ..Query::all(KeyRange::parse("a".into(), "b".into())) };
+        let at = |revision| Query { revision, ..count.clone() };
+        assert!(is_surely_short(&at(0), 9) && is_surely_short(&at(9), 9));
+        assert!(!is_surely_short(&at(8), 9));
+        assert!(!is_surely_short(&Query { count_only: false, limit: 1, ..at(8) }, 9));
+        assert!(is_surely_short(&Query { range: KeyRange::Single("a".into()), ..at(8) }, 9), "of one key");
     }
 }

@@ -12,9 +12,10 @@ use state::mvcc::{Query, ReadAhead, Rows};
 use state::{Fault, KeyRange, Refusal};
 use tonic::Status;
 
-use super::range::{Frame, parse, view_for};
+use super::range::{parse, view_for};
 use crate::client::api::call::interceptor::{Answer, CheckedStream};
 use crate::client::api::call::trace;
+use crate::client::api::responses::range_response::Frame;
 use crate::client::api::wire::body::{Pieces, stream};
 use crate::client::api::wire::message::{PREFIX_LEN, put_prefix};
 use crate::node::admission::SHORT_BYTES;

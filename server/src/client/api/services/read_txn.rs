@@ -7,10 +7,11 @@ use state::auth::{Users, check_reads};
 use state::mvcc::View;
 use state::txn::{self, ranges};
 
-use super::range::{self, Frame};
+use super::range;
 use crate::client::api::call::interceptor::Answer;
 use crate::client::api::responses::cost;
 use crate::client::api::responses::parts::{Parts, field};
+use crate::client::api::responses::range_response::Frame;
 use crate::client::api::responses::read_thread;
 use crate::client::api::wire::body::reply_with;
 use crate::client::api::wire::status::check_answer_len;
@@ -24,10 +25,9 @@ pub async fn run(node: &Node, request: pb::TxnRequest) -> Answer {
     let allowed = |users: &Users, caller: &Caller| check_reads(users, caller, &request);
     let view = node.view(txn::is_serializable(&request), allowed).await?;
     let revision = view.revision();
-    let is_quick = ranges(&request.success)
-        .chain(ranges(&request.failure))
-        .all(|request| range::parse(request).is_ok_and(|query| range::is_surely_short(&query, revision)))
-        && request.compare.iter().all(|compare| compare.range_end.is_empty());
+    let is_quick = ranges(&request.success).chain(ranges(&request.failure)).all(|request| {
+        range::parse(request).is_ok_and(|query| read_thread::is_surely_short(&query, revision))
+    }) && request.compare.iter().all(|compare| compare.range_end.is_empty());
     // For other transactions, an exact estimate would select all rows twice.
     let estimate = if is_quick { cost::of_txn(node, &request).await? } else { usize::MAX };
     if estimate > WHOLE_MAX {
