@@ -47,30 +47,12 @@ pub struct Args {
     /// The watches of `--kubernetes` do not ask for previous values.
     #[arg(long, requires = "kubernetes")]
     pub no_prev_kv: bool,
-    /// The API servers of `--kubernetes` list nothing.
-    #[arg(long, requires = "kubernetes")]
-    pub no_lists: bool,
-    /// A client reads a snapshot in the last turn of `--kubernetes`.
-    #[arg(long, requires = "kubernetes")]
-    pub snapshot: bool,
     /// Each turn of `--kubernetes` is preceded by one without calls.
     #[arg(long, requires = "kubernetes")]
     pub idle: bool,
-    /// Counts the system calls of `--kubernetes` with `strace`, which makes the members much slower.
-    #[arg(long, requires = "kubernetes")]
-    pub system_calls: bool,
-    /// A flag for our members in the cases and in `--kubernetes`, such as `--flag=--compress-writes`. May be repeated.
-    #[arg(long)]
-    pub flag: Vec<String>,
-    /// This many learners serve the API servers of `--kubernetes`, on our side.
-    #[arg(long, default_value_t = 0, requires = "kubernetes")]
-    pub replicas: usize,
     /// Instead of the cases: kills the leader this many times, and measures the time until the next write.
     #[arg(long)]
     pub failover: Option<usize>,
-    /// Instead of the cases: adds a member to the loaded cluster while this many clients put.
-    #[arg(long)]
-    pub join: Option<usize>,
     /// Instead of the cases: saves and restores the loaded data while this many clients put. Tools: `ETCDCTL_BIN`,
     /// `ETCDUTL_BIN`, `OFFICIAL_ETCDCTL_BIN`, `OFFICIAL_ETCDUTL_BIN`.
     #[arg(long)]
@@ -82,33 +64,16 @@ pub struct Args {
     /// `--only ours` or `--only etcd` selects one server.
     #[arg(long)]
     pub stress: Option<Scenario>,
-    /// Instead of the cases: puts on our server with and without an archive, and restores of the loaded data from it. With
-    /// `--kubernetes`: our members get an archive after the load.
-    #[arg(long)]
+    /// Instead of the cases: puts on our server with and without an archive.
+    #[arg(long, conflicts_with = "kubernetes")]
     pub archive: bool,
-    /// Instead of the cases: runs each operation on our server at its usual size and at ten times that size. Reports
-    /// the operations whose CPU time or memory grows faster than their result.
+    /// Instead of the cases: runs each operation on our server at its usual size and at ten times that size. Fails
+    /// if the CPU time or the memory of an operation grows faster than its result.
     #[arg(long)]
     pub growth: bool,
-    /// Instead of the cases: puts and reads with and without authentication, on each server.
-    #[arg(long)]
-    pub auth: bool,
-    /// Instead of the cases: a learner joins three members of etcd that take 2,000 puts in a second.
-    #[arg(long)]
-    pub learner: bool,
     /// Instead of the cases: restarts three members of etcd one at a time, replaces them by ours, and goes back.
     #[arg(long)]
     pub replace: bool,
-    /// Instead of the cases: this many logins begin in each second while 10 clients put.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub logins: Option<u32>,
-    /// The cost of the passwords for `--logins`, as a power of 2.
-    #[arg(long, default_value_t = 10)]
-    pub bcrypt_cost: u32,
-    /// Instead of the cases: 100 clients put for this many minutes on our cluster, which purges its log every 50,000
-    /// entries. Counts the members that exit, and fails if an acknowledged put is missing.
-    #[arg(long)]
-    pub soak: Option<u64>,
     /// Instead of the cases: three members keep the same data for this many minutes, with frequent flushes, compactions,
     /// elections and new connections. Fails if our disk, memory or descriptors grow in the second half. `--only ours` or
     /// `--only etcd` selects one server.
@@ -117,9 +82,6 @@ pub struct Args {
     /// Instead of the cases: a new member joins a cluster with this much data. Then it loses a table file, and repairs itself.
     #[arg(long, value_name = "MEGABYTES")]
     pub repair: Option<u64>,
-    /// Computes on this many threads meanwhile, as other programs do on a busy host.
-    #[arg(long, default_value_t = 0)]
-    pub busy: usize,
     /// The SVG file to write.
     #[arg(long)]
     pub plot: Option<PathBuf>,
@@ -127,8 +89,7 @@ pub struct Args {
 
 impl Args {
     pub fn shape(&self, program: Program) -> Shape {
-        let flags = if program.is_ours() { &self.flag[..] } else { &[] };
-        flags.iter().fold(Shape { tls: self.tls, ..shape(program, self.members) }, Shape::arg)
+        Shape { tls: self.tls, ..shape(program, self.members) }
     }
 
     /// Returns false if `--only` excludes this name.

@@ -6,15 +6,13 @@ use anyhow::{Context, Result, ensure};
 use benches::archive;
 use benches::backup::{Side as Tools, backup, options};
 use benches::cases::Data;
-use benches::cluster::{failover, join, soak};
+use benches::cluster::failover;
 use benches::compaction::compaction;
 use benches::comparison::{Comparison, OURS};
 use benches::growth::{self, Growth};
-use benches::logins::{Storm, logins};
 use benches::report::{mib, ratios};
 use benches::stress::{self, Scenario};
 use benches::uptime::Uptime;
-use futures::{StreamExt, TryStreamExt};
 use tests::{Cluster, Program};
 
 use crate::args::{Args, shape};
@@ -49,25 +47,6 @@ pub async fn failovers(etcd: Program, members: usize, rounds: usize) -> Result<(
     .await?;
     ours.finish().await?;
     theirs.finish().await
-}
-
-/// Measures the cost of a new member.
-pub async fn joins(etcd: Program, members: usize, data: Data, clients: usize) -> Result<()> {
-    compare(etcd, 1, async |program| {
-        let mut cluster = Cluster::start(shape(program.clone(), members)).await?;
-        let seen = join(&mut cluster, data, clients).await?;
-        // `finish` hashes all data. For so much data, etcd needs more time than the client allows.
-        if program.is_ours() {
-            cluster.finish().await?;
-        }
-        Ok([
-            ("seconds until the new member serves", seen.serves.as_secs_f64()),
-            ("p99 of puts before, ms", seen.before_us / 1e3),
-            ("p99 of puts meanwhile, ms", seen.meanwhile_us / 1e3),
-            ("longest put meanwhile, ms", seen.worst_us / 1e3),
-        ])
-    })
-    .await
 }
 
 /// Measures the cost of a backup.
@@ -116,33 +95,24 @@ pub async fn compactions(etcd: Program, data: Data, clients: usize, pairs: usize
 
 /// Runs a stress scenario on both servers.
 pub async fn stresses(etcd: Program, scenario: Scenario, data: Data, args: &Args) -> Result<()> {
-    let runs = args.servers(etcd)?.map(async |(name, program)| {
+    let mut recordings = Vec::new();
+    for (name, program) in args.servers(etcd)? {
         let title = if name == OURS { "Quorate" } else { name };
-        anyhow::Ok((title, stress::run(scenario, program, data, args.scale).await.context(name)?))
-    });
-    // The churn takes an hour, and needs little CPU time. So both servers run it at the same time.
-    let at_once = if scenario == Scenario::Churn { 2 } else { 1 };
-    let recordings: Vec<_> = futures::stream::iter(runs).buffered(at_once).try_collect().await?;
+        let recording = stress::run(scenario, program, data, args.scale).await.context(name)?;
+        recordings.push((title, recording));
+    }
     println!("{}", stress::report::table(&recordings));
     args.write_plot(&stress::report::picture(&recordings)?)
 }
 
 /// Measures the cost of the archive.
-pub async fn archives(data: Data, args: &Args) -> Result<()> {
-    if args.selects("put") {
-        let outcome = archive::cost_of_puts(args.pairs, (200_000.0 * args.scale) as u64).await?;
-        println!("{}", ratios(&[outcome]));
-    }
-    if args.selects("restore") {
-        let archive::Restores { file, base, hour } = archive::restores(data).await?;
-        println!(
-            "restore of a file: {file:.1?}; from the archive: {base:.1?}, with the puts of an hour: {hour:.1?}"
-        );
-    }
+pub async fn archives(args: &Args) -> Result<()> {
+    let outcome = archive::cost_of_puts(args.pairs, (200_000.0 * args.scale) as u64).await?;
+    println!("{}", ratios(&[outcome]));
     Ok(())
 }
 
-/// Measures how the cost of each operation grows.
+/// Measures how the cost of each operation grows. Fails if a cost grows faster than the result.
 pub async fn growths(args: &Args) -> Result<()> {
     println!("{}", Growth::HEAD);
     let mut all = 0;
@@ -153,23 +123,10 @@ pub async fn growths(args: &Args) -> Result<()> {
         all += 1;
         too_fast += usize::from(growth.is_too_fast());
     }
-    println!("\n{too_fast} of {all} operations grow faster than their result");
+    ensure!(all > 0, "--only selects no operation");
+    ensure!(too_fast == 0, "{too_fast} of {all} operations grow faster than their result");
+    println!("\nNone of {all} operations grows faster than its result.");
     Ok(())
-}
-
-/// Runs a soak test on our server.
-pub async fn soaks(members: usize, minutes: u64) -> Result<()> {
-    let shape = shape(Program::ours(), members)
-        .arg("--snapshot-count=50000")
-        .arg("--auto-compaction-mode=revision")
-        .arg("--auto-compaction-retention=10000");
-    let mut cluster = Cluster::start(shape).await?;
-    let seen = soak(&mut cluster, 100, std::time::Duration::from_secs(60 * minutes)).await?;
-    println!(
-        "{members} members, {minutes} minutes: {} puts of 1 KiB acknowledged, {} not, {} members ended; nothing is lost",
-        seen.acknowledged, seen.failed, seen.ended
-    );
-    cluster.finish().await
 }
 
 /// Looks for resources that grow with the uptime, on both servers.
@@ -181,9 +138,4 @@ pub async fn uptimes(etcd: Program, minutes: u64, args: &Args) -> Result<()> {
         ensure!(name != OURS || uptime.growing().is_empty(), "these grow: {:?}", uptime.growing());
     }
     Ok(())
-}
-
-/// Measures puts beside many logins, on both servers in turns.
-pub async fn storms(etcd: Program, storm: Storm, pairs: usize) -> Result<()> {
-    compare(etcd, pairs, async |program| Ok(logins(program, storm).await?.figures())).await
 }

@@ -5,9 +5,6 @@ use proto::authpb::{Permission, permission::Type};
 use proto::etcdserverpb as pb;
 use tests::{Caller, Client, Member};
 
-use crate::cases::{PREFIX, PUT_PREFIX};
-use crate::cluster::WRITERS_PREFIX;
-
 /// The number of users. Each has a role of its own.
 pub(crate) const USERS: usize = 24;
 /// The password of all users.
@@ -17,12 +14,11 @@ const ROOT: &str = "root";
 /// The users of a member.
 pub(crate) struct Accounts {
     client: Client,
-    root: Caller,
 }
 
 impl Accounts {
-    /// Creates the user `root`, and [`USERS`] others. They may read and write the keys of this program, and some keys
-    /// of their own. Authentication stays disabled.
+    /// Creates the user `root`, and [`USERS`] others. They may read and write some keys of their
+    /// own. Authentication stays disabled.
     pub(crate) async fn create(member: &Member) -> Result<Self> {
         let client = member.connect().await?;
         let mut auth = client.auth.clone();
@@ -34,27 +30,18 @@ impl Accounts {
             };
             auth.user_add(add).await.context("a new user")?;
             auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await?;
-            for prefix in [PREFIX, PUT_PREFIX, WRITERS_PREFIX, &format!("home/{name}/")] {
-                let perm = Some(all_below(prefix));
-                auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm })
-                    .await?;
-            }
+            let perm = Some(all_below(&format!("home/{name}/")));
+            auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm })
+                .await?;
             auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
         }
-        Ok(Self { client, root: Caller::nobody() })
+        Ok(Self { client })
     }
 
     /// Enables authentication, and logs in as a user without the role `root`.
-    pub(crate) async fn enable(&mut self) -> Result<Caller> {
+    pub(crate) async fn enable(&self) -> Result<Caller> {
         self.client.auth.clone().auth_enable(pb::AuthEnableRequest {}).await?;
-        self.root = self.client.log_in(ROOT, PASSWORD).await?;
         Ok(self.client.log_in(&user(USERS / 2), PASSWORD).await?)
-    }
-
-    /// Disables authentication.
-    pub(crate) async fn disable(&self) -> Result<()> {
-        self.client.auth.clone().auth_disable(self.root.request(pb::AuthDisableRequest {})).await?;
-        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use tests::{Caller, Member, Options, Program};
+use tests::{Member, Options, Program};
 
 use crate::cases::{Data, load};
 use crate::cluster::{Writers, percentile};
@@ -67,7 +67,7 @@ pub async fn backup(side: &Side, data: Data, clients: usize) -> Result<Backup> {
     let mut member = Member::start_with(options(&side.server)).await?;
     let channels = connect(&member.client_url(), clients.clamp(1, 50)).await?;
     load(&channels, data).await?;
-    let writers = Writers::start(&channels, clients, &Caller::nobody());
+    let writers = Writers::start(&channels, clients);
     tokio::time::sleep(BASELINE).await;
     let before_us = percentile(&mut writers.take(), 0.99);
 
@@ -106,7 +106,7 @@ pub fn options(server: &Program) -> Options {
 }
 
 /// Runs a tool, and measures its time and memory. The kernel reports the peak of its memory only while it runs.
-pub(crate) async fn run(mut command: Command) -> Result<Ran> {
+async fn run(mut command: Command) -> Result<Ran> {
     let began = Instant::now();
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
     let mut rss_peak = 0;

@@ -12,7 +12,6 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use rand::RngExt;
-use tests::Caller;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -76,7 +75,7 @@ impl Data {
 /// The beginning of the keys that [`load`] writes.
 pub(crate) const PREFIX: &str = "loaded/";
 /// The beginning of the keys that [`puts`] writes.
-pub(crate) const PUT_PREFIX: &str = "put/";
+const PUT_PREFIX: &str = "put/";
 /// The puts in a transaction that loads data. etcd allows 128 operations.
 pub(crate) const TXN_PUTS: u64 = 80;
 
@@ -128,11 +127,9 @@ impl Case {
         let requests = self.requests(scale);
         let client = clients_of(channels);
         match self {
-            Self::Put(clients) => puts(clients, requests, client, Caller::nobody()).await,
-            Self::LargePut => puts_of(12_000, 100, requests, client, Caller::nobody()).await,
-            Self::Range { serializable } => {
-                reads(100, requests, client, Caller::nobody(), data, serializable).await
-            }
+            Self::Put(clients) => puts(clients, requests, client).await,
+            Self::LargePut => puts_of(12_000, 100, requests, client).await,
+            Self::Range { serializable } => reads(100, requests, client, data, serializable).await,
             Self::List => ranges(8, requests, client, all(1000), data.keys.min(1000)).await,
             Self::ListAll => ranges(1, requests, client, all(0), data.keys).await,
             Self::Count => {
@@ -235,9 +232,8 @@ pub(crate) async fn puts(
     clients: usize,
     requests: u64,
     client: impl Fn(usize) -> KvClient<Channel> + Send + Sync + 'static,
-    caller: Caller,
 ) -> Result<Seen> {
-    puts_of(256, clients, requests, client, caller).await
+    puts_of(256, clients, requests, client).await
 }
 
 async fn puts_of(
@@ -245,11 +241,10 @@ async fn puts_of(
     clients: usize,
     requests: u64,
     client: impl Fn(usize) -> KvClient<Channel> + Send + Sync + 'static,
-    caller: Caller,
 ) -> Result<Seen> {
     closed_loop(clients, requests, move |at, _| {
         let mut client = client(at);
-        let request = caller.request(random_put(bytes));
+        let request = random_put(bytes);
         async move {
             client.put(request).await?;
             Ok(())
@@ -285,11 +280,10 @@ async fn mixed(
 }
 
 /// Reads of single keys that [`load`] wrote.
-pub(crate) async fn reads(
+async fn reads(
     clients: usize,
     requests: u64,
     client: impl Fn(usize) -> KvClient<Channel> + Send + Sync + 'static,
-    caller: Caller,
     data: Data,
     serializable: bool,
 ) -> Result<Seen> {
@@ -297,9 +291,8 @@ pub(crate) async fn reads(
         let key = loaded_key(rand::rng().random_range(0..data.keys)).into();
         let range = pb::RangeRequest { key, serializable, ..Default::default() };
         let mut client = client(at);
-        let request = caller.request(range);
         async move {
-            ensure!(client.range(request).await?.into_inner().kvs.len() == 1, "the key is gone");
+            ensure!(client.range(range).await?.into_inner().kvs.len() == 1, "the key is gone");
             Ok(())
         }
     })
@@ -422,7 +415,7 @@ pub(crate) fn create_watch(create: pb::WatchCreateRequest) -> pb::WatchRequest {
 }
 
 /// The transaction with which a kube-apiserver updates a key that has this revision. Revision 0 creates the key.
-pub(crate) fn update(key: String, revision: i64, value_bytes: usize) -> pb::TxnRequest {
+fn update(key: String, revision: i64, value_bytes: usize) -> pb::TxnRequest {
     let compare = pb::Compare {
         result: pb::compare::CompareResult::Equal as i32,
         target: pb::compare::CompareTarget::Mod as i32,

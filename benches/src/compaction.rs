@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
-use tests::{Caller, Member, Options};
+use tests::{Member, Options};
 
 use crate::cases::{Data, load};
 use crate::cluster::{Writers, percentile};
@@ -50,7 +50,7 @@ pub async fn compaction(options: Options, data: Data, clients: usize) -> Result<
         client.range(RangeRequest { key: "x".into(), ..Default::default() }).await?.into_inner().header;
     let revision = header.context("no header")?.revision;
 
-    let writers = Writers::start(&channels, clients, &Caller::nobody());
+    let writers = Writers::start(&channels, clients);
     tokio::time::sleep(BASELINE).await;
     let mut before = writers.take();
     let began = Instant::now();

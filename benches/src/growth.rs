@@ -27,6 +27,9 @@ use crate::process::{pid, reset_peak, usage};
 const FACTOR: u64 = 10;
 /// A cost may grow this much faster than the result, because trees get deeper and caches miss more often.
 const TOLERANCE: f64 = 2.5;
+/// An operation is too fast only if this many measurements agree. A flush or a RocksDB compaction can fall into one
+/// measurement by chance, but a bad algorithm shows in each.
+const MEASUREMENTS_MAX: usize = 3;
 /// Linux counts CPU time in steps of 10 ms. So a shorter total counts as this one, in seconds.
 const CPU_MIN_S: f64 = 0.03;
 /// A short operation is repeated until it has used this CPU time, in seconds.
@@ -37,6 +40,7 @@ const MEMORY_MIN: u64 = 16 << 20;
 const IDLE: Duration = Duration::from_millis(300);
 
 /// An operation that has a size.
+#[derive(Clone, Copy)]
 pub struct Operation {
     /// `N` in the name stands for the size.
     pub name: &'static str,
@@ -86,11 +90,23 @@ impl Growth {
     pub const HEAD: &str = "| operation | N | CPU, ms | at 10 N | growth | memory, MiB | at 10 N | result | |\n\
                             |---|---|---|---|---|---|---|---|---|";
 
-    /// Runs an operation at both sizes.
+    /// Runs an operation at both sizes. Repeats a measurement that is too fast, and returns the last one.
     ///
     /// # Errors
     /// When the member does not start, or a request fails.
     pub async fn measure(program: &Program, operation: Operation) -> Result<Self> {
+        let mut growth = Self::measure_once(program, operation).await?;
+        for _ in 1..MEASUREMENTS_MAX {
+            if !growth.is_too_fast() {
+                break;
+            }
+            eprintln!("measuring again: {growth}");
+            growth = Self::measure_once(program, operation).await?;
+        }
+        Ok(growth)
+    }
+
+    async fn measure_once(program: &Program, operation: Operation) -> Result<Self> {
         let at = async |size| {
             let probe = Probe::start(program).await?;
             (operation.run)(&probe, size).await.with_context(|| format!("{}, N = {size}", operation.name))

@@ -8,14 +8,13 @@ mod pinging;
 mod syncs;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use proto::etcdserverpb::SnapshotRequest;
 use tests::{Cluster, Shape};
 use tokio::time::sleep;
 
-use self::counts::{Counts, SystemCalls};
+use self::counts::Counts;
 use self::mix::Mix;
 use crate::comparison::Comparison;
 use crate::load::Seen;
@@ -26,8 +25,6 @@ use crate::report::{Turn, mib};
 const IDLE_CORES: f64 = 0.04;
 /// The longest wait for that, in seconds.
 const SETTLING_MAX: usize = 60;
-/// The archive's folder in that of the cluster.
-const ARCHIVE: &str = "archive";
 
 /// The size of a run.
 #[derive(Debug, Clone, Copy)]
@@ -42,18 +39,8 @@ pub struct Plan {
     pub pairs: usize,
     /// True if the watches ask for the previous values, as those of kube-apiserver do.
     pub prev_kv: bool,
-    /// True if the API servers list their objects.
-    pub lists: bool,
-    /// True if a client reads a snapshot in the last turn.
-    pub snapshot: bool,
-    /// True if our members get an archive after the load. So its first upload runs beside the turns.
-    pub archive: bool,
-    /// The learners that our cluster has in addition. If there are any, the API servers use only these.
-    pub replicas: usize,
     /// True if each turn is preceded by one without calls.
     pub idle: bool,
-    /// True if `strace` counts the system calls. The times mean nothing then.
-    pub system_calls: bool,
 }
 
 struct Side {
@@ -78,14 +65,11 @@ pub async fn run(shapes: impl Iterator<Item = (&'static str, Shape)>, plan: Plan
             if plan.idle {
                 sides[at].idle(plan.turn, &mut table).await?;
             }
-            let plan = Plan { snapshot: plan.snapshot && pair + 1 == plan.pairs, ..plan };
             sides[at].turn(plan, &mut table).await.context(sides[at].name)?;
         }
     }
     for Side { name, cluster, .. } in &mut sides {
         table.add(name, [("disk space of a member, MiB", mib(bytes_below(&cluster[0].data_dir())?))]);
-        let archive = bytes_below(&cluster.dir().join(ARCHIVE));
-        table.add(name, archive.map(|bytes| ("size of the archive, MiB", mib(bytes))));
         cluster.hide_logs();
     }
     println!("{table}");
@@ -97,39 +81,15 @@ fn latencies(seen: &Seen) -> String {
     format!("{:.0} a second; p50 {p50:.1} ms, p99 {p99:.1} ms, longest {longest:.0} ms", seen.rate())
 }
 
-/// Restarts the members with an archive in a directory.
-async fn start_archive(cluster: &mut Cluster) -> Result<()> {
-    let archive = cluster.dir().join(ARCHIVE);
-    std::fs::create_dir(&archive)?;
-    for at in 0..cluster.len() {
-        cluster[at].terminate().await?;
-        cluster[at].options_mut().args.push(format!("--archive=file://{}", archive.display()));
-        cluster[at].start_again().await?;
-    }
-    Ok(())
-}
-
 impl Side {
     async fn start(name: &'static str, shape: Shape, plan: Plan) -> Result<Self> {
-        let program = shape.program.clone();
-        let learners_max = format!("--max-learners={}", plan.replicas.max(1));
         let shape = shape
             .with_tls()
             .arg("--watch-progress-notify-interval=5s")
             .arg("--quota-backend-bytes=68719476736");
-        let mut cluster = Cluster::start(shape.arg(learners_max)).await?;
-        let mut replicas = Vec::new();
-        while program.is_ours() && replicas.len() < plan.replicas {
-            let at = cluster.add_learner(program.clone(), &["--serve-as-learner"]).await?;
-            cluster[at].start_again().await?;
-            replicas.push(at);
-        }
-        let serving = if replicas.is_empty() { cluster.others(&[]) } else { replicas };
-        let revisions = mix::load(&cluster[serving[0]], plan.nodes, plan.scale).await?;
-        if plan.archive && program.is_ours() {
-            start_archive(&mut cluster).await?;
-        }
-        let mix = Mix::connect(&cluster, &serving, plan.nodes, revisions, plan.prev_kv).await?;
+        let cluster = Cluster::start(shape).await?;
+        let revisions = mix::load(&cluster[0], plan.nodes, plan.scale).await?;
+        let mix = Mix::connect(&cluster, plan.nodes, revisions, plan.prev_kv).await?;
         let side = Self { name, cluster, mix };
         eprintln!("{name}: loaded with {:.1} s of CPU time", side.settled().await?.cpu_s);
         Ok(side)
@@ -153,18 +113,11 @@ impl Side {
         let before = self.usage()?;
         let threads_before = thread_times(leader)?;
         let stolen = stolen_time();
-        let snapshot = async { if plan.snapshot { self.read_snapshot().await } else { Ok(()) } };
         let counts = Counts::of(&self.cluster)?;
-        let calls = plan.system_calls.then(|| SystemCalls::begin(&self.cluster)).transpose()?;
-        let ((seen, events), syncs, ()) =
-            tokio::try_join!(self.mix.turn(plan.turn, plan.lists), syncs::run(plan.turn), snapshot)?;
+        let ((seen, events), syncs) = tokio::try_join!(self.mix.turn(plan.turn), syncs::run(plan.turn))?;
         let writes = seen.requests.max(1) as f64;
-        let mut counts = Counts::of(&self.cluster)?.since(counts, writes).to_vec();
-        if let Some(calls) = calls {
-            counts.push(("system calls", calls.end()? as f64 / writes));
-        }
-        // The archive's work would go on unobserved between the turns.
-        let after = if plan.archive { self.usage()? } else { self.settled().await? };
+        let counts = Counts::of(&self.cluster)?.since(counts, writes);
+        let after = self.settled().await?;
         let turn = Turn { seen, before, after };
         eprintln!("{}: {}; {:.0} µs of CPU time for each", self.name, latencies(&turn.seen), turn.cpu_us());
         eprintln!("  plain syncs: {}; stolen CPU time: {:.1?}", latencies(&syncs), stolen_time() - stolen);
@@ -183,23 +136,6 @@ impl Side {
             self.name,
             threads.get("raft").map(|us| ("µs of the leader's thread `raft` per write", *us)),
         );
-        Ok(())
-    }
-
-    async fn read_snapshot(&self) -> Result<()> {
-        let mut client = self.cluster[0].connect().await?;
-        let began = Instant::now();
-        let mut bytes = 0;
-        // A task of its own, so that the calls begin on time.
-        let reading = tokio::spawn(async move {
-            let mut pieces = client.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
-            while let Some(piece) = pieces.message().await? {
-                bytes += piece.blob.len();
-            }
-            anyhow::Ok(bytes)
-        });
-        let bytes = reading.await??;
-        eprintln!("{}: a snapshot of {} MB in {:.0?}", self.name, bytes / 1_000_000, began.elapsed());
         Ok(())
     }
 

@@ -8,7 +8,6 @@
 
 pub mod accounts;
 pub mod archive;
-pub mod auth;
 pub mod backup;
 pub mod cases;
 pub mod cluster;
@@ -17,7 +16,6 @@ pub mod comparison;
 pub mod growth;
 pub mod kubernetes;
 pub mod load;
-pub mod logins;
 pub mod mixed;
 pub mod plot;
 pub mod process;

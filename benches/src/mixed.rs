@@ -1,6 +1,5 @@
 //! Measures our members in a cluster of etcd.
 
-pub mod learner;
 pub mod replace;
 
 use std::time::Duration;

@@ -3,7 +3,6 @@
 //! Each scenario has a file, and consists of phases. The modest client and the samples of the member's memory are the
 //! same in all scenarios ([`recorder`]). The result is a table with a row for each phase, and a picture ([`report`]).
 
-mod churn;
 mod connections;
 mod disk;
 mod growth;
@@ -37,8 +36,6 @@ pub enum Scenario {
     /// The disk hangs for 5 seconds, under 600 puts of 10 KiB a second, 200 readers and 1,000 keep-alive streams. Needs
     /// root.
     Disk,
-    /// The requests of a Kubernetes cluster with 250 nodes, for an hour.
-    Churn,
     /// 1 million leases end in the same second.
     Leases,
     /// One stream has 100,000 watches.
@@ -71,9 +68,7 @@ pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -
     };
     member.options_mut().data_dir = disk.as_ref().map(Disk::data_dir);
     member.start_again().await?;
-    // In a long run, frequent probes would be most of the load.
-    let probes_per_second = if scenario == Scenario::Churn { 10 } else { 200 };
-    let recorder = Recorder::start(&member, probes_per_second, resident_max)?;
+    let recorder = Recorder::start(&member, resident_max)?;
     let url = member.client_url();
     let result = match scenario {
         Scenario::Lists => lists::run(&recorder, &url, data, scaled(50)).await,
@@ -81,7 +76,6 @@ pub async fn run(scenario: Scenario, program: Program, data: Data, scale: f64) -
             let disk = disk.as_ref().expect("mounted above");
             disk::run(&recorder, &url, disk, Duration::from_secs(scaled(5))).await
         }
-        Scenario::Churn => churn::run(&recorder, &url, Duration::from_secs(scaled(3600))).await,
         Scenario::Leases => leases::run(&recorder, &url, scaled(1_000_000)).await,
         Scenario::Watches => watches::run(&recorder, &url, scaled(100_000)).await,
         Scenario::Connections => connections::run(&recorder, &url, scaled(10_000)).await,

@@ -1,10 +1,8 @@
 //! Counts of the members' work. Unlike times, they hold on a noisy host.
 
-use std::process::{Child, Command};
+use std::process::Command;
 
 use anyhow::{Context, Result};
-use rustix::process::{Pid, Signal, kill_process};
-use tempfile::NamedTempFile;
 use tests::Cluster;
 
 use crate::process::{pid, wake_ups};
@@ -47,30 +45,4 @@ fn segments(port: u16, fields: &[&str]) -> Result<u64> {
     let text = String::from_utf8(output.stdout)?;
     let value = |word: &str| fields.iter().find_map(|field| word.strip_prefix(field))?.parse::<u64>().ok();
     Ok(text.split_whitespace().filter_map(value).sum())
-}
-
-/// Counts the system calls of all members. This makes them much slower.
-pub struct SystemCalls {
-    strace: Child,
-    summary: NamedTempFile,
-}
-
-impl SystemCalls {
-    pub fn begin(cluster: &Cluster) -> Result<Self> {
-        let mut command = Command::new("strace");
-        let summary = NamedTempFile::new()?;
-        command.args(["-qq", "-f", "-c", "-U", "calls", "-o"]).arg(summary.path());
-        for at in 0..cluster.len() {
-            command.arg(format!("--attach={}", pid(&cluster[at])?));
-        }
-        Ok(Self { strace: command.spawn().context("run strace")?, summary })
-    }
-
-    pub fn end(mut self) -> Result<u64> {
-        kill_process(Pid::from_child(&self.strace), Signal::INT)?;
-        self.strace.wait()?;
-        let summary = std::fs::read_to_string(&self.summary)?;
-        let total = summary.lines().find_map(|line| line.strip_suffix("total"));
-        Ok(total.context("strace has written no total")?.trim().parse()?)
-    }
 }

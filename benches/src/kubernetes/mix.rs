@@ -68,17 +68,16 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Connects the API servers to these members in turn.
+    /// Connects the API servers to the members in turn.
     pub async fn connect(
         cluster: &Cluster,
-        members: &[usize],
         nodes: usize,
         revisions: Revisions,
         prev_kv: bool,
     ) -> Result<Arc<Self>> {
         let mut servers = Vec::new();
-        for at in members.iter().cycle().take(API_SERVERS) {
-            servers.push(ApiServer::connect(&cluster[*at]).await?);
+        for at in (0..cluster.len()).cycle().take(API_SERVERS) {
+            servers.push(ApiServer::connect(&cluster[at]).await?);
         }
         for server in &mut servers {
             server.watch(prev_kv).await?;
@@ -95,9 +94,9 @@ impl Mix {
     /// Runs the load for this time, and waits for all events. Returns the latencies of the writes, and the times from a write's
     /// beginning to its events.
     ///
-    /// The turn compacts the history before it, and with `lists` has its share of them. So a write causes the same work as in a turn
+    /// The turn compacts the history before it, and has its share of the lists. So a write causes the same work as in a turn
     /// of five minutes.
-    pub async fn turn(self: &Arc<Self>, length: Duration, lists: bool) -> Result<(Seen, Seen)> {
+    pub async fn turn(self: &Arc<Self>, length: Duration) -> Result<(Seen, Seen)> {
         let mut client = self.servers[0].client(Kind::Event);
         let lease =
             client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 3_660, id: 0 }).await?.into_inner().id;
@@ -108,7 +107,7 @@ impl Mix {
             anyhow::Ok(client.kv.compact(pb::CompactionRequest { revision, physical: true }).await?)
         };
         let calls = RATES.map(|(call, rate)| self.repeat(call, rate * self.nodes as f64, length, lease));
-        let lists = async { if lists { self.lists(length).await } else { Ok(()) } };
+        let lists = self.lists(length);
         let (latencies, (), _) = tokio::try_join!(futures::future::try_join_all(calls), lists, compaction)?;
         let wall = began.elapsed();
         let written = std::mem::take(&mut *self.watched_writes.lock());

@@ -20,6 +20,8 @@ use tokio_stream::StreamExt;
 
 use crate::process::usage;
 
+/// The client sends this many puts in a second, and as many keep-alives.
+const PROBES_PER_SECOND: u32 = 200;
 /// A probe fails if it has no response after this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval between two samples of the memory.
@@ -68,16 +70,15 @@ struct Shared {
 }
 
 impl Recorder {
-    /// Starts to record. The client sends `per_second` puts and as many keep-alives. The member is killed if it has more
-    /// than `resident_max` bytes of resident memory.
-    pub(super) fn start(member: &Member, per_second: u32, resident_max: u64) -> Result<Self> {
+    /// Starts to record. The member is killed if it has more than `resident_max` bytes of resident memory.
+    pub(super) fn start(member: &Member, resident_max: u64) -> Result<Self> {
         let shared = Arc::new(Shared { began: Instant::now(), recording: Mutex::default() });
         let url = member.client_url();
         let pid = member.pid().context("the member has ended")?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
         runtime.spawn(Arc::clone(&shared).sample_memory(pid, resident_max));
-        let probes = Arc::clone(&shared).send_probes(url, per_second, stopped);
+        let probes = Arc::clone(&shared).send_probes(url, stopped);
         Ok(Self { shared, stop, thread: std::thread::spawn(move || runtime.block_on(probes)) })
     }
 
@@ -100,15 +101,10 @@ impl Recorder {
 }
 
 impl Shared {
-    async fn send_probes(
-        self: Arc<Self>,
-        url: String,
-        per_second: u32,
-        mut stopped: oneshot::Receiver<()>,
-    ) -> Result<()> {
+    async fn send_probes(self: Arc<Self>, url: String, mut stopped: oneshot::Receiver<()>) -> Result<()> {
         let mut client = Client::connect(&url, None).await?;
         let lease = client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await?.into_inner().id;
-        let mut ticks = interval(Duration::from_secs(1) / (2 * per_second));
+        let mut ticks = interval(Duration::from_secs(1) / (2 * PROBES_PER_SECOND));
         let mut open = JoinSet::new();
         for number in 0_u64.. {
             tokio::select! {
