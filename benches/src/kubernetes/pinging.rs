@@ -8,7 +8,6 @@ use std::task::{Context, Poll, ready};
 
 use ::tests::{Client, Member};
 use anyhow::{Context as _, Result};
-use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -38,34 +37,17 @@ pub async fn connect(member: &Member) -> Result<Client> {
             PrivateKeyDer::from_pem_file(&keys.key)?,
         )?;
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let dial = Dial { tls: TlsConnector::from(Arc::new(config)), port: member.client_port() };
-    Ok(Client::on(Endpoint::from_static("http://localhost").connect_with_connector(dial).await?))
+    let tls = TlsConnector::from(Arc::new(config));
+    let port = member.client_port();
+    let connector = tower::service_fn(move |_: http::Uri| dial(tls.clone(), port));
+    Ok(Client::on(Endpoint::from_static("http://localhost").connect_with_connector(connector).await?))
 }
 
-#[derive(Clone)]
-struct Dial {
-    tls: TlsConnector,
-    port: u16,
-}
-
-impl tower_service::Service<http::Uri> for Dial {
-    type Response = TokioIo<Pinging<TlsStream<TcpStream>>>;
-    type Error = anyhow::Error;
-    type Future = BoxFuture<'static, Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: http::Uri) -> Self::Future {
-        let Self { tls, port } = self.clone();
-        Box::pin(async move {
-            let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-            stream.set_nodelay(true)?;
-            let stream = tls.connect("localhost".try_into()?, stream).await?;
-            Ok(TokioIo::new(Pinging { stream, frames: Frames::default() }))
-        })
-    }
+async fn dial(tls: TlsConnector, port: u16) -> Result<TokioIo<Pinging<TlsStream<TcpStream>>>> {
+    let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+    stream.set_nodelay(true)?;
+    let stream = tls.connect("localhost".try_into()?, stream).await?;
+    Ok(TokioIo::new(Pinging { stream, frames: Frames::default() }))
 }
 
 struct Pinging<S> {

@@ -54,7 +54,7 @@ pub(super) async fn run(recorder: &Recorder, url: &str, program: &Program, strea
                 let failed =
                     !matches!(timeout(FLOOD / 3, honest.get(unruly::HONEST_KEY)).await, Ok(Ok(Some(_))));
                 let (failures, longest) = &mut *seen.lock();
-                *failures = *failures + u32::from(failed);
+                *failures += u32::from(failed);
                 *longest = began.elapsed().max(*longest);
                 Ok(())
             }

@@ -4,7 +4,6 @@
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint as Transport};
-use tower_service::Service;
+use tower::service_fn;
 
 use super::endpoint::{Address, Endpoint, host_and_port};
 use super::proxy::Proxy;
@@ -105,7 +104,11 @@ impl Connector {
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20);
         let (outcome, mut first) = oneshot::channel();
-        let dialer = Dialer { connector: self.clone(), endpoint: endpoint.clone(), outcome: Some(outcome) };
+        let mut outcome = Some(outcome);
+        let connector = self.clone();
+        let target = endpoint.clone();
+        let dialer =
+            service_fn(move |_: Uri| connector.clone().dial_for_channel(target.clone(), outcome.take()));
         let connected = transport.connect_with_connector(dialer).await;
         let first = match &connected {
             Ok(channel) => tokio::select! {
@@ -155,6 +158,23 @@ impl Connector {
         let stream = connector.dial(endpoint).await.map_err(ConnectError::reason)?;
         let response = http1::get(stream, &endpoint.authority()?, path, BODY_BYTES_MAX).await;
         response.map_err(|error| causes(&*error))
+    }
+
+    /// Opens a connection for a channel. `outcome` is set for the channel's first one.
+    async fn dial_for_channel(
+        self,
+        endpoint: Endpoint,
+        outcome: Option<Outcome>,
+    ) -> io::Result<TokioIo<FirstReadReporter>> {
+        match (self.dial(&endpoint).await, outcome) {
+            (Ok(stream), outcome) => Ok(TokioIo::new(FirstReadReporter { stream, connector: self, outcome })),
+            (Err(why), None) => Err(io::Error::other(why.reason())),
+            (Err(why), Some(outcome)) => {
+                // The receiver is gone if the attempt took too long.
+                outcome.send(Err(why)).ok();
+                Err(io::ErrorKind::NotConnected.into())
+            }
+        }
     }
 
     async fn dial(&self, endpoint: &Endpoint) -> Result<Box<dyn Stream>, ConnectError> {
@@ -258,39 +278,6 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Receives the result of a channel's first connection.
 type Outcome = oneshot::Sender<Result<(), ConnectError>>;
-
-struct Dialer {
-    connector: Connector,
-    endpoint: Endpoint,
-    outcome: Option<Outcome>,
-}
-
-impl Service<Uri> for Dialer {
-    type Response = TokioIo<FirstReadReporter>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let connector = self.connector.clone();
-        let endpoint = self.endpoint.clone();
-        let outcome = self.outcome.take();
-        Box::pin(async move {
-            match (connector.dial(&endpoint).await, outcome) {
-                (Ok(stream), outcome) => Ok(TokioIo::new(FirstReadReporter { stream, connector, outcome })),
-                (Err(why), None) => Err(io::Error::other(why.reason())),
-                (Err(why), Some(outcome)) => {
-                    // The receiver is gone if the attempt took too long.
-                    outcome.send(Err(why)).ok();
-                    Err(io::ErrorKind::NotConnected.into())
-                }
-            }
-        })
-    }
-}
 
 /// A connection that reports the result of its first read to the [`Outcome`].
 struct FirstReadReporter {

@@ -12,6 +12,7 @@ pub mod progress;
 
 use std::fmt;
 use std::future::Future;
+use std::future::ready;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -29,6 +30,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::{Channel, Endpoint};
+use tower::service_fn;
 
 use self::connection_errors::{ConnectionErrors, describe_connection_error};
 use self::last_addresses::LastAddresses;
@@ -194,13 +196,18 @@ impl Dialer {
         let endpoint =
             Endpoint::from_shared(format!("http://{authority}")).with_context(|| format!("URL {url}"))?;
         let connector = ChannelConnector { dialer: self.clone(), url, progress };
+        let connector = service_fn(move |_: Uri| connector.clone().dial());
         Ok(self.configure(endpoint).connect_with_connector_lazy(connector))
     }
 
     /// Creates a channel on a connection that is open already. All calls fail after its end.
     pub fn channel_on(&self, connection: DuplexStream) -> Channel {
         let endpoint = self.configure(Endpoint::from_static("http://localhost"));
-        endpoint.connect_with_connector_lazy(Connected(Some(connection)))
+        // The channel gets this connection once, and cannot open another one.
+        let mut connection = Some(TokioIo::new(connection));
+        let connector =
+            move |_: Uri| ready(connection.take().ok_or(io::Error::from(io::ErrorKind::NotConnected)));
+        endpoint.connect_with_connector_lazy(service_fn(connector))
     }
 
     fn configure(&self, endpoint: Endpoint) -> Endpoint {
@@ -417,37 +424,6 @@ impl ChannelConnector {
             connection_errors.set_connection_error(url, reason);
             io::Error::new(error.kind(), text)
         })
-    }
-}
-
-impl tower_service::Service<Uri> for ChannelConnector {
-    type Response = TokioIo<Stream>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _uri: Uri) -> Self::Future {
-        Box::pin(self.clone().dial())
-    }
-}
-
-/// Gives a channel its only connection.
-struct Connected(Option<DuplexStream>);
-
-impl tower_service::Service<Uri> for Connected {
-    type Response = TokioIo<DuplexStream>;
-    type Error = io::Error;
-    type Future = std::future::Ready<io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _uri: Uri) -> Self::Future {
-        std::future::ready(self.0.take().map(TokioIo::new).ok_or_else(|| io::ErrorKind::NotConnected.into()))
     }
 }
 

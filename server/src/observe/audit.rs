@@ -272,8 +272,11 @@ mod tests {
         for _ in 0..10 {
             log.add(&record(&Subject::default()));
         }
-        while std::fs::read_to_string(&path).expect("there").lines().count() < 10 {
-            std::thread::yield_now();
+        let lines = || std::fs::read_to_string(&path).expect("there").lines().count();
+        let give_up = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        while lines() < 10 && std::time::Instant::now() < give_up {
+            std::thread::sleep(std::time::Duration::from_millis(1));
         }
+        assert_eq!(lines(), 10);
     }
 }

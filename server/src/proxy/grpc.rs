@@ -237,7 +237,7 @@ impl Proxy {
             return wire.shape(self.call(request).await).await;
         }
         METRICS.network.proxy_watchers_coalescing.set(self.watches.shared.saved() as i64);
-        http::respond(&request.map(drop), &self.upstream, &self.watches.namespace, &self.own_client)
+        http::serve(&request.map(drop), &self.upstream, &self.watches.namespace, &self.own_client)
             .await
             .map(Body::whole)
     }

@@ -309,7 +309,9 @@ fn a_purge_that_waits_for_a_member_is_not_taken_back() {
         }
         // The log gets new snapshots until the leader gives up the connection.
         let begin = || raft.consensus().core().metrics().borrow_watched().purged.map_or(0, |at| at.index + 1);
+        let give_up = std::time::Instant::now() + Duration::from_secs(120);
         while begin() < 2_000 {
+            assert!(std::time::Instant::now() < give_up, "the log still begins at {}", begin());
             propose(&raft, 0..100).await;
         }
         raft.shutdown().await;

@@ -205,7 +205,7 @@ async fn a_watch_ends_at_its_deadline() -> Result<()> {
     ensure!(responses.message().await?.is_some_and(|response| response.created));
     let end = tokio::time::timeout(std::time::Duration::from_secs(60), responses.message()).await?;
     assert_eq!(end.expect_err("the deadline").code(), tonic::Code::DeadlineExceeded);
-    member.finish().await
+    member.terminate().await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

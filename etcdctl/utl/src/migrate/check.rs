@@ -4,9 +4,10 @@ use std::path::Path;
 
 use adoption::Outlook;
 use gocli::failure::Failure;
-use gocli::json::{Object, push_string};
+use gocli::json::Object;
 use gocli::output::{self, Format, line};
 use gocli::progress::Progress;
+use gotext::push_json_string;
 
 use crate::workspace::Workspace;
 use crate::{Settings, object, print};
@@ -70,7 +71,7 @@ fn json(o: &mut Object<'_>, dir: &Path, outlook: &Result<Outlook, String>) {
     };
     o.string("clusterId", &format!("{:x}", outlook.identity.cluster_id));
     o.string("memberId", &format!("{:x}", outlook.identity.member_id));
-    o.list("members", &outlook.members, |out, name| push_string(out, name));
+    o.list("members", &outlook.members, |out, name| push_json_string(out, name));
     o.value("revision", outlook.revision);
     o.value("requestsInLog", outlook.requests);
     if let Some(last) = outlook.last {
@@ -78,5 +79,5 @@ fn json(o: &mut Object<'_>, dir: &Path, outlook: &Result<Outlook, String>) {
         o.value("lastIndex", last.index);
     }
     o.value("neededBytes", outlook.needed_bytes);
-    o.list("warnings", &outlook.warnings, |out, warning| push_string(out, warning));
+    o.list("warnings", &outlook.warnings, |out, warning| push_json_string(out, warning));
 }

@@ -125,7 +125,7 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
                     remote_peer_id = format!("{voter:x}"),
                     difference, "a comparison with etcd failed: repeating it"
                 );
-                differences = differences + 1;
+                differences += 1;
                 pause = PAUSE_MIN;
             }
             Err(error) if failures > DIFFERENCES_MIN && LOGGED.allow("failure") => {

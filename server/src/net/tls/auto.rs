@@ -5,13 +5,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use chrono::{Datelike, Utc};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
 };
 use tracing::info;
-
-use crate::base::clock;
-use crate::base::clock::unix_time;
 
 /// The paths of the certificate and its key in `dir`. Creates both files if one of them is missing.
 pub fn self_signed(dir: &Path, hosts: &[&str], years: u64) -> anyhow::Result<(PathBuf, PathBuf)> {
@@ -32,13 +30,14 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: u64) -> anyhow::Result<(Pa
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let now = unix_time().as_secs();
-    let date = clock::date(now);
-    let last_year = i32::try_from(date.year.saturating_add(years)).unwrap_or(9999).min(9999);
+    let today = Utc::now();
+    let years = i32::try_from(years).unwrap_or(i32::MAX);
+    let last_year = today.year().saturating_add(years).min(9999);
+    let month = today.month() as u8;
     // February 29 does not exist in each year.
-    let day = date.day.min(28);
-    params.not_before = rcgen::date_time_ymd(i32::try_from(date.year).unwrap_or(1970), date.month, day);
-    params.not_after = rcgen::date_time_ymd(last_year, date.month, day);
+    let day = today.day().min(28) as u8;
+    params.not_before = rcgen::date_time_ymd(today.year(), month, day);
+    params.not_after = rcgen::date_time_ymd(last_year, month, day);
     let key = KeyPair::generate().context("key for the certificate")?;
     let certificate = params.self_signed(&key).context("certificate")?;
     fs::write(&certificate_path, certificate.pem())?;

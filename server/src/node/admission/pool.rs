@@ -124,7 +124,7 @@ impl Pool {
             let waiter = Waiter { amount, since: Instant::now(), granted };
             let ticket = Ticket { is_large: !self.is_small(amount), number: state.ticket };
             state.connections.entry(connection).or_default().waiting.insert(ticket, waiter);
-            state.waiting = state.waiting + 1;
+            state.waiting += 1;
             state.ticket = ticket.number + 1;
             state.turns.extend(is_first.then_some(connection));
             self.show(&state);
@@ -222,13 +222,13 @@ impl Pool {
             if let Some(Waiter { amount, granted, since }) = next.and_then(|next| share.waiting.remove(&next))
             {
                 skipped = 0;
-                state.waiting = state.waiting - 1;
+                state.waiting -= 1;
                 state.newest_is_next = !state.newest_is_next && since.elapsed() > CROWD_AGE;
                 state.turns.rotate_right(usize::from(state.newest_is_next && !state.turns.is_empty()));
                 match granted.send(self.permit(connection, amount)) {
                     Ok(()) => {
-                        share.taken = share.taken + amount;
-                        state.taken = state.taken + amount;
+                        share.taken += amount;
+                        state.taken += amount;
                         state.ordinary += self.as_ordinary(amount);
                     }
                     // The client has given up. Nothing was taken, so nothing must be given back.

@@ -31,11 +31,6 @@ impl Kind {
             Kind::BidiStream => "bidi_stream",
         }
     }
-
-    /// The label `type` of `etcd_server_client_requests_total`.
-    pub fn request_type(self) -> &'static str {
-        if self == Kind::Unary { "unary" } else { "stream" }
-    }
 }
 
 /// The services whose series exist from the start, with their methods. The last character is the kind of a method that

@@ -63,7 +63,7 @@ impl OwnClient {
 }
 
 /// Answers a request that is not gRPC.
-pub async fn respond<B>(
+pub async fn serve<B>(
     request: &Request<B>,
     upstream: &Upstream,
     namespace: &Namespace,

@@ -158,7 +158,7 @@ impl Replica {
             let purged = self.etcd.log.state().purged.map_or(0, |purged| state_index(purged.index));
             let Some(hint) = answer.filter(|_| index > purged) else { break };
             index = hint.min(index.saturating_sub(step)).max(purged);
-            step = 4 * step;
+            step *= 4;
         }
         Ok(())
     }

@@ -147,7 +147,7 @@ pub(super) fn mutate(items: &mut VecDeque<Item>) -> usize {
             {
                 (*events, *rest) = first_event(events);
                 *count = 1;
-                *left = *left - 1;
+                *left -= 1;
             }
             items.push_back(torn);
             size_of::<Item>()

@@ -99,13 +99,6 @@ impl Url {
         gotext::split_host_port(&self.address).map_or("", |(_, port)| port)
     }
 
-    /// The same URL with another host.
-    pub fn with_host(&self, host: &str) -> Url {
-        let scheme = if self.is_tls() { "https" } else { "http" };
-        let address = format!("{host}:{}", self.port());
-        Url { text: format!("{scheme}://{address}"), scheme: self.scheme, address }
-    }
-
     /// Whether both URLs lead to the same address: by their text, or after resolving their hosts.
     pub fn has_address_of(&self, other: &Url) -> bool {
         if self == other {

@@ -7,6 +7,7 @@
 use std::fmt::{Display, Write as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use gotext::push_json_string;
 
 /// Writes the fields of a JSON object. The methods that begin with `some` leave out zero and empty values, like
 /// `omitempty` in Go.
@@ -49,7 +50,7 @@ impl Object<'_> {
         if !std::mem::take(&mut self.empty) {
             self.out.push(',');
         }
-        push_string(self.out, name);
+        push_json_string(self.out, name);
         self.out.push(':');
     }
 
@@ -76,7 +77,7 @@ impl Object<'_> {
     /// A string.
     pub fn string(&mut self, name: &str, value: &str) {
         self.name(name);
-        push_string(self.out, value);
+        push_json_string(self.out, value);
     }
 
     /// A string, unless it is empty.
@@ -121,7 +122,7 @@ impl Object<'_> {
     /// A list of strings, unless it is empty.
     pub fn some_strings(&mut self, name: &str, items: &[String]) {
         if !items.is_empty() {
-            self.list(name, items, |out, item| push_string(out, item));
+            self.list(name, items, |out, item| push_json_string(out, item));
         }
     }
 }
@@ -131,37 +132,4 @@ pub fn push_bytes(out: &mut String, bytes: &[u8]) {
     out.push('"');
     STANDARD.encode_string(bytes, out);
     out.push('"');
-}
-
-/// Appends a JSON string with Go's escapes, which make it safe inside HTML too.
-pub fn push_string(out: &mut String, text: &str) {
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\x08' => out.push_str("\\b"),
-            '\x0c' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | '\0'..' ' => {
-                write!(out, "\\u{:04x}", c as u32).expect("writing to a String does not fail");
-            }
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn strings_are_escaped_like_in_go() {
-        let mut out = String::new();
-        push_string(&mut out, "a<b>&\"\\\n\u{1}\u{7f}é\u{2028}");
-        assert_eq!(out, "\"a\\u003cb\\u003e\\u0026\\\"\\\\\\n\\u0001\u{7f}é\\u2028\"");
-    }
 }

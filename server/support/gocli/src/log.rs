@@ -5,7 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::json::{object, push_string};
+use chrono::{DateTime, SecondsFormat, Utc};
+use gotext::push_json_string;
+
+use crate::json::object;
 use crate::output::eprint_line;
 
 static QUIET: AtomicBool = AtomicBool::new(false);
@@ -103,15 +106,15 @@ fn console_line(level: &str, message: &str, fields: &[(&str, Value<'_>)], now: S
     for (name, value) in fields {
         text.push_str(before);
         before = ", ";
-        push_string(&mut text, name);
+        push_json_string(&mut text, name);
         text.push_str(": ");
         match value {
-            Value::Text(value) => push_string(&mut text, value),
+            Value::Text(value) => push_json_string(&mut text, value),
             Value::Texts(values) => {
                 text.push('[');
                 for (at, value) in values.iter().enumerate() {
                     text.push_str(if at > 0 { ", " } else { "" });
-                    push_string(&mut text, value);
+                    push_json_string(&mut text, value);
                 }
                 text.push(']');
             }
@@ -126,28 +129,10 @@ fn console_line(level: &str, message: &str, fields: &[(&str, Value<'_>)], now: S
     text
 }
 
-/// A UTC time in RFC 3339 format, with microseconds if `fraction` is true. Calculates the date with Hinnant's algorithm
-/// `civil_from_days`.
+/// A UTC time in RFC 3339 format, with microseconds if `fraction` is true.
 pub fn timestamp(time: SystemTime, fraction: bool) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let seconds = since.as_secs();
-    let micros = since.subsec_micros();
-    let days = seconds / 86_400;
-    let second = seconds % 86_400;
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let index = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * index + 2) / 5 + 1;
-    let month = if index < 10 { index + 3 } else { index - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let hour = second / 3600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
-    let fraction = if fraction { format!(".{micros:06}") } else { String::new() };
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
+    let precision = if fraction { SecondsFormat::Micros } else { SecondsFormat::Secs };
+    DateTime::<Utc>::from(time.max(UNIX_EPOCH)).to_rfc3339_opts(precision, true)
 }
 
 #[cfg(test)]

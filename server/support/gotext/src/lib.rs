@@ -7,6 +7,7 @@
 
 mod encoding;
 mod hosts;
+mod json;
 mod sizes;
 
 use std::fmt::Write as _;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 pub use encoding::decode;
 pub use hosts::{NoProxy, split_host_port};
+pub use json::push_json_string;
 pub use sizes::{parse_size, size};
 
 /// `strconv.Quote`: puts text in double quotes. Escapes everything that is not printable.

@@ -74,7 +74,7 @@ fn has_many_keys(node: &Node, id: i64) -> Result<bool, Failure> {
             return Ok(bytes > SHORT_BYTES);
         };
         from = [&key[..], &[0]].concat();
-        bytes = bytes + key.len();
+        bytes += key.len();
     }
     Ok(true)
 }

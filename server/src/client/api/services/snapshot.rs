@@ -283,7 +283,7 @@ fn in_si_units(bytes: u64) -> String {
         if size < 1000.0 {
             break;
         }
-        size = size / 1000.0;
+        size /= 1000.0;
         unit = larger;
     }
     let digits = usize::from(size < 10.0 && unit != "B");

@@ -126,7 +126,7 @@ impl Listing {
                 break;
             }
             later = earlier;
-            left = left - pause;
+            left -= pause;
         }
         later.checked_sub(left)
     }

@@ -59,8 +59,8 @@ mod tests {
         let mut bytes = 0;
         for offset in pages.map(|page| page * PAGE) {
             let found = ahead.read(offset..offset + PAGE, PAGES * PAGE, |offset, len| {
-                reads = reads + 1;
-                bytes = bytes + len;
+                reads += 1;
+                bytes += len;
                 Ok::<_, ()>(part(offset, len))
             });
             assert_eq!(found, Ok(part(offset, PAGE)));

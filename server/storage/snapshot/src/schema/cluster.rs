@@ -58,7 +58,7 @@ impl Member {
         }
         if !self.name.is_empty() {
             text.push_str(",\"name\":");
-            json::push_text(&mut text, &self.name);
+            gotext::push_json_string(&mut text, &self.name);
         }
         if !self.client_urls.is_empty() {
             text.push_str(",\"clientURLs\":");
@@ -92,7 +92,7 @@ impl Downgrade {
     /// As etcd 3.7 writes it, byte for byte.
     pub fn to_json(&self) -> String {
         let mut text = String::from("{\"target-version\":");
-        json::push_text(&mut text, &self.target_version);
+        gotext::push_json_string(&mut text, &self.target_version);
         text.push_str(if self.enabled { ",\"enabled\":true}" } else { ",\"enabled\":false}" });
         text
     }

@@ -65,9 +65,6 @@ fn members_are_encoded_like_in_etcd() {
         member.to_json(),
         r#"{"id":3319814642761637952,"peerURLs":["http://a:2380","http://b:2380"],"isLearner":true,"name":"n1","clientURLs":["http://a:2379"]}"#
     );
-    let mut text = String::new();
-    json::push_text(&mut text, "a\"\\<\u{1}é\n\u{2028}\u{7f}");
-    assert_eq!(text, "\"a\\\"\\\\\\u003c\\u0001é\\n\\u2028\u{7f}\"");
     let sparse = Member::from_json(br#"{"id":18446744073709551615,"peerURLs":null,"unknown":{}}"#);
     assert_eq!(sparse, Ok(Member { id: u64::MAX, ..Member::default() }));
     assert!(Member::from_json(br#"{"id":18446744073709551616}"#).is_err());
