@@ -45,7 +45,7 @@ async fn votes_and_uncommitted_entries_survive_both_ways() -> Result<()> {
         )?;
         ensure!(!puppets.next_of(Kind::AppendResponse).await?.reject);
         log_term = term;
-        index = index + 1;
+        index += 1;
         ensure!(votes(&mut puppets, 1, term + 1).await?);
 
         puppets.start(program).await?;

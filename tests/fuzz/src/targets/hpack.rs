@@ -84,7 +84,7 @@ fn resizes_late(block: &[u8]) -> bool {
             let next = block.byte();
             number += usize::from(next & 0x7f) << shift;
             continues = next >= 0x80;
-            shift = shift + 7;
+            shift += 7;
         }
         number
     }
