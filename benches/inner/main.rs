@@ -7,6 +7,7 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use numbering::{LogIndex, LogPosition};
 use prost::Message;
 use proto::authpb;
 use proto::command::auth_change::Change;
@@ -27,7 +28,7 @@ fn put(index: u64, key: u64) -> Entry {
     };
     let command = Command::from(Op::Put(request));
     let body = EntryBody::Command(command.encode_to_vec().into());
-    Entry { log_id: LogId { term: 1, index }, body }
+    Entry { log_id: LogId { term: 1, index: LogIndex::new(index) }, body }
 }
 
 fn loaded() -> (tempfile::TempDir, State, Reader, u64) {
@@ -100,7 +101,7 @@ fn log(c: &mut Criterion) {
         group.bench_function(format!("{size} entries of 1 KiB"), |b| {
             b.iter(|| {
                 let entries = (index + 1..=index + size).map(|index| raftlog::Entry {
-                    log_id: raftlog::LogId { term: 1, index },
+                    log_id: raftlog::LogId { term: 1, position: LogPosition::new(index) },
                     tag: 1,
                     payload: payload.clone(),
                 });
@@ -111,7 +112,8 @@ fn log(c: &mut Criterion) {
                 index += size;
                 // Keeps the log small, so that it reuses its files.
                 if index % 10_000 < size {
-                    log.purge(raftlog::LogId { term: 1, index: index - size }).expect("the log is open");
+                    log.purge(raftlog::LogId { term: 1, position: LogPosition::new(index - size) })
+                        .expect("the log is open");
                 }
             });
         });
@@ -171,7 +173,7 @@ fn permission(c: &mut Criterion) {
     let entries = changes.into_iter().zip(1..).map(|(change, index)| {
         let command = Command::from(Op::Auth(AuthChange { change: Some(change) }));
         let body = EntryBody::Command(command.encode_to_vec().into());
-        Entry { log_id: LogId { term: 1, index }, body }
+        Entry { log_id: LogId { term: 1, index: LogIndex::new(index) }, body }
     });
     let applied = state.apply(entries.collect()).expect("changes apply");
     assert!(applied.replies.iter().all(|reply| reply.result.is_ok()), "a change was refused");

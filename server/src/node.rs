@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
 use state::compressed;
 use state::{Fault, Reader, Reply, Response};
@@ -268,7 +269,7 @@ impl Node {
             cluster_id: self.cluster_id(),
             member_id: self.member_id(),
             revision,
-            raft_term: self.status().term,
+            raft_term: self.status().term.get(),
         }
     }
 
@@ -286,7 +287,7 @@ impl Node {
     /// agreed on a version, because etcd 3.5 wrote none into its database. `None` until the first entry is applied.
     pub fn storage_version(&self) -> Option<String> {
         let version = self.shared.reader.storage_version();
-        version.or_else(|| (self.status().applied > 0).then(|| UNVERSIONED_STORAGE.to_owned()))
+        version.or_else(|| (self.status().applied > LogIndex::NONE).then(|| UNVERSIONED_STORAGE.to_owned()))
     }
 
     /// Proposes a command and waits until this member has applied it.
@@ -336,7 +337,7 @@ impl Node {
     ///
     /// # Errors
     /// Those of [`Node::propose`], and when this member does not lead in that term.
-    pub async fn propose_in_term(&self, term: u64, command: Encoded) -> Result<Applied, Failure> {
+    pub async fn propose_in_term(&self, term: EtcdTerm, command: Encoded) -> Result<Applied, Failure> {
         if command.log_version() > 0 {
             Box::pin(self.check_log_version(command.log_version())).await?;
         }
@@ -387,7 +388,7 @@ impl Node {
     ///
     /// # Errors
     /// When this member does not lead in that term, or no quorum answers.
-    pub async fn confirm_leadership(&self, term: u64) -> Result<(), Unavailable> {
+    pub async fn confirm_leadership(&self, term: EtcdTerm) -> Result<(), Unavailable> {
         self.reads.wait(&self.shared.raft, Until::Confirmed).await?;
         // Otherwise the read index came from a later leader.
         let status = self.status();

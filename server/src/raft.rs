@@ -19,7 +19,6 @@
 //!  1. A reply is sent only after readers see the entry and its watchers were notified.
 //!  2. The log is purged only up to the last entry whose effects are on disk.
 //!  3. A fault in any thread is logged in one line and ends the process.
-//!  4. Indexes in this interface begin at 1.
 
 mod consensus;
 mod election;

@@ -69,7 +69,7 @@ pub async fn kill_at_rest(member: &mut Member) -> Result<()> {
 async fn kill_after_entry(member: &mut Member, last: u64) -> Result<()> {
     eventually("the member records the end of its log", || async {
         let end = LogEnd::read(&member.data_dir().join("member"), 0).and_then(|end| end.synced.state.last);
-        ensure!(end.is_some_and(|end| end.index + 1 >= last), "{end:?}");
+        ensure!(end.is_some_and(|end| end.position.log_index().get() >= last), "{end:?}");
         Ok(())
     })
     .await?;

@@ -201,7 +201,7 @@ async fn replay(store: &Store, dir: &Path, visit: &mut dyn FnMut(&Reader) -> Res
     let (mut state, reader) = state::State::open(options)?;
     visit(&reader)?;
     for log in catalog::logs(store, branch).await? {
-        ensure!(log.name.first <= state.applied().index + 1, "entries before {} are missing", log.name);
+        ensure!(log.name.first <= state.applied().index.get() + 1, "entries before {} are missing", log.name);
         for entry in restore::read(store, &log.name).await?.entries {
             if entry.log_id.index > state.applied().index {
                 state.apply(vec![entry])?;

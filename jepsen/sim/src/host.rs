@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
+use numbering::LogIndex;
 use parking_lot::Mutex;
 use raftlog::fake::{End, FakeDisk, Fault};
 use rand::rngs::StdRng;
@@ -516,11 +517,11 @@ struct OracleWitness {
 
 impl ApplyObserver for OracleWitness {
     fn opened(&mut self, applied: LogId) {
-        self.restarted = applied.index > 0;
+        self.restarted = applied.index > LogIndex::NONE;
         self.oracle.lock().opened(self.id, applied);
     }
 
-    fn applied(&mut self, entries: &[Entry], replies: &[Reply], fingerprints: &[(u64, Fingerprint)]) {
+    fn applied(&mut self, entries: &[Entry], replies: &[Reply], fingerprints: &[(LogIndex, Fingerprint)]) {
         self.oracle.lock().applied(self.id, entries, replies, fingerprints);
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use adoption::entries::{is_change, to_etcd};
+use numbering::{LogIndex, LogPosition};
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::{self as pb, request_op::Request};
@@ -37,7 +38,7 @@ struct Seen {
     term: u64,
     committed: u64,
     /// The number of compared entries in its log.
-    compared: u64,
+    compared: LogPosition,
 }
 
 /// The checks, with everything that the oracle has seen.
@@ -109,59 +110,69 @@ impl Oracle {
     /// A member has opened its state.
     pub fn opened(&mut self, id: Id, applied: LogId) {
         self.trace((id, "opened", applied.index));
-        if applied.index > self.decided() {
+        if applied.index.get() > self.decided() {
             self.violated(format!(
                 "m{id} starts with applied entry {}, which no member has applied before",
                 applied.index
             ));
         }
         let term = self.members.get(&id).map_or(0, |seen| seen.term);
-        self.members
-            .insert(id, Seen { applied: applied.index, term: term.min(applied.term), ..Seen::default() });
+        self.members.insert(
+            id,
+            Seen { applied: applied.index.get(), term: term.min(applied.term), ..Seen::default() },
+        );
     }
 
     /// A member has installed a snapshot. In a repair, that state has first applied entries of the member's `log`.
     pub fn installed(&mut self, id: Id, applied: LogId, log: Option<&raftlog::Log>) {
         self.trace((id, "installed", applied.index));
-        if let Some(log) = log.filter(|_| applied.index > self.decided()) {
-            let last = applied.index.min(log.committed().map_or(0, |committed| committed.index + 1));
-            let entries = log.read(self.decided()..last, usize::MAX).unwrap_or_default();
+        if let Some(log) = log.filter(|_| applied.index.get() > self.decided()) {
+            let last = applied.index.min(raftlog::LogId::index_of(log.committed()));
+            let entries = log
+                .read(LogIndex::new(self.decided()).next_position()..last.next_position(), usize::MAX)
+                .unwrap_or_default();
             for entry in entries.into_iter().filter_map(raftformat::to_state) {
                 self.decide(id, &entry, Outcome::clone);
             }
         }
         self.installs += 1;
-        if applied.index > self.decided() {
+        if applied.index.get() > self.decided() {
             self.violated(format!(
                 "m{id} installs a snapshot up to entry {}, which no member has applied",
                 applied.index
             ));
         }
         let seen = self.members.entry(id).or_default();
-        seen.applied = applied.index;
+        seen.applied = applied.index.get();
     }
 
     /// A member has applied entries.
-    pub fn applied(&mut self, id: Id, entries: &[Entry], replies: &[Reply], prints: &[(u64, Fingerprint)]) {
+    pub fn applied(
+        &mut self,
+        id: Id,
+        entries: &[Entry],
+        replies: &[Reply],
+        prints: &[(LogIndex, Fingerprint)],
+    ) {
         if entries.len() != replies.len() {
             self.violated(format!("m{id} gives {} replies to {} entries", replies.len(), entries.len()));
         }
         for (entry, reply) in entries.iter().zip(replies) {
             let at = entry.log_id;
             let seen = self.members.entry(id).or_default();
-            if at.index <= seen.applied {
+            if at.index.get() <= seen.applied {
                 continue;
             }
-            if at.index != seen.applied + 1 {
+            if at.index.get() != seen.applied + 1 {
                 let before = seen.applied;
                 self.violated(format!("m{id} applies entry {} after entry {before}", at.index));
             }
-            self.members.entry(id).or_default().applied = at.index;
+            self.members.entry(id).or_default().applied = at.index.get();
             let unwrapped = Entry { log_id: at, body: mixed::unwrapped(&entry.body) };
             self.decide(id, &unwrapped, |expected| outcome(entry, reply, expected));
         }
         for (index, print) in prints {
-            let known = *self.fingerprints.entry(*index).or_insert(*print);
+            let known = *self.fingerprints.entry(index.get()).or_insert(*print);
             if known.differs(*print) {
                 self.violated(format!("the fingerprint of m{id} at entry {index} differs from the others"));
             }
@@ -170,7 +181,7 @@ impl Oracle {
 
     /// `got` returns the member's result. It takes the parts that the member does not compute from the expected one.
     fn decide(&mut self, id: Id, entry: &Entry, got: impl Fn(&Outcome) -> Outcome) {
-        let index = entry.log_id.index;
+        let index = entry.log_id.index.get();
         let term = entry.log_id.term;
         let body = body_hash(&entry.body);
         self.trace((id, "applied", index, term, body));
@@ -326,9 +337,8 @@ impl Oracle {
         self.elections += 1;
         self.trace((id, "leads", term));
         let Some(last) = self.decided.last().filter(|last| newest && last.term <= term) else { return };
-        // Indexes in the log start at 0, those of entries at 1.
-        let at = self.decided() - 1;
-        let purged = log.state().purged.is_some_and(|purged| purged.index >= at);
+        let at = LogIndex::new(self.decided()).position().expect("an entry is decided");
+        let purged = log.state().purged.is_some_and(|purged| purged.position >= at);
         // After an injected fault of its disk, a member cannot read its log, and dies at once.
         let Ok(entries) = log.read(at..at + 1, usize::MAX) else { return };
         let own = entries.first().map(|entry| entry.log_id.term);
@@ -336,7 +346,7 @@ impl Oracle {
             let wanted = last.term;
             self.violated(format!(
                 "m{id} leads in term {term} without entry {} of term {wanted} (its log has term {own:?} there)",
-                at + 1
+                at.log_index()
             ));
         }
     }
@@ -344,20 +354,23 @@ impl Oracle {
     /// Compares the new part of a member's log with the logs of the others.
     pub fn compare_log(&mut self, id: Id, log: &raftlog::Log) {
         let state = log.state();
-        let Some(last) = state.last.map(|last| last.index) else { return };
-        let first = state.purged.map_or(0, |purged| purged.index + 1);
+        let Some(last) = state.last.map(|last| last.position) else { return };
+        let first = raftlog::LogId::index_of(state.purged).next_position();
         let seen = self.members.entry(id).or_default();
         // Starts a little earlier, because the end of the log may have been overwritten.
         let begin = seen.compared.min(last).saturating_sub(8).max(first);
         seen.compared = last;
         let Ok(entries) = log.read(begin..last + 1, usize::MAX) else { return };
-        let is_open = |entry: &&raftlog::Entry| entry.log_id.index >= self.decided() && is_change(entry);
+        let is_open = |entry: &&raftlog::Entry| {
+            entry.log_id.position.log_index().get() > self.decided() && is_change(entry)
+        };
         if !self.is_native && entries.iter().filter(is_open).count() > 1 {
             self.violated(format!("the log of m{id} has two changes of the members that nobody has applied"));
         }
         let mut before = None;
         for entry in entries {
-            let raftlog::LogId { term, index } = entry.log_id;
+            let term = entry.log_id.term;
+            let index = entry.log_id.position.log_index().get();
             let mut hasher = DefaultHasher::new();
             // Each member adds its own notes to an entry of etcd.
             match to_etcd(&entry) {
@@ -368,7 +381,7 @@ impl Oracle {
             if let Some(before) = before {
                 let known = *self.logs.entry((term, index)).or_insert((content, before));
                 if known != (content, before) {
-                    self.violated(format!("m{id}: entry {} of term {term} differs between logs", index + 1));
+                    self.violated(format!("m{id}: entry {index} of term {term} differs between logs"));
                 }
             }
             before = Some(term);

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use mutants::{Mutant, Rule};
+use numbering::EtcdTerm;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb as pb;
 use state::Refusal;
@@ -68,7 +69,7 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
 
 /// Deadlines start only after all committed entries are applied. After a restart, the log may contain checkpoints that are
 /// not applied yet.
-async fn start_deadlines(node: &Node, term: u64) {
+async fn start_deadlines(node: &Node, term: EtcdTerm) {
     while node.linearizable_view().await.is_err() {
         node.lessor().demote();
         tokio::time::sleep(ROUND).await;
@@ -77,7 +78,7 @@ async fn start_deadlines(node: &Node, term: u64) {
 }
 
 /// Runs one round after the other, as the leader of this term. Never returns.
-async fn expire(node: &Node, term: u64) {
+async fn expire(node: &Node, term: EtcdTerm) {
     let mut ticks = ticks::every(ROUND);
     loop {
         ticks.tick().await;
@@ -96,7 +97,7 @@ async fn expire(node: &Node, term: u64) {
 }
 
 /// Revokes up to [`REVOKES_PER_ROUND`] expired leases. Returns the number of leases that have ended.
-async fn revoke_expired(node: &Node, term: u64) -> usize {
+async fn revoke_expired(node: &Node, term: EtcdTerm) -> usize {
     let retry = node.settings().request_timeout();
     let expired = node.lessor().expired(REVOKES_PER_ROUND, retry);
     // This member must still be the leader. If not, it does not know the latest keep-alives.
@@ -108,10 +109,10 @@ async fn revoke_expired(node: &Node, term: u64) -> usize {
     let ended = &AtomicUsize::new(0);
     futures::stream::iter(expired)
         .for_each_concurrent(REVOKES_IN_FLIGHT, |(id, granted_at)| async move {
-            let revocation = Op::LeaseRevoke(pb::LeaseRevokeRequest { id });
+            let revocation = Op::LeaseRevoke(pb::LeaseRevokeRequest { id: id.get() });
             let revocation = Encoded::from(Command {
                 op: Some(revocation),
-                lease_granted_at: granted_at,
+                lease_granted_at: granted_at.get(),
                 ..Default::default()
             });
             let revoked = if mutants::on(Mutant::OldLeaderRevokes) {
@@ -123,25 +124,27 @@ async fn revoke_expired(node: &Node, term: u64) -> usize {
                 Ok(_) | Err(Failure::Refusal(Refusal::LeaseNotFound)) => {
                     ended.fetch_add(1, Ordering::Relaxed);
                     METRICS.server.lease_expired.inc();
-                    debug!(lease_id = id, "lease expired");
+                    debug!(lease_id = id.get(), "lease expired");
                 }
                 Err(failure) if node.status().term != term => {
-                    debug!(lease_id = id, %failure, "a lease is left to the next leader");
+                    debug!(lease_id = id.get(), %failure, "a lease is left to the next leader");
                 }
-                Err(failure) => warn!(lease_id = id, %failure, "failed to revoke lease"),
+                Err(failure) => warn!(lease_id = id.get(), %failure, "failed to revoke lease"),
             }
         })
         .await;
     ended.load(Ordering::Relaxed)
 }
 
-async fn checkpoint(node: &Node, term: u64) {
+async fn checkpoint(node: &Node, term: EtcdTerm) {
     let due = node.lessor().checkpoints(CHECKPOINTS_PER_COMMAND);
     if due.is_empty() {
         return;
     }
-    let checkpoints =
-        due.into_iter().map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id, remaining_ttl }).collect();
+    let checkpoints = due
+        .into_iter()
+        .map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id: id.get(), remaining_ttl })
+        .collect();
     match propose_checkpoints(node, term, checkpoints).await {
         Ok(()) => debug!("checkpointed leases"),
         // Without a checkpoint, leases only live longer than necessary.
@@ -153,6 +156,7 @@ async fn checkpoint(node: &Node, term: u64) {
 mod tests {
     use std::time::Duration;
 
+    use numbering::LeaseId;
     use state::Lease;
 
     use super::*;
@@ -193,12 +197,12 @@ mod tests {
         let running = tokio::spawn(run(node.clone(), stopping));
         loop {
             let changed = node.lessor().changed();
-            if node.lessor().renew_now(2, node.status().term).is_some() {
+            if node.lessor().renew_now(LeaseId::new(2), node.status().term).is_some() {
                 break;
             }
             changed.await;
         }
-        let time = node.lessor().time_to_live(1).expect("it was granted");
+        let time = node.lessor().time_to_live(LeaseId::new(1)).expect("it was granted");
         assert!(time.remaining > 1000, "{time:?}");
         stop.send_replace(true);
         running.await.expect("no panic");

@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
+use numbering::LogIndex;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -41,7 +42,7 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
     let mut recovery = Recovery::default();
     let mut warned = 0;
     // Without an alarm or an open question, only a later entry can change anything.
-    let mut next_entry = 0;
+    let mut next_entry = LogIndex::NONE;
     loop {
         let entry = node.raft().wait_applied(std::mem::take(&mut next_entry));
         tokio::select! {
@@ -80,7 +81,7 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
         }
         checked_size = in_use;
         checked_puts = puts;
-        next_entry = if logged.is_empty() { applied + 1 } else { 0 };
+        next_entry = if logged.is_empty() { applied + 1 } else { LogIndex::NONE };
     }
 }
 

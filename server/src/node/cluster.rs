@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use datadir::ids::{self, hex};
 use datadir::url::Url;
+use numbering::LogIndex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
@@ -322,11 +323,11 @@ impl<'a> ClusterView<'a> {
         Ok(())
     }
 
-    fn may_promote(&self, id: u64, committed: u64, strict: bool) -> Result<(), Reconfiguration> {
+    fn may_promote(&self, id: u64, committed: LogIndex, strict: bool) -> Result<(), Reconfiguration> {
         let member = self.members.iter().find(|member| member.id == id).ok_or(Reconfiguration::NotFound)?;
         if id != self.leader {
-            let matched = self.contact(id).and_then(|contact| contact.matched).unwrap_or(0);
-            if matched.saturating_mul(READY.1) < committed.saturating_mul(READY.0) {
+            let matched = self.contact(id).and_then(|contact| contact.matched).unwrap_or_default();
+            if matched.get().saturating_mul(READY.1) < committed.get().saturating_mul(READY.0) {
                 return Err(Reconfiguration::LearnerNotReady);
             }
         }
@@ -382,7 +383,7 @@ mod tests {
                     'n' => Some(now),
                     _ => Some(long_ago),
                 };
-                (member, Contact { id, active_since, matched: Some(100) })
+                (member, Contact { id, active_since, matched: Some(LogIndex::new(100)) })
             })
             .unzip()
     }
@@ -435,10 +436,10 @@ mod tests {
     fn a_learner_is_promoted_when_it_has_nine_tenths_of_the_log() {
         use Reconfiguration::{LearnerNotReady, NotFound, NotLearner};
         let promote = |states, id, committed| decide(states, |view| view.may_promote(id, committed, true));
-        assert_eq!(promote("+++l", 4, 111), Ok(()));
-        assert_eq!(promote("+++l", 4, 112), Err(LearnerNotReady));
-        assert_eq!(promote("+++l", 3, 100), Err(NotLearner));
-        assert_eq!(promote("+++l", 1, 1_000), Err(NotLearner));
-        assert_eq!(promote("+++l", 9, 100), Err(NotFound));
+        assert_eq!(promote("+++l", 4, LogIndex::new(111)), Ok(()));
+        assert_eq!(promote("+++l", 4, LogIndex::new(112)), Err(LearnerNotReady));
+        assert_eq!(promote("+++l", 3, LogIndex::new(100)), Err(NotLearner));
+        assert_eq!(promote("+++l", 1, LogIndex::new(1_000)), Err(NotLearner));
+        assert_eq!(promote("+++l", 9, LogIndex::new(100)), Err(NotFound));
     }
 }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use numbering::{EtcdTerm, LeaseId, LogIndex};
 use parking_lot::Mutex;
 use state::{Lease, LeaseChange};
 use tokio::sync::Notify;
@@ -95,17 +96,17 @@ impl Lessor {
 
     /// Starts the deadlines, because this member became the leader of `term`. Each lease gets its remaining time plus
     /// `extension`.
-    pub fn promote(&self, term: u64, extension: Duration) {
+    pub fn promote(&self, term: EtcdTerm, extension: Duration) {
         let left = self.0.table.lock().left();
         // Sorts without the lock, because the apply thread needs it too.
         let delays = table::delays(left);
         let mut table = self.0.table.lock();
-        if self.0.term.load(Ordering::Acquire) != term {
+        if self.0.term.load(Ordering::Acquire) != term.get() {
             table.forget_revoking();
         }
         table.promote(Instant::now(), extension, &delays);
         drop(table);
-        self.0.term.store(term, Ordering::Release);
+        self.0.term.store(term.get(), Ordering::Release);
         self.0.changed.notify_waiters();
     }
 
@@ -116,15 +117,15 @@ impl Lessor {
     }
 
     /// Whether a lease exists.
-    pub fn has(&self, id: i64) -> bool {
+    pub fn has(&self, id: LeaseId) -> bool {
         self.0.table.lock().has(id)
     }
 
     /// Keeps a lease alive and returns the granted seconds. This works for most keep-alives. `None` means that the
     /// caller must use [`keep_alive::renew`], which may wait.
-    pub fn renew_now(&self, id: i64, term: u64) -> Option<i64> {
+    pub fn renew_now(&self, id: LeaseId, term: EtcdTerm) -> Option<i64> {
         let mut table = self.0.table.lock();
-        if self.0.term.load(Ordering::Acquire) != term || table.is_checkpointed(id) {
+        if self.0.term.load(Ordering::Acquire) != term.get() || table.is_checkpointed(id) {
             return None;
         }
         match table.renew(id, Instant::now()) {
@@ -134,8 +135,8 @@ impl Lessor {
     }
 
     /// Sets a new deadline for a lease, unless the old one has passed.
-    pub(crate) fn renew(&self, id: i64, term: u64) -> Renewed {
-        if self.0.term.load(Ordering::Acquire) != term {
+    pub(crate) fn renew(&self, id: LeaseId, term: EtcdTerm) -> Renewed {
+        if self.0.term.load(Ordering::Acquire) != term.get() {
             return Renewed::NotPrimary;
         }
         self.0.table.lock().renew(id, Instant::now())
@@ -143,12 +144,12 @@ impl Lessor {
 
     /// Up to `max` expired leases, as id and the log index of their grant. The same lease is returned again only after
     /// `retry`.
-    pub(crate) fn expired(&self, max: usize, retry: Duration) -> Vec<(i64, u64)> {
+    pub(crate) fn expired(&self, max: usize, retry: Duration) -> Vec<(LeaseId, LogIndex)> {
         self.0.table.lock().expired(Instant::now(), max, retry)
     }
 
     /// Records that the revocations of these leases from [`Lessor::expired`] are proposed.
-    pub(crate) fn set_revoking(&self, leases: &[(i64, u64)]) {
+    pub(crate) fn set_revoking(&self, leases: &[(LeaseId, LogIndex)]) {
         let mut table = self.0.table.lock();
         for (id, granted_at) in leases {
             table.set_revoking(*id, *granted_at);
@@ -156,7 +157,7 @@ impl Lessor {
     }
 
     /// Up to `max` leases whose remaining time must be recorded, as id and remaining seconds.
-    pub(crate) fn checkpoints(&self, max: usize) -> Vec<(i64, i64)> {
+    pub(crate) fn checkpoints(&self, max: usize) -> Vec<(LeaseId, i64)> {
         self.0.table.lock().checkpoints(Instant::now(), max)
     }
 
@@ -166,7 +167,7 @@ impl Lessor {
     }
 
     /// Seconds left and granted; `None` for an unknown lease.
-    pub fn time_to_live(&self, id: i64) -> Option<TimeToLive> {
+    pub fn time_to_live(&self, id: LeaseId) -> Option<TimeToLive> {
         self.0.table.lock().time_to_live(id, Instant::now())
     }
 
@@ -176,7 +177,7 @@ impl Lessor {
     }
 
     /// The ids of all leases. The lease that ends first comes first.
-    pub fn ids(&self) -> Vec<i64> {
+    pub fn ids(&self) -> Vec<LeaseId> {
         // Sorts without the lock, because the apply thread needs it too.
         let mut ends = self.0.table.lock().ends(Instant::now());
         ends.sort_unstable();
@@ -192,24 +193,32 @@ mod tests {
     /// committed.
     #[test]
     fn a_lease_stays_expired_while_its_revocation_may_be_committed() {
-        let lessor = Lessor::new([Lease { id: 1, ttl: 30, remaining: 0, granted_at: 4 }]);
-        lessor.promote(2, Duration::ZERO);
-        lessor.set_revoking(&[(1, 4)]);
+        let lessor =
+            Lessor::new([Lease { id: LeaseId::new(1), ttl: 30, remaining: 0, granted_at: LogIndex::new(4) }]);
+        lessor.promote(EtcdTerm::new(2), Duration::ZERO);
+        lessor.set_revoking(&[(LeaseId::new(1), LogIndex::new(4))]);
         lessor.demote();
-        lessor.promote(2, Duration::from_secs(1));
-        assert_eq!(lessor.renew(1, 2), Renewed::Expired);
-        assert_eq!(lessor.expired(10, Duration::from_secs(7)), [(1, 4)]);
-        lessor.promote(3, Duration::from_secs(1));
-        assert_eq!(lessor.renew_now(1, 3), Some(30));
+        lessor.promote(EtcdTerm::new(2), Duration::from_secs(1));
+        assert_eq!(lessor.renew(LeaseId::new(1), EtcdTerm::new(2)), Renewed::Expired);
+        assert_eq!(lessor.expired(10, Duration::from_secs(7)), [(LeaseId::new(1), LogIndex::new(4))]);
+        lessor.promote(EtcdTerm::new(3), Duration::from_secs(1));
+        assert_eq!(lessor.renew_now(LeaseId::new(1), EtcdTerm::new(3)), Some(30));
     }
 
     #[test]
     fn leases_are_sorted_by_remaining_time() {
-        let lease = |id, ttl| Lease { id, ttl, remaining: 0, granted_at: 0 };
-        let lessor = Lessor::new([lease(1, 30), lease(2, 10), lease(3, 20)]);
-        assert_eq!(lessor.ids(), [2, 3, 1]);
-        lessor.promote(2, Duration::ZERO);
-        assert_eq!((lessor.renew_now(2, 2), lessor.renew_now(2, 3)), (Some(10), None));
-        assert_eq!(lessor.ids(), [2, 3, 1]);
+        let lease = |id, ttl| Lease { id, ttl, remaining: 0, granted_at: LogIndex::NONE };
+        let lessor =
+            Lessor::new([lease(LeaseId::new(1), 30), lease(LeaseId::new(2), 10), lease(LeaseId::new(3), 20)]);
+        assert_eq!(lessor.ids(), [2, 3, 1].map(LeaseId::new));
+        lessor.promote(EtcdTerm::new(2), Duration::ZERO);
+        assert_eq!(
+            (
+                lessor.renew_now(LeaseId::new(2), EtcdTerm::new(2)),
+                lessor.renew_now(LeaseId::new(2), EtcdTerm::new(3))
+            ),
+            (Some(10), None)
+        );
+        assert_eq!(lessor.ids(), [2, 3, 1].map(LeaseId::new));
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use bytes::Bytes;
 use datadir::mixed::ARCHIVED;
+use numbering::{EtcdTerm, LogIndex};
 use prost::Message;
 use proto::command::Archived;
 use proto::command::{Caller, Command, command::Op};
@@ -55,7 +56,7 @@ impl Node {
     }
 
     /// The highest index in a simple token whose login this member has applied.
-    pub(super) fn newest_token_index(&self) -> u64 {
+    pub(super) fn newest_token_index(&self) -> LogIndex {
         let applied = self.status().applied;
         // A token of etcd names the entry before its login.
         if self.raft().supports(Feature::OwnEntries) { applied } else { applied.saturating_sub(1) }
@@ -137,7 +138,7 @@ impl Node {
     pub(super) async fn submit_converted(
         &self,
         command: Bytes,
-        term: Option<u64>,
+        term: Option<EtcdTerm>,
     ) -> Result<Applied, Failure> {
         let etcd = self.adapter();
         let mut command = Command::decode(command).expect("this member has encoded or checked it");

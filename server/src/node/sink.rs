@@ -80,6 +80,7 @@ mod tests {
     use std::future::poll_fn;
     use std::sync::Arc;
 
+    use numbering::{LeaseId, LogIndex};
     use prost::Message;
     use proto::command::{Command, command::Op};
     use proto::etcdserverpb as pb;
@@ -90,7 +91,7 @@ mod tests {
 
     fn entry(index: u64, op: Op) -> Entry {
         let body = EntryBody::Command(Command::from(op).encode_to_vec().into());
-        Entry { log_id: LogId { term: 1, index }, body }
+        Entry { log_id: LogId { term: 1, index: LogIndex::new(index) }, body }
     }
 
     fn put(index: u64) -> Entry {
@@ -128,7 +129,7 @@ mod tests {
         theirs.apply(log.clone()).expect("applied");
         let applied = ours.apply(log).expect("applied");
         sink.applied(applied.blocks, applied.lease_changes, ours.applied());
-        assert!(lessor.has(7));
+        assert!(lessor.has(LeaseId::new(7)));
 
         let revoke = entry(4, Op::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 }));
         theirs.apply([vec![revoke, lease(5, 8)], (6..=20).map(put).collect()].concat()).expect("applied");
@@ -136,7 +137,7 @@ mod tests {
         their_reader.checkpoint(&files).expect("a checkpoint");
         ours.install(&files).expect("installed");
         sink.replaced(ours.applied());
-        assert!(!lessor.has(7) && lessor.has(8));
+        assert!(!lessor.has(LeaseId::new(7)) && lessor.has(LeaseId::new(8)));
         let applied = ours.apply(vec![put(21)]).expect("applied");
         sink.applied(applied.blocks, applied.lease_changes, ours.applied());
 

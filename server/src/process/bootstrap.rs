@@ -13,6 +13,7 @@ use datadir::{Founding, Identity, Member, Named, check_duplicates, new_cluster, 
 use diagnosis::GUIDES;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
 use serde::Deserialize;
 use tokio::time::timeout;
@@ -161,7 +162,7 @@ pub(super) struct RunningCluster {
     /// True if the member serves clients, or is about to. Only a member with `--auto-membership` reports this.
     pub(super) is_serving: bool,
     /// The term and the index of the last entry in the member's log, if it tells them.
-    pub(super) log_end: Option<(u64, u64)>,
+    pub(super) log_end: Option<(EtcdTerm, LogIndex)>,
 }
 
 /// Asks all other members at the same time for the list of members. Returns the first answer.
@@ -210,7 +211,9 @@ pub(super) async fn fetch_members_from(url: &str, dialer: &Dialer) -> anyhow::Re
     let quorate = header(PROGRAM).is_some();
     let is_serving = header(SERVING).is_some();
     let log_end = header(LOG_END).and_then(|end| end.split_once(' '));
-    let log_end = log_end.and_then(|(term, index)| term.parse().ok().zip(index.parse().ok()));
+    let log_end = log_end.and_then(|(term, index)| {
+        Some((EtcdTerm::new(term.parse().ok()?), LogIndex::new(index.parse().ok()?)))
+    });
     Ok(RunningCluster { cluster_id, members, quorate, is_serving, log_end })
 }
 

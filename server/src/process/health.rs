@@ -104,8 +104,8 @@ impl Health for MemberHealth {
         server.has_leader.set(i64::from(status.leader != 0));
         server.is_leader.set(i64::from(node.is_leader()));
         server.is_learner.set(i64::from(status.is_learner));
-        server.proposals_committed.set(signed(status.committed));
-        server.proposals_applied.set(signed(status.applied));
+        server.proposals_committed.set(signed(status.committed.get()));
+        server.proposals_applied.set(signed(status.applied.get()));
 
         let storage = &METRICS.storage;
         let sizes = node.quota().sizes();
@@ -157,7 +157,7 @@ fn update_own(node: &Node) {
     own.log_disk_hangs.set(i64::from(node.raft().disk_hangs()));
     own.missing_entries.reset();
     for contact in node.raft().contacts().into_iter().filter(|_| node.is_leader()) {
-        let missing = status.committed.saturating_sub(contact.matched.unwrap_or(0));
+        let missing = status.committed.since(contact.matched.unwrap_or_default());
         own.missing_entries.with_label_values(&[&format!("{:x}", contact.id)]).set(signed(missing));
     }
     let activity = node.reader().activity().unwrap_or_else(|fault| fatal(&fault));

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use datadir::mixed::{FINISHED, SEALED};
 use datadir::{Cause, DataDir, Founding, Repairs};
+use numbering::LogIndex;
 use objects::{Keys, Store};
 use proto::command::EtcdEntry;
 use recovery::{Accepts, Covered};
@@ -159,7 +160,7 @@ pub(super) fn start_node(
             slow_apply: flags.warning_apply_duration.get(),
             snapshot_count: flags.snapshot_count,
             catchup_entries: flags.snapshot_catchup_entries,
-            archived,
+            archived: archived.map(LogIndex::new),
         },
         etcd,
         usable.log,

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use datadir::{Founding, Identity, Member as PeerMember};
+use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
 use snapshot::directory::Position;
 
@@ -97,7 +98,7 @@ impl Cluster for PeerView {
             && self.node.serializable_view().revision() == 1
     }
 
-    fn log_end(&self) -> Option<(u64, u64)> {
+    fn log_end(&self) -> Option<(EtcdTerm, LogIndex)> {
         Some(self.node.raft().log_end())
     }
 

@@ -13,6 +13,7 @@ use diagnosis::GUIDES;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use mutants::Rule;
+use numbering::LogIndex;
 use prost::Message;
 use proto::peer::{Method, RemovalRequest, RemovalResponse};
 use state::{LogId, Removal};
@@ -134,6 +135,12 @@ async fn ask(node: &Node, peer: u64, request: &RemovalRequest, dialer: &Dialer) 
 }
 
 fn named(RemovalResponse { entry, may_be_forced, contradiction, purged }: RemovalResponse) -> Answer {
-    let Some(entry) = entry.map(|id| LogId { term: id.term, index: id.index }) else { return Answer::Gone };
-    Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction, purged }
+    let Some(entry) = entry.map(|id| LogId { term: id.term, index: LogIndex::new(id.index) }) else {
+        return Answer::Gone;
+    };
+    Answer::Removed {
+        removal: Removal { entry, may_be_forced },
+        contradiction: contradiction.map(LogIndex::new),
+        purged: LogIndex::new(purged),
+    }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use numbering::LogIndex;
 use proto::command::EtcdEntry;
 use recovery::Accepts;
 use state::auth::TokenChange;
@@ -42,7 +43,7 @@ pub trait ApplyObserver: Send + 'static {
         &mut self,
         entries: &[state::Entry],
         replies: &[Reply],
-        fingerprints: &[(u64, state::Fingerprint)],
+        fingerprints: &[(LogIndex, state::Fingerprint)],
     );
     /// The state was replaced by the state of another member.
     fn installed(&mut self, applied: LogId);

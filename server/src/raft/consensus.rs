@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use numbering::{LogIndex, LogPosition};
 use openraft::RaftMetrics;
 use openraft::errors::{InitializeError, RaftError};
 use proto::peer::History;
@@ -26,7 +27,7 @@ use crate::raft::storage::state_machine::StateMachine;
 use crate::raft::transport::peers::Peers;
 use crate::raft::transport::roster::Fact;
 use crate::raft::transport::{Transport, Transports};
-use crate::raft::types::{OpenraftNode, TypeConfig, peer_urls, state_index};
+use crate::raft::types::{Indexed, OpenraftNode, TypeConfig, peer_urls};
 use config::{KEPT_MIN, RaftConfig};
 
 /// A member has caught up when it lacks no more entries than this.
@@ -95,7 +96,7 @@ impl Consensus {
             [state.membership_state.committed(), state.membership_state.effective()].map(Arc::clone)
         });
         for members in logged.await? {
-            let index = members.log_id().map_or(0, |at| state_index(at.index));
+            let index = members.log_id().log_index();
             self.peers.learn(Fact::Appended(index, peer_urls(members.membership())));
         }
         if !config.initial_members.is_empty() && !raft.is_initialized().await? {
@@ -119,7 +120,7 @@ impl Consensus {
     }
 
     /// Samples of the entries up to this index.
-    pub async fn history(&self, last: u64) -> History {
+    pub async fn history(&self, last: LogIndex) -> History {
         let log = self.log.clone();
         threads::blocking(move || history::of(log.state(), &reader(&log), last)).await.unwrap_or_default()
     }
@@ -127,7 +128,8 @@ impl Consensus {
     /// Checks that another member's committed entries are those of this one, which must have caught up with it.
     pub async fn check_history(&self, theirs: History) -> Result<(), Status> {
         let committed = self.status.status().committed;
-        let beyond = theirs.samples.iter().map(|sample| sample.index).find(|index| *index > committed);
+        let beyond =
+            theirs.samples.iter().map(|sample| LogIndex::new(sample.index)).find(|index| *index > committed);
         match self
             .contradiction(theirs)
             .await
@@ -144,7 +146,7 @@ impl Consensus {
     }
 
     /// The index of the first sample that this member's log contradicts.
-    pub async fn contradiction(&self, theirs: History) -> Result<Option<u64>, Unavailable> {
+    pub async fn contradiction(&self, theirs: History) -> Result<Option<LogIndex>, Unavailable> {
         let log = self.log.clone();
         let found = threads::blocking(move || history::contradiction(&theirs, log.state(), &reader(&log)));
         found.await.map_err(|_| Unavailable::Stopped)
@@ -157,8 +159,8 @@ impl Consensus {
     }
 }
 
-fn reader(log: &Log) -> impl Fn(u64) -> Vec<raftlog::Entry> {
-    |index| log.read(index..index + 1, 1).unwrap_or_default()
+fn reader(log: &Log) -> impl Fn(LogPosition) -> Vec<raftlog::Entry> {
+    |position| log.read(position..position + 1, 1).unwrap_or_default()
 }
 
 /// On the leader: whether the member lacks only few entries.

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::raft::consensus::{Consensus, LAG_MAX, forged, has_caught_up};
+use crate::raft::status::Leader;
 use crate::raft::storage::log_store::last_log_id;
 use crate::raft::transport::Feature;
 use crate::raft::transport::link::Link;
@@ -62,7 +63,7 @@ impl Elections {
             true => tracing::info!("this leader reaches a quorum again, and resumes its heartbeats"),
             false => {}
         }
-        status.set_leader(leader.unwrap_or(0), facts.term);
+        status.set_leader(Leader { id: leader.unwrap_or(0), term: facts.term });
         let (term, campaigns) = match action {
             None => return pause,
             Some(Action::HandOver(heir, reason)) => {

@@ -39,6 +39,7 @@ use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use datadir::mixed::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
+use numbering::{EtcdTerm, LogIndex};
 use parking_lot::Mutex;
 use proto::command::EtcdEntry;
 use proto::raftpb::Message;
@@ -97,7 +98,7 @@ pub struct Etcd {
     /// The times in heartbeats count from here.
     epoch: Instant,
     /// On the leader: the term in which it has found the end of each follower's log.
-    located: Mutex<BTreeMap<u64, u64>>,
+    located: Mutex<BTreeMap<u64, EtcdTerm>>,
     /// Shared by the tasks that append to the log. An election, a change of the members and a restart of openraft hold it
     /// alone.
     turn: RwLock<()>,
@@ -179,7 +180,10 @@ impl Etcd {
             outbox: Outbox::new(config.member_id),
             responses: broadcast::Sender::new(RESPONSES_MAX),
             proposal_bytes: Arc::new(Semaphore::new(proposal::writes::BYTES_MAX)),
-            backlog: watch::Sender::new(Backlog { database: settings.waiting.clone(), committed: 0 }),
+            backlog: watch::Sender::new(Backlog {
+                database: settings.waiting.clone(),
+                committed: LogIndex::NONE,
+            }),
             stage: watch::Sender::new(stage),
             programs: Mutex::default(),
             release: watch::Sender::new(release),

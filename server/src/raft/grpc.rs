@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use numbering::LogIndex;
 use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
@@ -93,7 +94,7 @@ impl Transport for Grpc {
         self: Arc<Self>,
         link: &Link,
         vote: Vote,
-        at_least: Option<u64>,
+        at_least: Option<LogIndex>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         // Only a peer that answers gets a checkpoint, because its files take disk space as long as it exists.
         let log_version = self.probe(link).await?.log_version;
@@ -139,7 +140,7 @@ impl Transport for Grpc {
 
     async fn read_index(&self, leader: u64) -> Read {
         match self.reads.read_index(leader).await {
-            Ok(answer) if answer.refused() == pb::Refused::NotRefused => Ok(answer.index),
+            Ok(answer) if answer.refused() == pb::Refused::NotRefused => Ok(LogIndex::new(answer.index)),
             // The caller asks again later, but not forever: the leader may be gone, and a new one not elected yet.
             Ok(_) | Err(_) => Err(Unavailable::NoLeader),
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use numbering::{EtcdTerm, LogIndex};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use state::Reply;
@@ -24,9 +25,9 @@ use crate::raft::consensus::Consensus;
 use crate::raft::etcd::{self, Etcd};
 use crate::raft::grpc::service::Service;
 use crate::raft::requests::membership::Turn as MembershipTurn;
+use crate::raft::status::Status;
 use crate::raft::status::divergence::{self, Divergence};
 use crate::raft::status::fence::Fence;
-use crate::raft::status::{self, Status};
 use crate::raft::storage::codec;
 use crate::raft::transport::Feature;
 use crate::raft::types::timeouts::Timeouts;
@@ -77,19 +78,19 @@ impl Raft {
         self.service().requests.propose(command)
     }
 
-    /// Like [`Raft::propose`], but valid only while this member leads in `term`, counted as in [`Status`]. The command
+    /// Like [`Raft::propose`], but valid only while this member leads in `term`. The command
     /// is never forwarded to another leader.
     pub fn propose_in_term(
         &self,
-        term: u64,
+        term: EtcdTerm,
         command: Bytes,
     ) -> impl Future<Output = Result<Reply, Unavailable>> + Send + use<> {
-        self.service().requests.propose_in(status::consensus_term(term), command)
+        self.service().requests.propose_in(term.to_consensus(), command)
     }
 
     /// Returns a read index. A read that waits until this entry is applied sees all writes acknowledged before this
     /// call.
-    pub fn read_index(&self) -> impl Future<Output = Result<u64, Unavailable>> + Send + use<> {
+    pub fn read_index(&self) -> impl Future<Output = Result<LogIndex, Unavailable>> + Send + use<> {
         self.service().requests.read_index()
     }
 
@@ -100,7 +101,7 @@ impl Raft {
     }
 
     /// A read index without a call of consensus. `None`: there are other members, or this one does not lead.
-    pub fn read_index_alone(&self) -> Option<u64> {
+    pub fn read_index_alone(&self) -> Option<LogIndex> {
         self.consensus().status.read_index_alone()
     }
 
@@ -183,7 +184,10 @@ impl Raft {
     }
 
     /// Resolves once readers see the entry at the index.
-    pub fn wait_applied(&self, index: u64) -> impl Future<Output = Result<(), Unavailable>> + Send + use<> {
+    pub fn wait_applied(
+        &self,
+        index: LogIndex,
+    ) -> impl Future<Output = Result<(), Unavailable>> + Send + use<> {
         let status = self.consensus().status.clone();
         async move { status.wait_applied(index).await }
     }
@@ -193,10 +197,14 @@ impl Raft {
     ///
     /// # Errors
     /// When the log cannot be read.
-    pub async fn committed(&self, after: u64, last: u64, bytes_max: usize) -> io::Result<Vec<state::Entry>> {
-        // An index in the log is lower by one than in this interface.
+    pub async fn committed(
+        &self,
+        after: LogIndex,
+        last: LogIndex,
+        bytes_max: usize,
+    ) -> io::Result<Vec<state::Entry>> {
         let log = self.consensus().log.clone();
-        let range = after..last.min(self.status().committed);
+        let range = after.next_position()..last.min(self.status().committed).next_position();
         let read = threads::blocking(move || log.read(range, bytes_max)).await.map_err(io::Error::other)?;
         let entries = read.map_err(raftlog::Error::into_io)?;
         let for_archive =
@@ -208,7 +216,7 @@ impl Raft {
     }
 
     /// Records that the archive has all entries up to this index. The log may purge them now.
-    pub fn set_archived(&self, index: u64) {
+    pub fn set_archived(&self, index: LogIndex) {
         self.consensus().status.set_archived(index);
     }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mutants::Mutant;
+use numbering::LogIndex;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
 use proto::peer as pb;
 use state::Reply;
@@ -23,7 +24,8 @@ use crate::base::error::Unavailable;
 use crate::raft::consensus::Consensus;
 use crate::raft::requests::group_commit::Grouping;
 use crate::raft::requests::queue::Queue;
-use crate::raft::types::{Command, Origin, Read, ResultSender, Term, TypeConfig, Written, state_index};
+use crate::raft::status::Leader;
+use crate::raft::types::{Command, Indexed, Origin, Read, ResultSender, Term, TypeConfig, Written};
 
 /// Proposals that may wait in the queue. Further ones are refused.
 const PROPOSALS_MAX: usize = 65_536;
@@ -143,7 +145,7 @@ impl Requests {
     pub fn read_index(&self) -> impl Future<Output = Read> + Send + use<> {
         let (answer, receiver) = oneshot::channel();
         if mutants::on(Mutant::ReadWithoutIndex) {
-            return futures::future::Either::Left(std::future::ready(Ok(0)));
+            return futures::future::Either::Left(std::future::ready(Ok(LogIndex::NONE)));
         }
         let queued = self
             .reads
@@ -190,16 +192,16 @@ pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensu
     let mut grouping = Grouping::new(consensus.config.group_interval, Instant::now());
     while requests.proposals.wait_for(1).await {
         let mut proposals = next_group(&requests.proposals, &mut grouping, &consensus).await;
-        let (leader, term) = consensus.status.leader();
-        if leader != 0 && leader != consensus.peers.member_id() {
+        let leader = consensus.status.leader();
+        if leader.id != 0 && leader.id != consensus.peers.member_id() {
             let here = proposals.extract_if(.., |proposal| matches!(proposal.from, Proposer::Client(_)));
             let here = here.filter_map(|Proposal { command, from, permit }| match from {
                 Proposer::Client(answer) => Some((command, answer, permit)),
                 Proposer::Leader { .. } | Proposer::Member { .. } => None,
             });
-            forward_all(&consensus, leader, term, here);
+            forward_all(&consensus, leader, here);
         }
-        let (leader, term) = consensus.status.leader();
+        let Leader { id: leader, term } = consensus.status.leader();
         for Proposal { command, from, permit } in proposals {
             let (term, origin, answer) = match from {
                 // The client may have given up.
@@ -244,7 +246,7 @@ async fn next_group(
     consensus: &Consensus,
 ) -> Vec<Proposal> {
     let Consensus { status, peers, log, .. } = consensus;
-    if status.leader().0 != peers.member_id() {
+    if status.leader().id != peers.member_id() {
         return queue.take();
     }
     let due = grouping.due(status.core_wait.usual());
@@ -253,9 +255,9 @@ async fn next_group(
         timeout_at(due.time, queue.wait_for(due.size)).await.ok();
     }
     let group = queue.take();
-    let last = log.state().last.map_or(0, |last| state_index(last.index));
+    let last = log.state().last.log_index();
     // The client of a committed entry may have its response from a follower, and be in this group again.
-    grouping.leaves(group.len() + last.saturating_sub(status.status().committed) as usize, Instant::now());
+    grouping.leaves(group.len() + last.since(status.status().committed) as usize, Instant::now());
     group
 }
 
@@ -263,8 +265,7 @@ async fn next_group(
 /// because the leader's log may contain their commands.
 fn forward_all(
     consensus: &Consensus,
-    leader: u64,
-    term: u64,
+    Leader { id: leader, term }: Leader,
     proposals: impl Iterator<Item = (Bytes, oneshot::Sender<Written>, OwnedSemaphorePermit)>,
 ) {
     let mut message = pb::ProposeRequest { proposals: Vec::new(), term };
@@ -369,7 +370,7 @@ mod tests {
             let permit = Arc::clone(&permits).try_acquire_owned().expect("a permit is free");
             (large.clone(), oneshot::channel().0, permit)
         });
-        forward_all(consensus, leader, 1, proposals);
+        forward_all(consensus, Leader { id: leader, term: 1 }, proposals);
         assert!(permits.available_permits() < 3);
         drop(silent);
         drop(permits.acquire_many(3).await.expect("all of it is free again"));
@@ -383,7 +384,7 @@ mod tests {
         let raft = member.node.raft();
         // The member notices repeatedly that this leader does not exist.
         for _ in 0..20 {
-            raft.consensus().status.set_leader(MEMBER + 1, 1);
+            raft.consensus().status.set_leader(Leader { id: MEMBER + 1, term: 1 });
             assert_eq!(raft.read_index().await, Err(Unavailable::NoLeader));
         }
         member.end().await;

@@ -9,6 +9,7 @@ pub(super) mod forwarded;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use numbering::{EtcdTerm, LogIndex};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -21,8 +22,6 @@ use crate::raft::status::forwarded::Forwarded;
 use crate::raft::types::Vote;
 use crate::raft::types::timeouts::Timeouts;
 
-pub(super) use state::etcd_log::FOUNDING_TERM;
-
 /// The value of [`Shared::read_index_alone`] while there are other members, or while it is unknown.
 const NOT_ALONE: u64 = u64::MAX;
 
@@ -34,20 +33,23 @@ pub struct Status {
     /// The leader's id. 0: unknown.
     pub leader: u64,
     /// The current term, counted as in etcd.
-    pub term: u64,
+    pub term: EtcdTerm,
     /// Index of the last entry known to be committed.
-    pub committed: u64,
+    pub committed: LogIndex,
     /// Index of the last entry readers see.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// True if this member is a learner. A new voter that still waits for its vote is not a learner.
     pub is_learner: bool,
     /// True while this member refuses clients, because it cannot trust its data. It then leads only to hand over.
     pub is_fenced: bool,
 }
 
-/// Converts a term of [`Status`] to openraft's count.
-pub(super) fn consensus_term(term: u64) -> u64 {
-    term.saturating_sub(FOUNDING_TERM)
+/// A member that leads, and its term as openraft counts it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Leader {
+    /// 0: unknown.
+    pub id: u64,
+    pub term: u64,
 }
 
 pub(crate) struct Shared {
@@ -64,7 +66,7 @@ pub(crate) struct Shared {
     /// The length of `waiters`. It is checked after every batch, so that the batch needs the lock only if a caller
     /// waits.
     waiting: AtomicUsize,
-    waiters: Mutex<Vec<(u64, oneshot::Sender<()>)>>,
+    waiters: Mutex<Vec<(LogIndex, oneshot::Sender<()>)>>,
     /// When the current group commit of the log began.
     flushing: Mutex<Option<Instant>>,
     /// When the last group commit ended, and how long it took.
@@ -88,8 +90,8 @@ pub(crate) struct Shared {
     /// Groups of entries that took long to apply.
     pub applies: Delays,
     pub core_wait: CoreWait,
-    /// The first entry that the archive lacks. Indexes begin at 0, as in openraft.
-    unarchived: AtomicU64,
+    /// The [`LogIndex`] of the last archived entry.
+    archived: AtomicU64,
     /// The proposals that this member forwarded to the leader.
     pub forwarded: Forwarded,
     /// Held while the membership is being changed.
@@ -128,7 +130,7 @@ impl Shared {
             log_writes: Delays::default(),
             applies: Delays::default(),
             core_wait: CoreWait::default(),
-            unarchived: AtomicU64::new(u64::MAX),
+            archived: AtomicU64::new(u64::MAX),
             forwarded: Forwarded::default(),
             membership_turn: tokio::sync::Mutex::default(),
         }
@@ -136,16 +138,20 @@ impl Shared {
 
     pub fn status(&self) -> Status {
         // `applied` is read first. In the other order it could be higher than `committed`.
-        let applied = self.applied.load(Ordering::SeqCst);
+        let applied = self.applied();
         Status {
             member_id: self.member_id,
             leader: self.leader.load(Ordering::Acquire),
-            term: self.term.load(Ordering::Acquire),
-            committed: self.committed.load(Ordering::Acquire).max(applied),
+            term: EtcdTerm::new(self.term.load(Ordering::Acquire)),
+            committed: LogIndex::new(self.committed.load(Ordering::Acquire)).max(applied),
             applied,
             is_learner: self.learner.load(Ordering::Acquire),
             is_fenced: self.is_fenced(),
         }
+    }
+
+    fn applied(&self) -> LogIndex {
+        LogIndex::new(self.applied.load(Ordering::SeqCst))
     }
 
     /// See [`Status::is_fenced`]. A divergence counts at once, and closes the fence at the next check.
@@ -157,16 +163,14 @@ impl Shared {
         self.changes.subscribe()
     }
 
-    /// The leader's id, or 0, and the term as openraft counts it.
-    pub fn leader(&self) -> (u64, u64) {
+    pub fn leader(&self) -> Leader {
         let status = self.changes.borrow();
-        (status.leader, consensus_term(status.term))
+        Leader { id: status.leader, term: status.term.to_consensus() }
     }
 
-    /// `term` as openraft counts it.
-    pub fn set_leader(&self, leader: u64, term: u64) {
-        self.leader.store(leader, Ordering::Release);
-        self.term.store(FOUNDING_TERM + term, Ordering::Release);
+    pub fn set_leader(&self, leader: Leader) {
+        self.leader.store(leader.id, Ordering::Release);
+        self.term.store(EtcdTerm::from_consensus(leader.term).get(), Ordering::Release);
         let status = self.status();
         self.changes.send_if_modified(|last| {
             let differs = (last.leader, last.term) != (status.leader, status.term);
@@ -206,15 +210,16 @@ impl Shared {
 
     /// The read index, if this member leads and is the only one. Every acknowledged write was applied here first, so no
     /// call of consensus is necessary.
-    pub fn read_index_alone(&self) -> Option<u64> {
+    pub fn read_index_alone(&self) -> Option<LogIndex> {
         let index = self.read_index_alone.load(Ordering::SeqCst);
-        (index != NOT_ALONE && self.leader.load(Ordering::Acquire) == self.member_id).then_some(index)
+        (index != NOT_ALONE && self.leader.load(Ordering::Acquire) == self.member_id)
+            .then_some(LogIndex::new(index))
     }
 
     /// Records that this member is the only one, with a read index of its current term. Call this only on openraft's
     /// task, where no membership can change meanwhile.
-    pub fn set_alone(&self, read_index: u64) {
-        self.read_index_alone.store(read_index, Ordering::SeqCst);
+    pub fn set_alone(&self, read_index: LogIndex) {
+        self.read_index_alone.store(read_index.get(), Ordering::SeqCst);
     }
 
     /// Records that the membership changes. From now on, another member may acknowledge writes or lead.
@@ -272,23 +277,23 @@ impl Shared {
         }
     }
 
-    /// Records the number of archived entries.
-    pub fn set_archived(&self, entries: u64) {
-        self.unarchived.store(entries, Ordering::Release);
+    /// Records that the archive has all entries up to this one.
+    pub fn set_archived(&self, index: LogIndex) {
+        self.archived.store(index.get(), Ordering::Release);
     }
 
-    /// The first entry that the archive lacks, counted from 0. [`u64::MAX`]: there is no archive.
-    pub fn unarchived(&self) -> u64 {
-        self.unarchived.load(Ordering::Acquire)
+    /// The last archived entry. [`LogIndex::MAX`]: there is no archive.
+    pub fn archived(&self) -> LogIndex {
+        LogIndex::new(self.archived.load(Ordering::Acquire))
     }
 
-    pub fn set_committed(&self, index: u64) {
-        self.committed.fetch_max(index, Ordering::AcqRel);
+    pub fn set_committed(&self, index: LogIndex) {
+        self.committed.fetch_max(index.get(), Ordering::AcqRel);
     }
 
     /// Called when readers see the entry. Wakes the callers that wait for it.
-    pub fn set_applied(&self, index: u64) {
-        self.applied.store(index, Ordering::SeqCst);
+    pub fn set_applied(&self, index: LogIndex) {
+        self.applied.store(index.get(), Ordering::SeqCst);
         if self.waiting.load(Ordering::SeqCst) == 0 {
             return;
         }
@@ -300,15 +305,15 @@ impl Shared {
         self.waiting.store(waiters.len(), Ordering::SeqCst);
     }
 
-    pub async fn wait_applied(&self, index: u64) -> Result<(), Unavailable> {
-        if self.applied.load(Ordering::SeqCst) >= index {
+    pub async fn wait_applied(&self, index: LogIndex) -> Result<(), Unavailable> {
+        if self.applied() >= index {
             return Ok(());
         }
         let receiver = {
             let mut waiters = self.waiters.lock();
             // Counted before the second check. So either this check sees the entry, or `set_applied` sees the waiter.
             self.waiting.fetch_add(1, Ordering::SeqCst);
-            if self.applied.load(Ordering::SeqCst) >= index {
+            if self.applied() >= index {
                 self.waiting.store(waiters.len(), Ordering::SeqCst);
                 return Ok(());
             }
@@ -347,7 +352,7 @@ mod tests {
         status.heard_from_leader();
         let mut waiting = Box::pin(status.wait_out_hand_over());
         assert!(poll!(&mut waiting).is_pending());
-        status.set_leader(8, 2);
+        status.set_leader(Leader { id: 8, term: 2 });
         assert!(poll!(&mut waiting).is_ready());
     }
 
@@ -355,12 +360,12 @@ mod tests {
     #[tokio::test]
     async fn a_read_waits_until_its_entry_is_applied() {
         let status = Shared::new(7, Default::default());
-        let mut waiting = Box::pin(status.wait_applied(5));
+        let mut waiting = Box::pin(status.wait_applied(LogIndex::new(5)));
         for index in 0..5 {
-            status.set_applied(index);
+            status.set_applied(LogIndex::new(index));
             assert!(poll!(&mut waiting).is_pending(), "at entry {index}");
         }
-        status.set_applied(5);
+        status.set_applied(LogIndex::new(5));
         assert_eq!(poll!(&mut waiting), Poll::Ready(Ok(())));
     }
 }

@@ -16,6 +16,7 @@ pub(super) mod state_machine;
 use std::io;
 
 use datadir::mixed::Waiting;
+use numbering::LogIndex;
 
 /// Gives committed entries and snapshots to the state in openraft's place. It serves a protocol whose changes of the members
 /// are ordinary entries, and whose snapshots need an import.
@@ -25,10 +26,10 @@ pub(crate) trait Feed: Send + Sync {
     fn conceals_membership(&self) -> bool;
     /// The log has got these entries.
     fn appended(&self, entries: &[raftlog::Entry]);
-    /// The log keeps only its first `kept` entries.
-    fn truncated(&self, kept: u64);
+    /// The log keeps only the entries up to `kept`.
+    fn truncated(&self, kept: LogIndex);
     /// The log is committed up to this entry.
-    fn committed(&self, index: u64);
+    fn committed(&self, index: LogIndex);
     /// Makes a received database count as the state, also after a crash.
     async fn install(&self, database: Waiting) -> io::Result<()>;
     /// Whether the state still lacks such a database.

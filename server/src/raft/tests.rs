@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::poll;
+use numbering::{ClusterId, EtcdTerm, LogIndex, LogPosition};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use raftlog::{Log, NoObserver, Options, RealDisk};
@@ -61,7 +62,7 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn surroundings(status: Arc<Shared>, log: &Log) -> Surroundings {
-    let peers = Peers::new(9, 7, Dialer::default(), Default::default());
+    let peers = Peers::new(ClusterId::new(9), 7, Dialer::default(), Default::default());
     let timing = Timing::new(Duration::ZERO);
     Surroundings { status, peers, log: log.clone(), timing, record: Record::new(None, 7), repairs: None }
 }
@@ -139,7 +140,7 @@ fn a_single_member_leads_at_once_and_survives_restarts() {
         propose(&raft, 0..500).await;
         let status = raft.status();
         assert_eq!((status.member_id, status.leader, status.is_learner), (7, 7, false));
-        assert!(status.term >= 1 && status.committed >= status.applied);
+        assert!(status.term >= EtcdTerm::new(1) && status.committed >= status.applied);
 
         let index = raft.read_index().await.expect("leads");
         raft.wait_applied(index).await.expect("applied");
@@ -199,7 +200,7 @@ fn a_killed_member_replays_the_missing_entries() {
         }
     });
     let persisted = machine.disk.lock().persisted.applied;
-    assert!(persisted.index > 0, "snapshots have persisted something on the way");
+    assert!(persisted.index > LogIndex::NONE, "snapshots have persisted something on the way");
 }
 
 /// The log keeps the configured length, however much is written. A restart needs only the entries that are left.
@@ -220,8 +221,8 @@ fn the_log_is_purged_below_the_persisted_state() {
     let disk = Arc::new(RealDisk::open(&unsynced.wal_dir).expect("a folder"));
     let log =
         Log::open(disk, Options { owner: 7, ..Options::default() }, Arc::new(NoObserver)).expect("a log");
-    let purged = log.state().purged.expect("something was purged").index;
-    assert!((1_000..4_100).contains(&purged), "purged up to {purged} of 5,000");
+    let purged = log.state().purged.expect("something was purged").position;
+    assert!((1_000..4_100).contains(&purged.get()), "purged up to {purged} of 5,000");
     log.close().expect("closes");
     block_on(async {
         let raft = start(dir.path(), &machine.crashed());
@@ -328,7 +329,7 @@ fn a_proposal_for_one_term_is_taken_in_no_other() {
         wait_for_leadership(&raft).await;
         let term = raft.status().term;
         raft.propose_in_term(term, Bytes::from_static(b"now")).await.expect("this member leads");
-        for other in [term - 1, term + 1] {
+        for other in [term.get() - 1, term.get() + 1].map(EtcdTerm::new) {
             let refused = raft.propose_in_term(other, Bytes::from_static(b"then")).await;
             assert!(matches!(refused, Err(Unavailable::NotLeader { .. } | Unavailable::NoLeader)));
         }
@@ -365,7 +366,7 @@ fn a_state_that_lost_more_than_the_log_holds_is_refused() {
     let disk = Arc::new(RealDisk::open(&dir.path().join("wal")).expect("a folder"));
     let log =
         Log::open(disk, Options { owner: 7, ..Options::default() }, Arc::new(NoObserver)).expect("a log");
-    log.purge(raftlog::LogId { term: 1, index: 5 }).expect("accepted");
+    log.purge(raftlog::LogId { term: 1, position: LogPosition::new(5) }).expect("accepted");
     log.close().expect("closes");
     let refused = start_machine(config(dir.path()), Memory::default(), Sink::default());
     let error = refused.err().expect("refused").to_string();
@@ -386,7 +387,11 @@ fn a_member_with_a_state_and_no_entries_becomes_a_new_cluster() {
     let node = |id| state::Node { id, name: "m".into(), peer_urls: vec![], learner: false };
     let members = raftformat::encode_membership(&[BTreeSet::from([7, 8])], vec![node(7), node(8)]);
     let at = |index| LogId { term: 1, index };
-    let received = Content { applied: at(9), membership: Some((at(2), members)), commands: Vec::new() };
+    let received = Content {
+        applied: at(LogIndex::new(9)),
+        membership: Some((at(LogIndex::new(2)), members)),
+        commands: Vec::new(),
+    };
     let machine = Memory::default();
     *machine.disk.lock() = Disk { written: received.clone(), persisted: received, dead: false };
     let settings = RaftConfig { force_new_cluster: true, ..config(dir.path()) };
@@ -406,12 +411,15 @@ fn a_start_replays_only_committed_entries() {
     let log = Log::open(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
     let entries = numbers(0..10).into_iter().zip(0..).map(|(bytes, index)| {
         let payload = openraft::EntryPayload::Normal(types::Command::new(None, bytes));
-        codec::encode_entry(types::OpenraftEntry { log_id: types::new_log_id(1, index), payload })
+        codec::encode_entry(types::OpenraftEntry {
+            log_id: types::new_log_id(1, LogPosition::new(index)),
+            payload,
+        })
     });
     let (sender, written) = std::sync::mpsc::channel();
     log.append(entries.collect(), Box::new(move |result| drop(sender.send(result)))).expect("accepted");
     written.recv().expect("called").expect("written");
-    log.hint_committed(Some(raftlog::LogId { term: 1, index: 5 }));
+    log.hint_committed(Some(raftlog::LogId { term: 1, position: LogPosition::new(5) }));
     let machine = Memory::default();
     let thread = block_on(async {
         let status = Arc::new(Shared::new(7, Default::default()));
@@ -431,7 +439,7 @@ fn a_forwarded_proposal_is_taken_only_in_its_term() {
     block_on(async {
         let raft = start(dir.path(), &machine);
         wait_for_leadership(&raft).await;
-        let now = status::consensus_term(raft.status().term);
+        let now = raft.status().term.to_consensus();
         for (term, taken) in [(now - 1, false), (now + 1, false), (now, true)] {
             let (refuse, refused) = oneshot::channel();
             let origin = types::Origin { member_id: 8, number: term };
@@ -455,7 +463,7 @@ fn the_sink_is_told_of_an_installed_state() {
     let log = Log::open(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
     let sent = Memory::default();
     let sink = Sink::default();
-    let applied = LogId { term: 3, index: 9 };
+    let applied = LogId { term: 3, index: LogIndex::new(9) };
     sent.disk.lock().written.applied = applied;
     let files = dir.path().join("files");
     sent.checkpointer()(&files).expect("a checkpoint");
@@ -486,9 +494,9 @@ fn a_reader_of_a_membership_knows_the_role() {
             let nodes = std::collections::BTreeMap::from([(7, node(learner)), (8, node(false))]);
             let membership = types::Membership::new(vec![BTreeSet::from([8])], nodes).expect("valid");
             let body = EntryBody::Membership { opaque: codec::encode_membership(&membership), nodes: vec![] };
-            let entry = Entry { log_id: LogId { term: 1, index }, body };
+            let entry = Entry { log_id: LogId { term: 1, index: LogIndex::new(index) }, body };
             applier.apply(vec![(entry, None)], 1).await.expect("the thread runs");
-            status.wait_applied(index).await.expect("the thread runs");
+            status.wait_applied(LogIndex::new(index)).await.expect("the thread runs");
             assert_eq!(status.status().is_learner, learner);
         }
         thread
@@ -523,9 +531,9 @@ fn commands_wait_for_the_apply_thread_within_bytes() {
             let entry = Entry { log_id: LogId { term: 1, index }, body: EntryBody::Blank };
             applier.apply(vec![(entry, None)], BYTES_MAX / 2)
         };
-        apply(1).await.expect("the thread runs");
-        apply(2).await.expect("the thread runs");
-        let mut third = Box::pin(apply(3));
+        apply(LogIndex::new(1)).await.expect("the thread runs");
+        apply(LogIndex::new(2)).await.expect("the thread runs");
+        let mut third = Box::pin(apply(LogIndex::new(3)));
         assert!(poll!(&mut third).is_pending());
         drop(release);
         third.await.expect("the thread runs");
@@ -545,15 +553,15 @@ fn a_snapshot_covers_only_the_state_on_disk() {
     let vote = codec::encode_vote(&types::Vote::new(1, 7));
     log.save_vote(vote, Box::new(|saved| saved.expect("written"))).expect("accepted");
     let machine = Memory::default();
-    machine.disk.lock().written.applied = LogId { term: 1, index: 9 };
-    machine.disk.lock().persisted.applied = LogId { term: 1, index: 5 };
+    machine.disk.lock().written.applied = LogId { term: 1, index: LogIndex::new(9) };
+    machine.disk.lock().persisted.applied = LogId { term: 1, index: LogIndex::new(5) };
     let (position, thread) = block_on(async {
         let status = Arc::new(Shared::new(7, Default::default()));
         let started = Applier::start(machine, Sink::default(), surroundings(status, &log));
         let (applier, thread) = started.expect("an apply thread");
         (applier.persist(100).await.expect("the thread runs"), thread)
     });
-    assert_eq!(position.applied.index, 5);
+    assert_eq!(position.applied.index, LogIndex::new(5));
     thread.join().expect("no fault");
     log.close().expect("closes");
 }

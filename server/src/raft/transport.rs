@@ -23,6 +23,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use numbering::LogIndex;
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
@@ -71,7 +72,7 @@ pub(crate) type Answers = BoxStream<'static, Result<AppendResult<TypeConfig>, St
 pub(crate) struct Heartbeat {
     pub request: Append,
     /// The leader's fingerprints, by index.
-    pub fingerprints: Vec<(u64, state::Fingerprint)>,
+    pub fingerprints: Vec<(LogIndex, state::Fingerprint)>,
     pub sent: Sent,
 }
 
@@ -116,7 +117,7 @@ pub(crate) trait Transport: Send + Sync {
         self: Arc<Self>,
         link: &Link,
         vote: Vote,
-        at_least: Option<u64>,
+        at_least: Option<LogIndex>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status>;
 
     /// Whether the protocol lets this member campaign with its log.

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::{Buf, Bytes};
+use numbering::{LogIndex, LogPosition};
 use openraft::errors::ClientWriteError;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::ClientWriteResponse;
 use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
-pub(crate) use raftformat::{log_index, state_index};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::base::error::Unavailable;
@@ -78,7 +78,7 @@ pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<Term, Membership>
 /// The result of a proposal.
 pub(crate) type Written = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>>;
 /// The result of a request for a read index.
-pub(crate) type Read = Result<u64, Unavailable>;
+pub(crate) type Read = Result<LogIndex, Unavailable>;
 
 /// An encoded command. It has an origin if another member than the leader waits for the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -192,13 +192,48 @@ pub(crate) fn peer_urls(membership: &Membership) -> BTreeMap<u64, Vec<String>> {
 
 /// Converts a log id of the state. `None`: no entry.
 pub(crate) fn openraft_log_id(log_id: state::LogId) -> Option<OpenraftLogId> {
-    Some(new_log_id(log_id.term, log_index(log_id.index)?))
+    Some(new_log_id(log_id.term, log_id.index.position()?))
 }
 
 pub(crate) fn state_log_id(log_id: &OpenraftLogId) -> state::LogId {
-    state::LogId { term: log_id.leader_id.term, index: state_index(log_id.index) }
+    state::LogId { term: log_id.leader_id.term, index: log_id.log_index() }
 }
 
-pub(crate) fn new_log_id(term: u64, index: u64) -> OpenraftLogId {
-    OpenraftLogId::new(Term::new(term), index)
+pub(crate) fn new_log_id(term: u64, position: LogPosition) -> OpenraftLogId {
+    OpenraftLogId::new(Term::new(term), position.get())
+}
+
+/// The position of an entry. openraft calls it the index, and has no type for it.
+pub(crate) fn position_of(log_id: &OpenraftLogId) -> LogPosition {
+    LogPosition::new(log_id.index)
+}
+
+/// Gives the index of an entry that openraft or the log names.
+pub(crate) trait Indexed {
+    /// [`LogIndex::NONE`] if there is no entry.
+    fn log_index(&self) -> LogIndex;
+}
+
+impl Indexed for OpenraftLogId {
+    fn log_index(&self) -> LogIndex {
+        position_of(self).log_index()
+    }
+}
+
+impl Indexed for raftlog::LogId {
+    fn log_index(&self) -> LogIndex {
+        self.position.log_index()
+    }
+}
+
+impl<T: Indexed> Indexed for Option<T> {
+    fn log_index(&self) -> LogIndex {
+        self.as_ref().map_or(LogIndex::NONE, T::log_index)
+    }
+}
+
+impl<T: Indexed> Indexed for &T {
+    fn log_index(&self) -> LogIndex {
+        T::log_index(self)
+    }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use datadir::DataDir;
 use datadir::{Founding, Identity};
+use numbering::LogIndex;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use snapshot::bbolt::Database;
 use state::LogId;
@@ -152,7 +153,11 @@ fn member_directory(folder: &Path) {
     })
     .expect("written");
     let image = Database::open(&folder.join("good.db")).expect("an image");
-    let begin = Restore { applied: LogId { term: 1, index: 1 }, membership: Bytes::new(), nodes: vec![] };
+    let begin = Restore {
+        applied: LogId { term: 1, index: LogIndex::new(1) },
+        membership: Bytes::new(),
+        nodes: vec![],
+    };
     state::snapshot::restore(state::Options::new(data.state()), &image, &begin, &mut |_| {})
         .expect("taken over");
 }

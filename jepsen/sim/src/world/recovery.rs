@@ -30,7 +30,7 @@ impl World<'_> {
         let decided = oracle.decided();
         let same = |member: &Member| {
             let status = member.node.status();
-            status.leader == leader && leader != 0 && status.applied == decided
+            status.leader == leader && leader != 0 && status.applied.get() == decided
         };
         written && members.iter().all(same) && self.watchers.iter().all(|watcher| watcher.has(&oracle))
     }

@@ -26,7 +26,7 @@ impl World<'_> {
             }
             if compare {
                 let status = member.node.status();
-                oracle.status(host.id, status.term, status.committed);
+                oracle.status(host.id, status.term.get(), status.committed.get());
                 oracle.compare_log(host.id, &member.log);
                 if status.is_fenced && !host.has_damaged_state
                     || member.node.raft().divergence().borrow().is_some()

@@ -80,15 +80,18 @@ fn full(revision: i64, term: u64) -> Option<pb::ResponseHeader> {
 async fn response_headers_have_the_same_fields_as_in_etcd() {
     let member = Member::start().await;
     let term = member.node.status().term;
-    assert_eq!(member.put("a", "1").await.header, full(2, term));
-    assert_eq!(member.put("a", "2").await.header, full(3, term));
+    assert_eq!(member.put("a", "1").await.header, full(2, term.get()));
+    assert_eq!(member.put("a", "2").await.header, full(3, term.get()));
     // The header of a range has the current revision, even if the range reads an older one.
     let old = pb::RangeRequest { revision: 2, ..range("a", "") };
     let old = member.kv().range(old).await.expect("a range").into_inner();
-    assert_eq!((old.header, old.kvs[0].value.clone()), (full(3, term), "1".into()));
+    assert_eq!((old.header, old.kvs[0].value.clone()), (full(3, term.get()), "1".into()));
     // A delete that finds no key creates no revision.
     let nothing = pb::DeleteRangeRequest { key: "x".into(), ..Default::default() };
-    assert_eq!(member.kv().delete_range(nothing).await.expect("a delete").into_inner().header, full(3, term));
+    assert_eq!(
+        member.kv().delete_range(nothing).await.expect("a delete").into_inner().header,
+        full(3, term.get())
+    );
 
     let op = |request| pb::RequestOp { request: Some(request) };
     let nested =
@@ -99,7 +102,7 @@ async fn response_headers_have_the_same_fields_as_in_etcd() {
         ..Default::default()
     };
     let txn = member.kv().txn(txn).await.expect("a txn").into_inner();
-    assert_eq!(txn.header, full(4, term));
+    assert_eq!(txn.header, full(4, term.get()));
     let Some(Response::ResponsePut(put)) = &txn.responses[0].response else { panic!("{txn:?}") };
     assert_eq!(put.header, Some(pb::ResponseHeader { revision: 4, ..Default::default() }));
     let Some(Response::ResponseTxn(nested)) = &txn.responses[1].response else { panic!("{txn:?}") };
@@ -108,19 +111,19 @@ async fn response_headers_have_the_same_fields_as_in_etcd() {
     let mut leases = LeaseClient::new(member.channel.clone());
     let granted =
         leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 5 }).await.expect("a grant").into_inner();
-    assert_eq!((granted.header, granted.id, granted.ttl), (full(4, term), 5, 2));
+    assert_eq!((granted.header, granted.id, granted.ttl), (full(4, term.get()), 5, 2));
     let members = ClusterClient::new(member.channel.clone())
         .member_list(pb::MemberListRequest { linearizable: true })
         .await
         .expect("members")
         .into_inner();
-    assert_eq!(members.header, full(0, term));
+    assert_eq!(members.header, full(0, term.get()));
     let mut maintenance = MaintenanceClient::new(member.channel.clone());
     let defragmented =
         maintenance.defragment(pb::DefragmentRequest {}).await.expect("an answer").into_inner();
     assert_eq!(defragmented.header, None);
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
-    assert_eq!((status.header, status.version.as_str()), (full(4, term), "3.7.3"));
+    assert_eq!((status.header, status.version.as_str()), (full(4, term.get()), "3.7.3"));
     assert!(status.downgrade_info.is_some());
     member.end().await;
 }
@@ -141,7 +144,7 @@ async fn stream_chunks_grow_and_only_the_last_has_a_header_and_a_count() {
     let keys: Vec<_> = chunks.iter().flat_map(|chunk| &chunk.kvs).map(|kv| kv.key.clone()).collect();
     assert!(keys.is_sorted() && keys.len() == 45);
     assert!(chunks[..2].iter().all(|chunk| chunk.header.is_none() && chunk.count == 0));
-    assert_eq!((chunks[2].header, chunks[2].count, chunks[2].more), (full(46, term), 45, false));
+    assert_eq!((chunks[2].header, chunks[2].count, chunks[2].more), (full(46, term.get()), 45, false));
 
     let limited = pb::RangeRequest { limit: 12, ..range("k", "l") };
     let mut stream = member.kv().range_stream(limited).await.expect("a stream").into_inner();

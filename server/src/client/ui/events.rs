@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use numbering::EtcdTerm;
 use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use serde::Serialize;
@@ -83,7 +84,7 @@ impl Events {
 struct Seen {
     /// 0: no leader is known.
     leader: u64,
-    term: u64,
+    term: EtcdTerm,
     members: Vec<pb::Member>,
     alarms: Vec<pb::AlarmMember>,
 }
@@ -161,7 +162,7 @@ mod tests {
             seen.changes_since(&before).into_iter().map(|(_, text)| text).collect::<Vec<_>>().join("; ")
         };
         let alarm = pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Nospace.into() };
-        assert_eq!(step(&|seen| (seen.leader, seen.term) = (1, 2)), "a leads in term 2");
+        assert_eq!(step(&|seen| (seen.leader, seen.term) = (1, EtcdTerm::new(2))), "a leads in term 2");
         assert_eq!(step(&|_| {}), "");
         assert_eq!(step(&|seen| seen.members.push(member(0xb2, "", true))), "b2 was added as a learner");
         assert_eq!(step(&|_| {}), "");
@@ -169,7 +170,7 @@ mod tests {
         assert_eq!(step(&|seen| seen.members[1].is_learner = false), "b was promoted to a voter");
         assert_eq!(step(&|seen| seen.alarms.push(alarm)), "The alarm NOSPACE of a was raised");
         assert_eq!(step(&|seen| seen.alarms.clear()), "The alarm NOSPACE of a was disarmed");
-        assert_eq!(step(&|seen| seen.term = 3), "a leads in term 3");
+        assert_eq!(step(&|seen| seen.term = EtcdTerm::new(3)), "a leads in term 3");
         assert_eq!(step(&|seen| seen.leader = 0), "a no longer leads: no leader is known");
         assert_eq!(step(&|seen| drop(seen.members.pop())), "b was removed");
     }

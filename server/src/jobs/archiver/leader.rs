@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, anyhow};
 use archive::plan::{Entries, Place, Step};
 use archive::{Base, Moment, Part, save, time};
+use numbering::{EtcdTerm, LogIndex};
 use objects::Store;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -31,7 +32,7 @@ pub(super) struct Archiver<'a> {
 
 /// The work of a leader in one branch. Dropping it ends its tasks.
 struct Work {
-    term: u64,
+    term: EtcdTerm,
     place: Place,
     /// The upload of a state.
     base: JoinSet<Result<Base, archive::Error>>,
@@ -207,10 +208,14 @@ impl<'a> Archiver<'a> {
     async fn upload_entries(&self, place: &mut Place, now: Moment) -> Result<()> {
         while place.archived().index < now.index {
             let after = place.archived().index;
-            let entries = self.node.raft().committed(after, now.index, PART_BYTES).await?;
+            let entries = self
+                .node
+                .raft()
+                .committed(LogIndex::new(after), LogIndex::new(now.index), PART_BYTES)
+                .await?;
             let read = entries.first().zip(entries.last()).map(|(first, last)| Entries {
-                first: first.log_id.index,
-                last: last.log_id.index,
+                first: first.log_id.index.get(),
+                last: last.log_id.index.get(),
                 are_idle: entries.iter().all(changes_nothing),
             });
             match place.next(now, read) {

@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use archive::Branch;
 use archive::plan::Record;
 use datadir::mixed::ARCHIVED;
+use numbering::{EtcdTerm, LogIndex};
 use proto::command::{Archived, command::Op};
 
 use crate::base::shutdown::fatal;
@@ -15,11 +16,11 @@ use crate::node::{Encoded, Node};
 use crate::raft::Feature;
 
 /// The term in which this member uploads; always 0 if the log cannot record the progress. `None`: it does not upload.
-pub(super) fn turn(node: &Node) -> Option<u64> {
+pub(super) fn turn(node: &Node) -> Option<EtcdTerm> {
     let status = node.status();
     match node.raft().supports(Feature::ArchiveProgress) {
         _ if status.is_fenced => None,
-        false => (status.applied > 0).then_some(0),
+        false => (status.applied > LogIndex::NONE).then_some(EtcdTerm::default()),
         true => (status.leader == node.member_id()).then_some(status.term),
     }
 }
@@ -39,7 +40,7 @@ pub(super) async fn read(node: &Node) -> Result<Option<Archived>> {
 /// Records the progress.
 pub(super) async fn write(
     node: &Node,
-    term: u64,
+    term: EtcdTerm,
     branch: Branch,
     Record { index, complete_until }: Record,
 ) -> Result<()> {
@@ -47,7 +48,7 @@ pub(super) async fn write(
         let text = serde_json::to_string(&(branch.id, index, complete_until))?;
         return threads::blocking(move || datadir::write(&dir, ARCHIVED, &text)).await?;
     }
-    if term == 0 {
+    if term == EtcdTerm::default() {
         // The move has ended during this upload. The next one finds its objects.
         return Ok(());
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use archive::plan::{Age, Record, Suspect};
 use archive::time;
+use numbering::LogIndex;
 use objects::Keys;
 use parking_lot::Mutex;
 use proto::insight;
@@ -96,7 +97,7 @@ pub(super) async fn follow(
         }
         if settings.is_some() {
             let archived = backlog.record.map_or(0, |record| record.index);
-            node.raft().set_archived(archived);
+            node.raft().set_archived(LogIndex::new(archived));
             moments.forget(archived);
             if report.is_behind && repeats.allow("behind") {
                 warn!(
@@ -128,7 +129,7 @@ struct Backlog {
 
 impl Backlog {
     async fn update(&mut self, node: &Node) -> anyhow::Result<()> {
-        let applied = node.reader().view().applied().index;
+        let applied = node.reader().view().applied().index.get();
         if applied != self.applied || !node.raft().supports(Feature::ArchiveProgress) {
             let found = ledger::read(node).await?;
             self.record =
@@ -138,15 +139,18 @@ impl Backlog {
         let Some(record) = self.record else { return Ok(()) };
         self.idle_until = self.idle_until.max(record.index);
         while self.idle_until < applied {
-            let entries = node.raft().committed(self.idle_until, applied, SCAN_BYTES).await?;
+            let entries = node
+                .raft()
+                .committed(LogIndex::new(self.idle_until), LogIndex::new(applied), SCAN_BYTES)
+                .await?;
             let idle = entries.iter().zip(self.idle_until + 1..);
             match idle
-                .take_while(|(entry, index)| entry.log_id.index == *index && changes_nothing(entry))
+                .take_while(|(entry, index)| entry.log_id.index.get() == *index && changes_nothing(entry))
                 .last()
             {
                 Some((_, index)) => self.idle_until = index,
                 // A member that has received a whole state lacks the entry of the record itself.
-                None if entries.first().is_none_or(|entry| entry.log_id.index == record.index + 2)
+                None if entries.first().is_none_or(|entry| entry.log_id.index.get() == record.index + 2)
                     && self.idle_until == record.index =>
                 {
                     self.idle_until += 1;

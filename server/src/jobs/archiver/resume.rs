@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use anyhow::{Result, bail, ensure};
 use archive::plan::{Access, Break, Gap, Place, Record, Survey};
 use archive::{Base, Branch, Log, catalog, inspect, restore};
+use numbering::{EtcdTerm, LogIndex};
 use objects::Store;
 use proto::command::Archived;
 use state::log_version::WITH_ARCHIVE;
@@ -15,7 +16,12 @@ use crate::node::Node;
 use crate::raft::Feature;
 
 /// The position of the leader of this term.
-pub(super) async fn place(node: &Node, store: &Store, moments: &RevisionTimes, term: u64) -> Result<Place> {
+pub(super) async fn place(
+    node: &Node,
+    store: &Store,
+    moments: &RevisionTimes,
+    term: EtcdTerm,
+) -> Result<Place> {
     // The state then contains everything that earlier leaders recorded.
     node.linearizable_view().await?;
     ensure!(ledger::turn(node) == Some(term), "the leader has changed");
@@ -87,9 +93,9 @@ async fn continued(
         Err(error) => return Err(error),
     }
     let applied = node.reader().view().applied().index;
-    let first = node.raft().committed(record.index, applied, 1).await?;
+    let first = node.raft().committed(LogIndex::new(record.index), applied, 1).await?;
     let first_in_log = first.first().map_or(applied + 1, |entry| entry.log_id.index);
-    let survey = Survey { record, applied, first_in_log, bases, logs };
+    let survey = Survey { record, applied: applied.get(), first_in_log: first_in_log.get(), bases, logs };
     let agrees = match survey.unrecorded() {
         Some(log) => has_entries(node, store, log).await?,
         None => true,
@@ -103,7 +109,10 @@ async fn has_entries(node: &Node, store: &Store, log: Log) -> Result<bool> {
         Err(error) if error.is_damage() => return Ok(false),
         read => read?.entries,
     };
-    let ours = node.raft().committed(log.first.saturating_sub(1), log.end.index, usize::MAX).await?;
+    let ours = node
+        .raft()
+        .committed(LogIndex::new(log.first.saturating_sub(1)), LogIndex::new(log.end.index), usize::MAX)
+        .await?;
     // Older entries may be purged.
     Ok(!ours.is_empty() && theirs.ends_with(&ours))
 }

@@ -20,7 +20,7 @@ impl RevisionTimes {
     pub(super) fn note(&self, reader: &Reader) -> Moment {
         let view = reader.view();
         // The time is read last: so all entries up to this index were applied before it.
-        let now = Moment { index: view.applied().index, revision: view.revision(), time: time::now() };
+        let now = Moment { index: view.applied().index.get(), revision: view.revision(), time: time::now() };
         let mut all = self.0.lock();
         if all.back().is_none_or(|last| last.index < now.index) {
             all.push_back(now);

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use datadir::ids::hex;
+use numbering::LogIndex;
 use proto::data_check::request::Task;
 use proto::data_check::{Piece, Progress, Read, Request, Round, Span, Table, Verdict};
 use proto::peer::Method;
@@ -70,9 +71,17 @@ pub async fn run(node: Node, settings: Settings, mut stop: watch::Receiver<bool>
     let checking = async {
         let progress = progress::Stored::load(settings.file.clone(), node.clone()).await;
         let started = Instant::now();
-        Check { node, settings, progress, started, marked: None, applied_before: 0, logged: None }
-            .run()
-            .await;
+        Check {
+            node,
+            settings,
+            progress,
+            started,
+            marked: None,
+            applied_before: LogIndex::NONE,
+            logged: None,
+        }
+        .run()
+        .await;
     };
     tokio::select! {
         () = checking => {}
@@ -88,7 +97,7 @@ struct Check {
     /// The rows at the last marker, and since when this task has them.
     marked: Option<(PinnedRows, Instant)>,
     /// The applied index at the end of the last step. If it is still the same, the next piece needs no marker.
-    applied_before: u64,
+    applied_before: LogIndex,
     /// The last difference that this member has logged.
     logged: Option<Difference>,
 }
@@ -163,7 +172,7 @@ impl Check {
         let mut pause = pause(&pieces, self.settings.rate);
         if !needs_marker && pieces.iter().any(|(_, piece)| piece.too_late) {
             // Writes have begun meanwhile. The next attempt has a marker.
-            self.applied_before = 0;
+            self.applied_before = LogIndex::NONE;
             return Ok(pause);
         }
         self.applied_before = pinned.applied();
@@ -220,8 +229,11 @@ impl Check {
         let span = Span { table: round.table, from: round.from.clone(), exact: round.exact, cost_max };
         // The rest of the call's time is for the way there and back.
         let time = self.node.settings().request_timeout() * 3 / 4;
-        let task =
-            Read { index: pinned.applied(), span: Some(span.clone()), time_ms: time.as_millis() as u64 };
+        let task = Read {
+            index: pinned.applied().get(),
+            span: Some(span.clone()),
+            time_ms: time.as_millis() as u64,
+        };
         let (own, mut pieces) = tokio::join!(
             read(&self.node, pinned.clone(), span, Instant::now() + time),
             self.tell(members, Some(Task::Read(task)))
@@ -248,7 +260,7 @@ impl Check {
         if let Some(damage) = &difference.damage {
             place = format!("damaged data after {place}: {damage}");
         }
-        let verdict = Verdict { index, place };
+        let verdict = Verdict { index: index.get(), place };
         if self.logged.as_ref() != Some(&difference) {
             super::log(&difference.ruling, &difference.groups, &verdict);
         }
@@ -269,6 +281,7 @@ impl Check {
                 let span = span.filter(|span| Table::try_from(span.table).is_ok());
                 let span = span.ok_or(Invalid::NotImplemented("this table"))?;
                 let time = Duration::from_millis(time_ms);
+                let index = LogIndex::new(index);
                 let applied = timeout(time / 2, self.node.raft().wait_applied(index)).await;
                 applied.map_err(|_elapsed| Failure::ApplyTimedOut)??;
                 return match self.rows_at(index).await? {
@@ -281,7 +294,7 @@ impl Check {
     }
 
     /// The rows after an entry that this member has applied. `None`: it has applied more, and the entry was no marker.
-    async fn rows_at(&mut self, index: u64) -> Result<Option<PinnedRows>, Failure> {
+    async fn rows_at(&mut self, index: LogIndex) -> Result<Option<PinnedRows>, Failure> {
         self.collect_marked();
         if let Some((pinned, _)) = self.marked.take_if(|(pinned, _)| pinned.applied() == index) {
             return Ok(Some(pinned));

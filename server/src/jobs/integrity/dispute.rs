@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use numbering::LogIndex;
 use proto::data_check::Verdict;
 use proto::peer::{Fingerprint, Fingerprints, Method};
 use tokio::sync::watch;
@@ -54,7 +55,7 @@ async fn settle(node: &Node, divergence: Divergence, logged: &mut Option<(Diverg
     let (voters, fenced) = super::voters(node);
     let ruling = majority::rule(&groups, &voters, &fenced);
     let part = divergence.equal_rows.map_or("the applied entries", |_| "the written rows");
-    let verdict = Verdict { index: divergence.index, place: format!("the fingerprint of {part}") };
+    let verdict = Verdict { index: divergence.index.get(), place: format!("the fingerprint of {part}") };
     if logged.replace((divergence, ruling.clone())) != *logged {
         super::log(&ruling, &groups, &verdict);
     }
@@ -64,16 +65,17 @@ async fn settle(node: &Node, divergence: Divergence, logged: &mut Option<(Diverg
 
 /// Groups the members by their data after the divergence. The first answer is this member's.
 fn groups(answers: &[(u64, Fingerprints)], Divergence { index, equal_rows }: Divergence) -> Vec<Vec<u64>> {
-    let by_index = |all: &Fingerprints| all.fingerprints.iter().map(|one| (one.index, *one)).collect();
-    let answers: Vec<(u64, BTreeMap<u64, Fingerprint>)> =
+    let by_index =
+        |all: &Fingerprints| all.fingerprints.iter().map(|one| (LogIndex::new(one.index), *one)).collect();
+    let answers: Vec<(u64, BTreeMap<LogIndex, Fingerprint>)> =
         answers.iter().map(|(id, all)| (*id, by_index(all))).collect();
     let own = &answers[0].1;
     // Members group entries differently, so each one has fingerprints for other entries.
-    let holders = |index: &u64| answers.iter().filter(|(_, all)| all.contains_key(index)).count();
+    let holders = |index: &LogIndex| answers.iter().filter(|(_, all)| all.contains_key(index)).count();
     let after = own.range(index..).map(|(index, _)| *index).max_by_key(holders);
     let before =
         equal_rows.and_then(|equal| own.range(..=equal).map(|(index, _)| *index).max_by_key(holders));
-    let data = |all: &BTreeMap<u64, Fingerprint>| {
+    let data = |all: &BTreeMap<LogIndex, Fingerprint>| {
         let last = all.get(&after?)?;
         match equal_rows {
             None => (last.since == own[&after?].since).then_some(last.value),
@@ -100,7 +102,7 @@ mod tests {
 
     #[test]
     fn members_are_compared_by_the_growth_of_their_sums() {
-        let divergence = Divergence { index: 8, equal_rows: Some(6) };
+        let divergence = Divergence { index: LogIndex::new(8), equal_rows: Some(LogIndex::new(6)) };
         let groups = |members: [Fingerprints; 3]| groups(&Vec::from_iter((1..).zip(members)), divergence);
         let own = |error| member(1, &[4, 6, 8, 9, 10], error);
         assert_eq!(

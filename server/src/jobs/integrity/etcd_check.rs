@@ -14,6 +14,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use numbering::LogIndex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
@@ -69,7 +70,7 @@ async fn compare_regularly(node: &Node, etcd: &Etcd, rate: u64) -> Infallible {
     let mut turn = 0;
     let mut differences = 0;
     let mut failures = 0;
-    let mut compared = 0;
+    let mut compared = LogIndex::NONE;
     loop {
         let (voters, are_etcd) = voters(node, etcd, differences > 0);
         if !are_etcd && voters.is_empty() {
@@ -165,9 +166,10 @@ async fn other_settings(node: &Node, etcd: &Etcd) -> anyhow::Result<Option<Strin
     }
     // The election timeout decides about the shortest lease.
     let Some(own) = node.reader().leases().into_iter().min_by_key(|lease| lease.ttl) else { return Ok(None) };
-    let theirs = calls::lease_time_to_live(node, &pb::LeaseTimeToLiveRequest { id: own.id, keys: false })
-        .await?
-        .granted_ttl;
+    let theirs =
+        calls::lease_time_to_live(node, &pb::LeaseTimeToLiveRequest { id: own.id.get(), keys: false })
+            .await?
+            .granted_ttl;
     node.linearizable_view().await?;
     let is_same_lease = node.reader().lease(own.id).is_some_and(|now| now.granted_at == own.granted_at);
     // etcd's members tolerate this among themselves too.

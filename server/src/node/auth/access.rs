@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::HeaderValue;
+use numbering::LeaseId;
 use proto::authpb::Permission;
 use proto::command::Caller;
 use proto::command::command::Op;
@@ -220,7 +221,9 @@ impl Node {
         let caller = self.caller_among(&users).await?;
         users.check_identified(&caller)?;
         let reader = self.reader().clone();
-        let check = move || users.check_lease(&caller, access, |from| reader.first_lease_key(lease, from));
+        let check = move || {
+            users.check_lease(&caller, access, |from| reader.first_lease_key(LeaseId::new(lease), from))
+        };
         Ok(blocking(check).await.map_err(read_failure)??)
     }
 

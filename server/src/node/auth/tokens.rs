@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use jwt::Jwt;
+use numbering::LogIndex;
 use parking_lot::RwLock;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
@@ -75,7 +76,7 @@ impl Tokens {
     }
 
     /// Finds the user of a token. `applied`: the last entry that this member has applied.
-    pub fn user(&self, token: &str, applied: u64) -> User {
+    pub fn user(&self, token: &str, applied: LogIndex) -> User {
         match self {
             Self::None => User::Unknown,
             Self::Simple(tokens) => tokens.user(token, applied),
@@ -121,7 +122,7 @@ impl Secret {
     }
 
     /// The token, once the log index of its entry is known.
-    pub fn token(&self, index: u64) -> String {
+    pub fn token(&self, index: LogIndex) -> String {
         format!("{}.{index}", self.0)
     }
 }
@@ -137,7 +138,7 @@ pub struct SimpleTokens {
 
 struct Token {
     user: String,
-    index: u64,
+    index: LogIndex,
     /// In milliseconds after [`SimpleTokens::start`].
     expires: AtomicU64,
 }
@@ -156,9 +157,9 @@ impl SimpleTokens {
     }
 
     /// Finds the user of a token. Each use extends the life of the token on this member.
-    fn user(&self, token: &str, applied: u64) -> User {
+    fn user(&self, token: &str, applied: LogIndex) -> User {
         let Some((secret, index)) = token.split_once('.') else { return User::Unknown };
-        let Ok(index) = index.parse::<u64>() else { return User::Unknown };
+        let Ok(index) = index.parse().map(LogIndex::new) else { return User::Unknown };
         match self.tokens.read().get(&SecretHash::from(Sha256::digest(secret))) {
             Some(token) if token.index == index && token.expires.load(Ordering::Relaxed) > self.now() => {
                 token.expires.store(self.expiry(), Ordering::Relaxed);
@@ -189,7 +190,7 @@ impl SimpleTokens {
 mod tests {
     use super::*;
 
-    fn issue(tokens: &Tokens, user: &str, index: u64) -> String {
+    fn issue(tokens: &Tokens, user: &str, index: LogIndex) -> String {
         let secret = Secret::random();
         tokens.apply(vec![TokenChange::Issued { user: user.into(), secret_sha256: secret.sha256(), index }]);
         secret.token(index)
@@ -198,32 +199,32 @@ mod tests {
     #[test]
     fn a_simple_token_lives_until_its_user_changes() {
         let tokens = Tokens::new("simple", Duration::from_mins(5)).expect("valid");
-        let alice = issue(&tokens, "alice", 5);
-        let bob = issue(&tokens, "bob", 6);
-        assert_eq!(tokens.user(&alice, 9), User::Known("alice".into(), None));
+        let alice = issue(&tokens, "alice", LogIndex::new(5));
+        let bob = issue(&tokens, "bob", LogIndex::new(6));
+        assert_eq!(tokens.user(&alice, LogIndex::new(9)), User::Known("alice".into(), None));
         tokens.apply(vec![TokenChange::Ended { user: "alice".into() }]);
-        assert_eq!(tokens.user(&alice, 9), User::Unknown);
-        assert_eq!(tokens.user(&bob, 9), User::Known("bob".into(), None));
+        assert_eq!(tokens.user(&alice, LogIndex::new(9)), User::Unknown);
+        assert_eq!(tokens.user(&bob, LogIndex::new(9)), User::Known("bob".into(), None));
         tokens.clear();
-        assert_eq!(tokens.user(&bob, 9), User::Unknown);
+        assert_eq!(tokens.user(&bob, LogIndex::new(9)), User::Unknown);
     }
 
     #[test]
     fn an_expired_token_is_not_valid() {
         let tokens = Tokens::new("simple", Duration::ZERO).expect("valid");
-        let token = issue(&tokens, "alice", 5);
-        assert_eq!(tokens.user(&token, 9), User::Unknown);
+        let token = issue(&tokens, "alice", LogIndex::new(5));
+        assert_eq!(tokens.user(&token, LogIndex::new(9)), User::Unknown);
     }
 
     #[test]
     fn other_tokens_are_not_valid() {
         let tokens = Tokens::new("simple", Duration::from_mins(5)).expect("valid");
-        let token = issue(&tokens, "alice", 5);
+        let token = issue(&tokens, "alice", LogIndex::new(5));
         let secret = token.trim_end_matches(".5");
         for wrong in ["", ".", "a", "a.b", secret, &format!("{secret}.4"), &format!("{token}.1"), "x.5"] {
-            assert_eq!(tokens.user(wrong, 9), User::Unknown, "{wrong}");
+            assert_eq!(tokens.user(wrong, LogIndex::new(9)), User::Unknown, "{wrong}");
         }
-        assert_eq!(tokens.user("x.10", 9), User::NotYet);
+        assert_eq!(tokens.user("x.10", LogIndex::new(9)), User::NotYet);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use datadir::ids::hex;
 use diagnosis::GUIDES;
+use numbering::LogIndex;
 use proto::peer as pb;
 use tracing::error;
 
@@ -25,9 +26,14 @@ pub(in crate::node) async fn describe(
     }
     let removal = node.reader().removal(request.member_id);
     Ok(pb::RemovalResponse {
-        entry: removal.map(|removal| pb::LogId { term: removal.entry.term, index: removal.entry.index }),
+        entry: removal
+            .map(|removal| pb::LogId { term: removal.entry.term, index: removal.entry.index.get() }),
         may_be_forced: removal.is_none_or(|removal| removal.may_be_forced),
-        contradiction: node.raft().contradiction(request.history.unwrap_or_default()).await?,
-        purged: node.raft().last_purged().index,
+        contradiction: node
+            .raft()
+            .contradiction(request.history.unwrap_or_default())
+            .await?
+            .map(LogIndex::get),
+        purged: node.raft().last_purged().index.get(),
     })
 }

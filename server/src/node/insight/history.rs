@@ -53,7 +53,7 @@ impl History {
             read_seconds,
             log_sync_seconds: between(&before.log_syncs, &now.log_syncs).1,
             state_commit_seconds: between(&before.state_commits, &now.state_commits).1,
-            applied: status.applied,
+            applied: status.applied.get(),
             leader: status.leader,
             leader_changes: METRICS.server.leader_changes.get(),
         };
@@ -120,6 +120,8 @@ pub fn latency(what: &str, histogram: &Histogram) -> Latency {
 
 #[cfg(test)]
 mod tests {
+    use numbering::LogIndex;
+
     use super::*;
 
     #[test]
@@ -135,7 +137,7 @@ mod tests {
     fn old_intervals_are_dropped() {
         let history = History::default();
         for end in 0..=INTERVALS_MAX as u64 {
-            history.record(end, &Status { applied: end, ..Status::default() });
+            history.record(end, &Status { applied: LogIndex::new(end), ..Status::default() });
         }
         let intervals = history.intervals();
         assert_eq!((intervals.len(), intervals[0].applied), (INTERVALS_MAX, 1));

@@ -184,6 +184,7 @@ pub fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use numbering::LogIndex;
     use proto::command::{Command, command::Op};
     use proto::etcdserverpb as pb;
     use state::{Entry, EntryBody, LogId, Options, State};
@@ -198,7 +199,7 @@ mod tests {
             let request =
                 pb::PutRequest { key: key.into(), value: vec![0; length].into(), ..Default::default() };
             let body = EntryBody::Command(Command::from(Op::Put(request)).encode_to_vec().into());
-            Entry { log_id: LogId { term: 1, index: index as u64 + 1 }, body }
+            Entry { log_id: LogId { term: 1, index: LogIndex::new(index as u64 + 1) }, body }
         };
         state.apply(keys.into_iter().enumerate().map(put).collect()).expect("applied");
         let view = reader.view();

@@ -3,6 +3,7 @@
 //! The leader first moves the deadline, and then asks a quorum whether it still leads. If it does, each later leader is
 //! elected after the request began, and counts the lease's time from its election.
 
+use numbering::{EtcdTerm, LeaseId};
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 
@@ -13,7 +14,7 @@ use crate::node::{Encoded, Failure, Invalid, Node};
 ///
 /// # Errors
 /// If this member is not the leader, or cannot find out whether it is.
-pub async fn renew(node: &Node, id: i64) -> Result<i64, Failure> {
+pub async fn renew(node: &Node, id: LeaseId) -> Result<i64, Failure> {
     let lessor = node.lessor();
     let mut caught_up = false;
     loop {
@@ -25,7 +26,7 @@ pub async fn renew(node: &Node, id: i64) -> Result<i64, Failure> {
         match lessor.renew(id, term) {
             Renewed::Done { ttl, checkpointed } => {
                 if checkpointed {
-                    let cleared = pb::LeaseCheckpoint { id, remaining_ttl: 0 };
+                    let cleared = pb::LeaseCheckpoint { id: id.get(), remaining_ttl: 0 };
                     propose_checkpoints(node, term, vec![cleared]).await?;
                 } else {
                     node.confirm_leadership(term).await?;
@@ -50,7 +51,7 @@ pub async fn renew(node: &Node, id: i64) -> Result<i64, Failure> {
 ///
 /// # Errors
 /// If this member does not lead in that term, or applies too slowly.
-pub(crate) async fn catch_up_as_leader(node: &Node, term: u64) -> Result<(), Failure> {
+pub(crate) async fn catch_up_as_leader(node: &Node, term: EtcdTerm) -> Result<(), Failure> {
     node.confirm_leadership(term).await?;
     node.catch_up().await
 }
@@ -61,7 +62,7 @@ pub(crate) async fn catch_up_as_leader(node: &Node, term: u64) -> Result<(), Fai
 /// Those of [`Node::propose_in_term`].
 pub async fn propose_checkpoints(
     node: &Node,
-    term: u64,
+    term: EtcdTerm,
     checkpoints: Vec<pb::LeaseCheckpoint>,
 ) -> Result<(), Failure> {
     let request = pb::LeaseCheckpointRequest { checkpoints };
@@ -73,14 +74,15 @@ mod tests {
     use std::time::Duration;
 
     use futures::poll;
+    use numbering::LogIndex;
     use state::{Lease, LeaseChange};
 
     use super::*;
     use crate::node::peers::calls;
     use crate::node::test_member::TestMember;
 
-    fn grant(id: i64) -> Encoded {
-        Encoded::new(Op::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 }))
+    fn grant(id: LeaseId) -> Encoded {
+        Encoded::new(Op::LeaseGrant(pb::LeaseGrantRequest { id: id.get(), ttl: 60 }))
     }
 
     /// Another member granted a lease, and the leader had not applied the grant yet. It answered that the lease does
@@ -91,9 +93,9 @@ mod tests {
         let node = &member.node;
         node.lessor().promote(node.status().term, Duration::ZERO);
         let hold = member.hold_apply();
-        let granted = node.raft().propose(grant(5).into_bytes());
+        let granted = node.raft().propose(grant(LeaseId::new(5)).into_bytes());
         hold.reached();
-        let mut renewed = Box::pin(renew(node, 5));
+        let mut renewed = Box::pin(renew(node, LeaseId::new(5)));
         let request = pb::LeaseTimeToLiveRequest { id: 5, keys: false };
         let mut time = Box::pin(calls::lease_time_to_live(node, &request));
         assert!(poll!(&mut renewed).is_pending() && poll!(&mut time).is_pending());
@@ -110,12 +112,16 @@ mod tests {
         let member = TestMember::leading(|_| {}).await;
         let node = &member.node;
         node.lessor().promote(node.status().term, Duration::ZERO);
-        node.propose(grant(5)).await.expect("granted");
+        node.propose(grant(LeaseId::new(5))).await.expect("granted");
         let checkpoints = vec![pb::LeaseCheckpoint { id: 5, remaining_ttl: 10 }];
         let checkpoint = Op::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
         node.propose(Encoded::new(checkpoint)).await.expect("recorded");
-        assert_eq!(node.lessor().renew_now(5, node.status().term), None, "the log still has the checkpoint");
-        assert_eq!(renew(node, 5).await, Ok(60));
+        assert_eq!(
+            node.lessor().renew_now(LeaseId::new(5), node.status().term),
+            None,
+            "the log still has the checkpoint"
+        );
+        assert_eq!(renew(node, LeaseId::new(5)).await, Ok(60));
         assert_eq!(node.reader().leases()[0].remaining, 0);
         member.end().await;
     }
@@ -126,10 +132,10 @@ mod tests {
         let member = TestMember::leading(|_| {}).await;
         let lessor = member.node.lessor();
         lessor.promote(member.node.status().term, Duration::ZERO);
-        lessor.replace([Lease { id: 5, ttl: 0, remaining: 0, granted_at: 1 }]);
-        let mut renewed = Box::pin(renew(&member.node, 5));
+        lessor.replace([Lease { id: LeaseId::new(5), ttl: 0, remaining: 0, granted_at: LogIndex::new(1) }]);
+        let mut renewed = Box::pin(renew(&member.node, LeaseId::new(5)));
         assert!(poll!(&mut renewed).is_pending());
-        lessor.apply(&[LeaseChange::Revoked { id: 5 }]);
+        lessor.apply(&[LeaseChange::Revoked { id: LeaseId::new(5) }]);
         assert_eq!(renewed.await, Ok(0));
         member.end().await;
     }

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::time::Duration;
 
+use numbering::{LeaseId, LogIndex};
 use state::Lease;
 use tokio::time::Instant;
 
@@ -40,7 +41,7 @@ pub(crate) enum Renewed {
 #[derive(Debug)]
 struct LeaseTimes {
     /// The log index of the grant.
-    granted_at: u64,
+    granted_at: LogIndex,
     ttl: i64,
     /// The remaining seconds according to the last checkpoint; 0 if there was none since the last keep-alive.
     remaining: i64,
@@ -77,9 +78,9 @@ impl LeaseTimes {
 /// All leases of the member.
 #[derive(Debug)]
 pub(super) struct Table {
-    leases: HashMap<i64, LeaseTimes>,
+    leases: HashMap<LeaseId, LeaseTimes>,
     /// The time of the next check of each lease.
-    queue: BinaryHeap<Reverse<(Instant, i64)>>,
+    queue: BinaryHeap<Reverse<(Instant, LeaseId)>>,
     primary: bool,
 }
 
@@ -102,7 +103,7 @@ impl Table {
         self.leases.len()
     }
 
-    pub(super) fn has(&self, id: i64) -> bool {
+    pub(super) fn has(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
 
@@ -115,7 +116,7 @@ impl Table {
         self.leases.insert(lease.id, times);
     }
 
-    pub(super) fn revoke(&mut self, id: i64) {
+    pub(super) fn revoke(&mut self, id: LeaseId) {
         self.leases.remove(&id);
         // With a long time to live, the entries of revoked leases would come up only after years.
         if self.queue.len() > 2 * self.leases.len() + STALE_ENTRIES_MIN {
@@ -124,19 +125,19 @@ impl Table {
         }
     }
 
-    pub(super) fn checkpoint(&mut self, id: i64, remaining: i64) {
+    pub(super) fn checkpoint(&mut self, id: LeaseId, remaining: i64) {
         if let Some(times) = self.leases.get_mut(&id) {
             times.remaining = remaining;
         }
     }
 
     /// The remaining time of each lease according to the log, unsorted.
-    pub(super) fn left(&self) -> Vec<(Duration, i64)> {
+    pub(super) fn left(&self) -> Vec<(Duration, LeaseId)> {
         self.leases.iter().map(|(&id, times)| (times.left(), id)).collect()
     }
 
     /// Starts the deadlines. Each lease gets its remaining time plus `extension`, plus its delay if it has one.
-    pub(super) fn promote(&mut self, now: Instant, extension: Duration, delays: &HashMap<i64, Duration>) {
+    pub(super) fn promote(&mut self, now: Instant, extension: Duration, delays: &HashMap<LeaseId, Duration>) {
         self.primary = true;
         self.queue.clear();
         for (&id, times) in &mut self.leases {
@@ -151,7 +152,7 @@ impl Table {
     }
 
     /// Records that the revocation of this grant is proposed. A later [`Table::promote`] does not extend the lease.
-    pub(super) fn set_revoking(&mut self, id: i64, granted_at: u64) {
+    pub(super) fn set_revoking(&mut self, id: LeaseId, granted_at: LogIndex) {
         if let Some(times) = self.leases.get_mut(&id).filter(|times| times.granted_at == granted_at) {
             times.revoking = true;
         }
@@ -172,11 +173,11 @@ impl Table {
     }
 
     /// Whether the log has a checkpoint that the next keep-alive must reset.
-    pub(super) fn is_checkpointed(&self, id: i64) -> bool {
+    pub(super) fn is_checkpointed(&self, id: LeaseId) -> bool {
         self.leases.get(&id).is_some_and(|times| times.remaining > 0)
     }
 
-    pub(super) fn renew(&mut self, id: i64, now: Instant) -> Renewed {
+    pub(super) fn renew(&mut self, id: LeaseId, now: Instant) -> Renewed {
         if !self.primary {
             return Renewed::NotPrimary;
         }
@@ -191,7 +192,12 @@ impl Table {
 
     /// Up to `limit` expired leases, each with the log index of its grant. Each is checked again after `retry`, in case
     /// its revocation fails.
-    pub(super) fn expired(&mut self, now: Instant, limit: usize, retry: Duration) -> Vec<(i64, u64)> {
+    pub(super) fn expired(
+        &mut self,
+        now: Instant,
+        limit: usize,
+        retry: Duration,
+    ) -> Vec<(LeaseId, LogIndex)> {
         let mut expired = Vec::new();
         while expired.len() < limit
             && let Some(&Reverse((at, id))) = self.queue.peek()
@@ -213,7 +219,7 @@ impl Table {
     }
 
     /// Up to `limit` leases that need a checkpoint now, each with its remaining seconds.
-    pub(super) fn checkpoints(&mut self, now: Instant, limit: usize) -> Vec<(i64, i64)> {
+    pub(super) fn checkpoints(&mut self, now: Instant, limit: usize) -> Vec<(LeaseId, i64)> {
         let due = |times: &LeaseTimes| times.checkpoint_at.is_some_and(|at| at <= now);
         let mut checkpoints = Vec::new();
         for (&id, times) in self.leases.iter_mut().filter(|(_, times)| due(times)).take(limit) {
@@ -227,7 +233,7 @@ impl Table {
         checkpoints
     }
 
-    pub(super) fn time_to_live(&self, id: i64, now: Instant) -> Option<TimeToLive> {
+    pub(super) fn time_to_live(&self, id: LeaseId, now: Instant) -> Option<TimeToLive> {
         let times = self.leases.get(&id)?;
         let left = times.deadline.map_or(times.left(), |deadline| deadline.duration_since(now));
         let remaining = i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
@@ -235,18 +241,23 @@ impl Table {
     }
 
     /// The time at which each lease will end, unsorted.
-    pub(super) fn ends(&self, now: Instant) -> Vec<(Instant, i64)> {
+    pub(super) fn ends(&self, now: Instant) -> Vec<(Instant, LeaseId)> {
         self.leases.iter().map(|(&id, times)| (times.deadline.unwrap_or(now + times.left()), id)).collect()
     }
 }
 
 /// The times of leases from the log, without deadlines.
-fn from_log(leases: impl IntoIterator<Item = Lease>) -> HashMap<i64, LeaseTimes> {
+fn from_log(leases: impl IntoIterator<Item = Lease>) -> HashMap<LeaseId, LeaseTimes> {
     leases.into_iter().map(|lease| (lease.id, LeaseTimes::from_log(lease))).collect()
 }
 
 /// Queues the next check of a lease.
-fn enqueue(queue: &mut BinaryHeap<Reverse<(Instant, i64)>>, times: &mut LeaseTimes, id: i64, at: Instant) {
+fn enqueue(
+    queue: &mut BinaryHeap<Reverse<(Instant, LeaseId)>>,
+    times: &mut LeaseTimes,
+    id: LeaseId,
+    at: Instant,
+) {
     times.queued_at = Some(at);
     queue.push(Reverse((at, id)));
 }
@@ -265,7 +276,7 @@ fn set_deadline(times: &mut LeaseTimes, now: Instant, left: Duration) -> Instant
 }
 
 /// The delays of leases, so that they do not all expire at once. `left` is the remaining time of each lease.
-pub(super) fn delays(mut left: Vec<(Duration, i64)>) -> HashMap<i64, Duration> {
+pub(super) fn delays(mut left: Vec<(Duration, LeaseId)>) -> HashMap<LeaseId, Duration> {
     left.sort_unstable();
     let delays = spread(&left, DEADLINES_PER_SECOND);
     let delays = left.into_iter().zip(delays).map(|((_, id), delay)| (id, delay));
@@ -274,7 +285,7 @@ pub(super) fn delays(mut left: Vec<(Duration, i64)>) -> HashMap<i64, Duration> {
 
 /// The delay of each lease, so that not many more than `per_second` leases expire in any second.
 /// `order` must be sorted by remaining time.
-fn spread(order: &[(Duration, i64)], per_second: usize) -> Vec<Duration> {
+fn spread(order: &[(Duration, LeaseId)], per_second: usize) -> Vec<Duration> {
     let gap = Duration::from_secs(1) / u32::try_from(per_second).expect("a small constant");
     let mut delays = Vec::with_capacity(order.len());
     let mut window = Duration::ZERO;
@@ -301,8 +312,8 @@ mod tests {
     const RETRY: Duration = Duration::from_secs(7);
 
     /// A lease whose grant has the log index `id`.
-    fn lease(id: i64, ttl: i64, remaining: i64) -> Lease {
-        Lease { id, ttl, remaining, granted_at: id.unsigned_abs() }
+    fn lease(id: LeaseId, ttl: i64, remaining: i64) -> Lease {
+        Lease { id, ttl, remaining, granted_at: LogIndex::new(id.get().unsigned_abs()) }
     }
 
     fn leading(now: Instant) -> Table {
@@ -315,12 +326,12 @@ mod tests {
     fn a_lease_expires_after_its_ttl_and_again_after_the_retry() {
         let now = Instant::now();
         let mut table = leading(now);
-        table.grant(lease(1, 10, 0), now);
+        table.grant(lease(LeaseId::new(1), 10, 0), now);
         assert!(table.expired(now + seconds(9), 10, RETRY).is_empty());
-        assert_eq!(table.expired(now + seconds(10), 10, RETRY), [(1, 1)]);
+        assert_eq!(table.expired(now + seconds(10), 10, RETRY), [(LeaseId::new(1), LogIndex::new(1))]);
         assert!(table.expired(now + seconds(11), 10, RETRY).is_empty());
-        assert_eq!(table.expired(now + seconds(17), 10, RETRY), [(1, 1)]);
-        table.revoke(1);
+        assert_eq!(table.expired(now + seconds(17), 10, RETRY), [(LeaseId::new(1), LogIndex::new(1))]);
+        table.revoke(LeaseId::new(1));
         assert!(table.expired(now + seconds(60), 10, RETRY).is_empty());
     }
 
@@ -329,23 +340,26 @@ mod tests {
     fn revoked_leases_leave_the_queue() {
         let now = Instant::now();
         let mut table = leading(now);
-        table.grant(lease(-1, 10, 0), now);
+        table.grant(lease(LeaseId::new(-1), 10, 0), now);
         for id in 100..10_000 {
-            table.grant(lease(id, 86_400, 0), now);
-            table.revoke(id);
+            table.grant(lease(LeaseId::new(id), 86_400, 0), now);
+            table.revoke(LeaseId::new(id));
         }
         assert!(table.queue.len() < 2 * STALE_ENTRIES_MIN, "{}", table.queue.len());
-        assert!(table.queue.iter().any(|Reverse((_, id))| *id == -1));
+        assert!(table.queue.iter().any(|Reverse((_, id))| *id == LeaseId::new(-1)));
     }
 
     #[test]
     fn a_keep_alive_moves_the_deadline() {
         let now = Instant::now();
         let mut table = leading(now);
-        table.grant(lease(1, 10, 0), now);
-        assert_eq!(table.renew(1, now + seconds(9)), Renewed::Done { ttl: 10, checkpointed: false });
+        table.grant(lease(LeaseId::new(1), 10, 0), now);
+        assert_eq!(
+            table.renew(LeaseId::new(1), now + seconds(9)),
+            Renewed::Done { ttl: 10, checkpointed: false }
+        );
         assert!(table.expired(now + seconds(18), 10, RETRY).is_empty());
-        assert_eq!(table.expired(now + seconds(19), 10, RETRY), [(1, 1)]);
+        assert_eq!(table.expired(now + seconds(19), 10, RETRY), [(LeaseId::new(1), LogIndex::new(1))]);
     }
 
     /// An expired lease that was not revoked yet was reported as alive, and then vanished.
@@ -353,37 +367,40 @@ mod tests {
     fn an_expired_lease_is_not_kept_alive() {
         let now = Instant::now();
         let mut table = leading(now);
-        table.grant(lease(1, 10, 0), now);
-        assert_eq!(table.renew(1, now + seconds(10)), Renewed::Expired);
+        table.grant(lease(LeaseId::new(1), 10, 0), now);
+        assert_eq!(table.renew(LeaseId::new(1), now + seconds(10)), Renewed::Expired);
     }
 
     #[test]
     fn leases_expire_only_on_the_leader() {
         let now = Instant::now();
         let mut table = Table::new([]);
-        table.grant(lease(1, 10, 0), now);
+        table.grant(lease(LeaseId::new(1), 10, 0), now);
         assert!(table.expired(now + seconds(100), 10, RETRY).is_empty());
-        assert_eq!(table.renew(1, now), Renewed::NotPrimary);
+        assert_eq!(table.renew(LeaseId::new(1), now), Renewed::NotPrimary);
         table.promote(now + seconds(100), seconds(1), &HashMap::new());
         assert!(table.expired(now + seconds(110), 10, RETRY).is_empty());
-        assert_eq!(table.expired(now + seconds(111), 10, RETRY), [(1, 1)]);
+        assert_eq!(table.expired(now + seconds(111), 10, RETRY), [(LeaseId::new(1), LogIndex::new(1))]);
     }
 
     #[test]
     fn a_new_state_replaces_all_leases() {
         let now = Instant::now();
-        let mut table = Table::new([lease(1, 10, 0), lease(2, 10, 0)]);
-        table.replace([lease(2, 20, 0), lease(3, 1000, 300)], now);
-        assert!(!table.has(1));
-        assert_eq!(table.renew(2, now), Renewed::NotPrimary);
-        assert_eq!(table.time_to_live(3, now), Some(TimeToLive { remaining: 300, granted: 1000 }));
+        let mut table = Table::new([lease(LeaseId::new(1), 10, 0), lease(LeaseId::new(2), 10, 0)]);
+        table.replace([lease(LeaseId::new(2), 20, 0), lease(LeaseId::new(3), 1000, 300)], now);
+        assert!(!table.has(LeaseId::new(1)));
+        assert_eq!(table.renew(LeaseId::new(2), now), Renewed::NotPrimary);
+        assert_eq!(
+            table.time_to_live(LeaseId::new(3), now),
+            Some(TimeToLive { remaining: 300, granted: 1000 })
+        );
         table.promote(now, seconds(1), &HashMap::new());
-        assert_eq!(table.expired(now + seconds(21), 10, RETRY), [(2, 2)]);
+        assert_eq!(table.expired(now + seconds(21), 10, RETRY), [(LeaseId::new(2), LogIndex::new(2))]);
 
         // If this member still leads, each new lease has a deadline and one entry in the queue.
-        table.replace([lease(4, 30, 0)], now);
+        table.replace([lease(LeaseId::new(4), 30, 0)], now);
         assert!(table.expired(now + seconds(29), 10, RETRY).is_empty());
-        assert_eq!(table.expired(now + seconds(30), 10, RETRY), [(4, 4)]);
+        assert_eq!(table.expired(now + seconds(30), 10, RETRY), [(LeaseId::new(4), LogIndex::new(4))]);
     }
 
     /// The new leader must count from `remaining`, not from `ttl`.
@@ -391,30 +408,36 @@ mod tests {
     fn a_new_leader_counts_from_the_checkpoint() {
         let now = Instant::now();
         let mut table = Table::new([]);
-        table.grant(lease(1, 1000, 0), now);
-        table.checkpoint(1, 300);
+        table.grant(lease(LeaseId::new(1), 1000, 0), now);
+        table.checkpoint(LeaseId::new(1), 300);
         table.promote(now, seconds(1), &HashMap::new());
-        assert_eq!(table.time_to_live(1, now), Some(TimeToLive { remaining: 301, granted: 1000 }));
-        assert_eq!(table.renew(1, now), Renewed::Done { ttl: 1000, checkpointed: true });
-        assert_eq!(table.time_to_live(1, now), Some(TimeToLive { remaining: 1000, granted: 1000 }));
+        assert_eq!(
+            table.time_to_live(LeaseId::new(1), now),
+            Some(TimeToLive { remaining: 301, granted: 1000 })
+        );
+        assert_eq!(table.renew(LeaseId::new(1), now), Renewed::Done { ttl: 1000, checkpointed: true });
+        assert_eq!(
+            table.time_to_live(LeaseId::new(1), now),
+            Some(TimeToLive { remaining: 1000, granted: 1000 })
+        );
     }
 
     #[test]
     fn long_leases_are_checkpointed_every_five_minutes() {
         let now = Instant::now();
         let mut table = leading(now);
-        table.grant(lease(1, 700, 0), now);
-        table.grant(lease(2, 100, 0), now);
+        table.grant(lease(LeaseId::new(1), 700, 0), now);
+        table.grant(lease(LeaseId::new(2), 100, 0), now);
         assert!(table.checkpoints(now + seconds(299), 10).is_empty());
-        assert_eq!(table.checkpoints(now + seconds(300), 10), [(1, 400)]);
+        assert_eq!(table.checkpoints(now + seconds(300), 10), [(LeaseId::new(1), 400)]);
         assert!(table.checkpoints(now + seconds(301), 10).is_empty());
-        assert_eq!(table.checkpoints(now + seconds(600), 10), [(1, 100)]);
+        assert_eq!(table.checkpoints(now + seconds(600), 10), [(LeaseId::new(1), 100)]);
         assert!(table.checkpoints(now + seconds(699), 10).is_empty());
     }
 
     #[test]
     fn many_equal_deadlines_are_spread_and_never_early() {
-        let order: Vec<_> = (0..3000).map(|id| (seconds(60), id)).collect();
+        let order: Vec<_> = (0..3000).map(|id| (seconds(60), LeaseId::new(id))).collect();
         let delays = spread(&order, DEADLINES_PER_SECOND);
         let ends: Vec<_> = order.iter().zip(&delays).map(|((left, _), delay)| *left + *delay).collect();
         for from in 60..70 {
@@ -426,7 +449,7 @@ mod tests {
 
     #[test]
     fn few_leases_are_not_delayed() {
-        assert!(delays((0..700).map(|id| (seconds(60), id)).collect()).is_empty());
+        assert!(delays((0..700).map(|id| (seconds(60), LeaseId::new(id))).collect()).is_empty());
     }
 
     /// A client revoked an expired lease and granted its id again. This member had not applied that yet, and its
@@ -435,14 +458,14 @@ mod tests {
     fn an_expired_lease_is_identified_by_its_grant() {
         let now = Instant::now();
         let mut table = leading(now);
-        let granted = |granted_at| Lease { granted_at, ..lease(1, 10, 0) };
-        table.grant(granted(5), now);
+        let granted = |granted_at| Lease { granted_at, ..lease(LeaseId::new(1), 10, 0) };
+        table.grant(granted(LogIndex::new(5)), now);
         let later = now + seconds(10);
-        assert_eq!(table.expired(later, 10, RETRY), [(1, 5)]);
-        table.revoke(1);
-        table.grant(granted(9), later);
+        assert_eq!(table.expired(later, 10, RETRY), [(LeaseId::new(1), LogIndex::new(5))]);
+        table.revoke(LeaseId::new(1));
+        table.grant(granted(LogIndex::new(9)), later);
         assert!(table.expired(later + seconds(9), 10, RETRY).is_empty());
-        assert_eq!(table.expired(later + seconds(10), 10, RETRY), [(1, 9)]);
+        assert_eq!(table.expired(later + seconds(10), 10, RETRY), [(LeaseId::new(1), LogIndex::new(9))]);
     }
 
     /// Each grant left an entry in the queue, and each of these entries was queued again and again.
@@ -451,13 +474,13 @@ mod tests {
         let now = Instant::now();
         let mut table = leading(now);
         for _ in 0..100 {
-            table.grant(lease(1, 10, 0), now);
-            table.revoke(1);
+            table.grant(lease(LeaseId::new(1), 10, 0), now);
+            table.revoke(LeaseId::new(1));
         }
-        table.grant(lease(1, 100, 0), now);
+        table.grant(lease(LeaseId::new(1), 100, 0), now);
         assert!(table.expired(now + seconds(10), 10, RETRY).is_empty());
         assert_eq!(table.queue.len(), 1);
-        assert_eq!(table.expired(now + seconds(100), 10, RETRY), [(1, 1)]);
+        assert_eq!(table.expired(now + seconds(100), 10, RETRY), [(LeaseId::new(1), LogIndex::new(1))]);
     }
 
     /// A keep-alive promised the full time, but the log still had a checkpoint with less time. The next leader used
@@ -466,14 +489,17 @@ mod tests {
     fn a_checkpoint_is_reported_until_the_log_resets_it() {
         let now = Instant::now();
         let mut table = leading(now);
-        table.grant(lease(1, 1000, 0), now);
-        table.checkpoint(1, 300);
+        table.grant(lease(LeaseId::new(1), 1000, 0), now);
+        table.checkpoint(LeaseId::new(1), 300);
         for _ in 0..2 {
-            assert_eq!(table.renew(1, now), Renewed::Done { ttl: 1000, checkpointed: true });
+            assert_eq!(table.renew(LeaseId::new(1), now), Renewed::Done { ttl: 1000, checkpointed: true });
         }
-        assert_eq!(table.time_to_live(1, now), Some(TimeToLive { remaining: 1000, granted: 1000 }));
-        table.checkpoint(1, 0);
-        assert_eq!(table.renew(1, now), Renewed::Done { ttl: 1000, checkpointed: false });
+        assert_eq!(
+            table.time_to_live(LeaseId::new(1), now),
+            Some(TimeToLive { remaining: 1000, granted: 1000 })
+        );
+        table.checkpoint(LeaseId::new(1), 0);
+        assert_eq!(table.renew(LeaseId::new(1), now), Renewed::Done { ttl: 1000, checkpointed: false });
     }
 
     /// The remaining time was rounded down, which ended the lease up to a second early.
@@ -481,7 +507,7 @@ mod tests {
     fn the_time_in_a_checkpoint_is_rounded_up() {
         let now = Instant::now();
         let mut table = leading(now);
-        table.grant(lease(1, 700, 0), now);
-        assert_eq!(table.checkpoints(now + Duration::from_millis(300_001), 10), [(1, 400)]);
+        table.grant(lease(LeaseId::new(1), 700, 0), now);
+        assert_eq!(table.checkpoints(now + Duration::from_millis(300_001), 10), [(LeaseId::new(1), 400)]);
     }
 }

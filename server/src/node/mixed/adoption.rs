@@ -3,6 +3,7 @@
 //! The leader asks all members twice. So none closes its way back unless all were ready a moment before, and had the same data.
 
 use futures::future::try_join_all;
+use numbering::LogIndex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::insight::{FinishAdoptionRequest, FinishAdoptionResponse, STILL_COMPARING};
@@ -63,7 +64,9 @@ pub(crate) async fn finish_here(
     }
     let members = node.reader().members();
     let ask_all = |dry_run| {
-        try_join_all(members.iter().map(move |member| ask(node, member, SealRequest { index, dry_run })))
+        try_join_all(
+            members.iter().map(move |member| ask(node, member, SealRequest { index: index.get(), dry_run })),
+        )
     };
     ask_all(true).await?;
     let Compared { corrections, archiving } = comparison::compare(node, &members).await?;
@@ -107,7 +110,7 @@ fn after_closing(failure: Failure) -> Failure {
 /// Closes this member's way back, or only checks whether it is ready.
 pub(crate) async fn seal(node: &Node, SealRequest { index, dry_run }: SealRequest) -> Result<(), Failure> {
     let Some(etcd) = node.etcd() else { return Ok(()) };
-    wait_applied(node, index).await?;
+    wait_applied(node, LogIndex::new(index)).await?;
     if !dry_run && !comparison::has_taken_part(node) {
         return Err(refusal("the leader has not compared its data; if the leader runs an earlier release of Quorate, upgrade it".to_owned()));
     }
@@ -122,7 +125,7 @@ async fn ask(node: &Node, member: &pb::Member, request: SealRequest) -> Result<(
     answer.map_err(|status| not_ready(member, status.message()))
 }
 
-pub(super) async fn wait_applied(node: &Node, index: u64) -> Result<(), Failure> {
+pub(super) async fn wait_applied(node: &Node, index: LogIndex) -> Result<(), Failure> {
     let applied = timeout(2 * node.settings().timeouts.election, node.raft().wait_applied(index)).await;
     applied.map_err(|_elapsed| {
         refusal("it lags behind; wait until `etcdctl endpoint health --cluster` passes".to_owned())

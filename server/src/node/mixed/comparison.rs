@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use numbering::LogIndex;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -54,11 +55,11 @@ pub struct Comparison {
     /// On the leader: the comparison without a result.
     open: tokio::sync::Mutex<Option<Open>>,
     /// The index of the last marker, and this member's digest there.
-    own: Mutex<Option<(u64, Digest)>>,
+    own: Mutex<Option<(LogIndex, Digest)>>,
 }
 
 struct Open {
-    index: u64,
+    index: LogIndex,
     members: Vec<pb::Member>,
     asked: Instant,
 }
@@ -75,7 +76,7 @@ pub(super) async fn compare(node: &Node, members: &[pb::Member]) -> Result<Compa
     };
     // The comparison stays open if the client gives up this call.
     *open = Some(Open { index, members: members.to_vec(), asked: Instant::now() });
-    let request = DigestRequest { index, counts_votes: true };
+    let request = DigestRequest { index: index.get(), counts_votes: true };
     let digests = try_join_all(members.iter().map(|member| ask(node, member, request))).await;
     if digests.as_ref().is_ok_and(|digests| digests.iter().any(|digest| digest.hashes.is_empty())) {
         return Err(refusal(STILL_COMPARING.to_owned()));
@@ -139,6 +140,7 @@ pub(crate) async fn digest(
     if !counts_votes {
         return Err(refusal(format!("the leader {EARLIER_RELEASE}")));
     }
+    let index = LogIndex::new(index);
     wait_applied(node, index).await?;
     let begun = node.shared.comparison.own.lock().clone().filter(|(at, _)| *at == index);
     let (at, mut digest) = begun.map_or_else(|| begin(node), Ok)?;
@@ -157,7 +159,7 @@ pub(super) fn has_taken_part(node: &Node) -> bool {
 }
 
 /// Begins to hash the rows at the last marker. Returns its index.
-fn begin(node: &Node) -> Result<(u64, Digest), Failure> {
+fn begin(node: &Node) -> Result<(LogIndex, Digest), Failure> {
     let pinned = node.reader().take_marked().ok_or_else(interrupted)?;
     let (done, digest) = watch::channel(None);
     let begun = (pinned.applied(), digest);

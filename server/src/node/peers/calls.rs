@@ -12,6 +12,7 @@ use std::future::Future;
 
 use bytes::Bytes;
 use datadir::Cause;
+use numbering::LeaseId;
 use prost::Message;
 use proto::data_check::{self, request::Task};
 use proto::etcdserverpb as pb;
@@ -142,7 +143,7 @@ async fn keep_alive_here(
     node: &Node,
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse, Failure> {
-    let ttl = keep_alive::renew(node, request.id).await?;
+    let ttl = keep_alive::renew(node, LeaseId::new(request.id)).await?;
     Ok(pb::LeaseKeepAliveResponse { header: None, id: request.id, ttl })
 }
 
@@ -150,11 +151,11 @@ async fn time_to_live_here(
     node: &Node,
     request: &pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Failure> {
-    let id = request.id;
+    let id = LeaseId::new(request.id);
     let term = node.status().term;
     keep_alive::catch_up_as_leader(node, term).await?;
     let Some(time) = node.lessor().time_to_live(id) else {
-        return Ok(pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() });
+        return Ok(pb::LeaseTimeToLiveResponse { id: id.get(), ttl: -1, ..Default::default() });
     };
     let keys = match request.keys {
         true => {
@@ -165,7 +166,7 @@ async fn time_to_live_here(
     };
     let ttl = time.remaining;
     let granted_ttl = time.granted;
-    Ok(pb::LeaseTimeToLiveResponse { header: None, id, ttl, granted_ttl, keys })
+    Ok(pb::LeaseTimeToLiveResponse { header: None, id: id.get(), ttl, granted_ttl, keys })
 }
 
 /// The hash of this member's key space up to a revision.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use diagnosis::GUIDES;
+use numbering::{LogIndex, LogPosition};
 use proto::peer as pb;
 use state::LogId;
 use tonic::Status;
@@ -32,15 +33,17 @@ impl History {
     pub(crate) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
         let previous = request.previous.map(|id| (id.term, id.index));
         let ids = previous.into_iter().chain(request.entries.iter().map(|entry| (entry.term, entry.index)));
-        // These indexes begin at 0.
-        self.check(request.vote, ids.map(|(term, index)| LogId { term, index: index.saturating_add(1) }))
+        self.check(
+            request.vote,
+            ids.map(|(term, index)| LogId { term, index: LogPosition::new(index).log_index() }),
+        )
     }
 
     /// Checks a state that is to replace this member's.
     pub(crate) fn check_install(&self, request: &pb::InstallRequest) -> Result<(), Status> {
         self.check(
             request.vote,
-            request.last.map(|id| LogId { term: id.term, index: id.index }).into_iter(),
+            request.last.map(|id| LogId { term: id.term, index: LogIndex::new(id.index) }).into_iter(),
         )?;
         if self.is_contradicted.load(Ordering::SeqCst) { Err(refusal()) } else { Ok(()) }
     }
@@ -90,11 +93,14 @@ mod tests {
             let last = Some(pb::LogId { term, index });
             history.check_install(&pb::InstallRequest { vote, last, ..Default::default() }).is_ok()
         };
-        assert!(install(term, applied.term, applied.index));
-        assert!(install(term + 1, applied.term + 1, applied.index + 100));
-        assert!(install(term - 1, applied.term + 1, applied.index), "a deposed leader");
-        assert!(!install(term + 1, applied.term + 1, applied.index));
-        assert!(!install(term + 1, applied.term + 1, applied.index + 100), "after the other log has grown");
+        assert!(install(term, applied.term, applied.index.get()));
+        assert!(install(term + 1, applied.term + 1, (applied.index + 100).get()));
+        assert!(install(term - 1, applied.term + 1, applied.index.get()), "a deposed leader");
+        assert!(!install(term + 1, applied.term + 1, applied.index.get()));
+        assert!(
+            !install(term + 1, applied.term + 1, (applied.index + 100).get()),
+            "after the other log has grown"
+        );
         member.end().await;
     }
 }

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use numbering::LogIndex;
 use state::{LogId, Removal};
 
 use crate::raft::LogSummary;
@@ -18,7 +19,7 @@ use crate::raft::LogSummary;
 pub(super) enum Answer {
     /// It names the entry of the removal, and the first sample of this member's log that its own contradicts.
     /// It has compared the samples after the index `purged`.
-    Removed { removal: Removal, contradiction: Option<u64>, purged: u64 },
+    Removed { removal: Removal, contradiction: Option<LogIndex>, purged: LogIndex },
     /// It will never work with this member again: it refuses it without naming an entry, has no data, or has a new id.
     Gone,
     /// It has not removed this member, or does not answer.
@@ -51,7 +52,7 @@ pub(super) fn judge(own: &LogSummary, answers: &BTreeMap<u64, Answer>) -> Verdic
         // Terms never fall within a log. They tell even if the peer has purged the entries.
         let precedes = |own: LogId| own.index < entry.index && own.term <= entry.term && agrees_up_to(own);
         let needed = if may_be_forced { own.last } else { own.committed };
-        let is_compared = needed.index == 0 || last_checksum(own, needed) > purged;
+        let is_compared = needed.index == LogIndex::NONE || last_checksum(own, needed) > purged;
         if own.removal == Some(entry) && agrees_up_to(entry) && is_compared {
             return Verdict::Proven;
         }
@@ -65,9 +66,13 @@ pub(super) fn judge(own: &LogSummary, answers: &BTreeMap<u64, Answer>) -> Verdic
 }
 
 /// The index of the last sample with a checksum, up to this entry. A log without commands has only its terms.
-fn last_checksum(own: &LogSummary, until: LogId) -> u64 {
+fn last_checksum(own: &LogSummary, until: LogId) -> LogIndex {
     let checksums = own.history.samples.iter().filter(|sample| sample.crc.is_some());
-    checksums.map(|sample| sample.index).filter(|index| *index <= until.index).max().unwrap_or(until.index)
+    checksums
+        .map(|sample| LogIndex::new(sample.index))
+        .filter(|index| *index <= until.index)
+        .max()
+        .unwrap_or(until.index)
 }
 
 #[cfg(test)]
@@ -77,11 +82,11 @@ mod tests {
     use super::*;
 
     fn at(term: u64, index: u64) -> LogId {
-        LogId { term, index }
+        LogId { term, index: LogIndex::new(index) }
     }
 
-    fn removed(entry: LogId, may_be_forced: bool, contradiction: Option<u64>) -> Answer {
-        Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction, purged: 0 }
+    fn removed(entry: LogId, may_be_forced: bool, contradiction: Option<LogIndex>) -> Answer {
+        Answer::Removed { removal: Removal { entry, may_be_forced }, contradiction, purged: LogIndex::NONE }
     }
 
     /// This member has the id 0, and has committed 8 of its 10 entries in term 2. The others have the ids from 1.
@@ -101,7 +106,11 @@ mod tests {
             (at(3, 8), None, HasOtherEntries(1)),
             (at(1, 20), None, HasOtherEntries(1)),
         ] {
-            assert_eq!(verdict(&[removed(entry, false, contradiction), Other], None), expected, "{entry:?}");
+            assert_eq!(
+                verdict(&[removed(entry, false, contradiction.map(LogIndex::new)), Other], None),
+                expected,
+                "{entry:?}"
+            );
         }
     }
 
@@ -111,7 +120,7 @@ mod tests {
         let removal = Removal { entry: at(3, 20), may_be_forced: false };
         let after =
             |purged| verdict(&[Answer::Removed { removal, contradiction: None, purged }, Other], None);
-        assert_eq!([7, 8, 30].map(after), [Proven, Unproven, Unproven]);
+        assert_eq!([7, 8, 30].map(LogIndex::new).map(after), [Proven, Unproven, Unproven]);
     }
 
     #[test]
@@ -124,7 +133,7 @@ mod tests {
         assert_eq!(verdict(&[forced, Gone, Gone, Other], None), Proven);
         for stale in [
             removed(at(2, 10), true, None),
-            removed(at(2, 11), true, Some(10)),
+            removed(at(2, 11), true, Some(LogIndex::new(10))),
             removed(at(1, 99), true, None),
         ] {
             assert_eq!(verdict(&[stale], None), HasOtherEntries(1), "{stale:?}");
@@ -135,7 +144,7 @@ mod tests {
     fn the_entry_may_be_in_the_own_log() {
         let own = Some(at(2, 9));
         assert_eq!(verdict(&[removed(at(2, 9), true, None)], own), Proven);
-        assert_eq!(verdict(&[removed(at(2, 9), true, Some(3))], own), HasOtherEntries(1));
+        assert_eq!(verdict(&[removed(at(2, 9), true, Some(LogIndex::new(3)))], own), HasOtherEntries(1));
         assert_eq!(verdict(&[Other], own), Unproven, "nobody says that it is committed");
     }
 

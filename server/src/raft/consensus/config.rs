@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use numbering::LogIndex;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
 use crate::net::dial::Dialer;
@@ -66,7 +67,7 @@ pub struct RaftConfig {
     pub catchup_entries: u64,
     /// The last entry that the archive has; 0 for none. The log keeps the entries after it, but no more than 1 GiB. `None`:
     /// there is no archive.
-    pub archived: Option<u64>,
+    pub archived: Option<LogIndex>,
 }
 
 /// openraft's settings: etcd's heartbeat interval and election timeout, and values where openraft's defaults are unsafe

@@ -14,6 +14,7 @@ use super::engine::Reason;
 use super::{Elections, facts};
 use crate::base::error::Unavailable;
 use crate::raft::consensus::{Consensus, has_caught_up};
+use crate::raft::status::Leader;
 use crate::raft::transport::probes::Answer;
 use crate::raft::types::Vote;
 
@@ -53,7 +54,8 @@ impl Elections {
 
     fn leading_vote(&self) -> Result<Vote, Unavailable> {
         let Consensus { status, config, .. } = &*self.consensus;
-        let is_leading = |vote: &Vote| status.leader() == (config.member_id, vote.leader_id.term);
+        let is_leading =
+            |vote: &Vote| status.leader() == Leader { id: config.member_id, term: vote.leader_id.term };
         Some(status.vote()).filter(is_leading).ok_or(Unavailable::NoLeader)
     }
 

@@ -1,17 +1,17 @@
 //! Elections in etcd's messages: asks for votes, answers candidates, and takes over from a leader.
 
 use bytes::Bytes;
+use numbering::EtcdTerm;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use proto::raftpb::{Kind, Message};
-use state::LogId;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::Etcd;
+use super::follower::plan::EtcdLogId;
 use super::follower::{in_etcd, in_openraft, term_of, vote_of};
 use crate::raft::election::Elections;
-use crate::raft::status::consensus_term;
 use crate::raft::types::{Candidate, NOBODY, TypeConfig, Vote};
 
 /// The context of a candidate that its leader has chosen. Members answer it although they hear that leader.
@@ -30,7 +30,7 @@ impl Etcd {
         } else {
             (Kind::Vote, Kind::VoteResponse)
         };
-        let term = term_of(&request.vote);
+        let term = term_of(&request.vote).get();
         let last = in_etcd(request.last_log_id);
         let context = if request.leadership_transfer_from.is_some() { TRANSFER } else { Bytes::new() };
         let message = Message { term, log_term: last.term, index: last.index, context, ..Message::default() };
@@ -43,7 +43,7 @@ impl Etcd {
             let response = responses.find(|response| response.term == term || is_pre_vote && response.reject);
             if let Ok(response) = timeout(self.peers.timeouts().heartbeat, response).await {
                 let vote = if response.reject {
-                    Vote::new(consensus_term(response.term), NOBODY)
+                    Vote::new(EtcdTerm::new(response.term).to_consensus(), NOBODY)
                 } else {
                     request.vote
                 };
@@ -62,7 +62,7 @@ impl Etcd {
         let Some(vote) = vote_of(message) else { return Ok(()) };
         let candidate = Candidate {
             vote: Vote { committed: false, ..vote },
-            last_log_id: in_openraft(LogId { term: message.log_term, index: message.index }),
+            last_log_id: in_openraft(EtcdLogId { term: message.log_term, index: message.index }),
             is_heir: message.context == TRANSFER,
         };
         if elections.is_loyal(&candidate) {
@@ -73,8 +73,11 @@ impl Etcd {
             _ => (Kind::VoteResponse, elections.vote(candidate).await.map_err(|_| Fatal::Stopped)?),
         };
         let reject = !response.vote_granted;
-        let term =
-            if reject && kind == Kind::PreVoteResponse { term_of(&response.vote) } else { message.term };
+        let term = if reject && kind == Kind::PreVoteResponse {
+            term_of(&response.vote).get()
+        } else {
+            message.term
+        };
         self.outbox.send(kind, message.from, Message { term, reject, ..Message::default() });
         Ok(())
     }

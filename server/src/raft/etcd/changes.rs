@@ -10,16 +10,19 @@
 //! leader removes that entry, openraft goes back to older members. Then this member does not campaign until openraft restarts.
 
 use adoption::entries::is_change;
+use numbering::{LogIndex, LogPosition};
 use parking_lot::Mutex;
 use raftlog::{Entry, Log, LogId};
 use tokio::sync::watch;
+
+use crate::raft::types::Indexed;
 
 /// Bytes of the log in one read.
 const READ_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// The entries of those changes, in order. Their indexes begin at 0.
+    /// The entries of those changes, in order.
     pending: watch::Sender<Vec<LogId>>,
     concealed: Mutex<Concealed>,
 }
@@ -38,12 +41,13 @@ enum Concealed {
 }
 
 impl Changes {
-    /// The changes after the first `applied` entries.
-    pub fn in_log(log: &Log, mut applied: u64) -> Result<Self, raftlog::Error> {
+    /// The changes after the entry `applied`.
+    pub fn in_log(log: &Log, mut applied: LogIndex) -> Result<Self, raftlog::Error> {
         let changes = Self::default();
-        while let entries @ [.., last] = &log.read(applied..u64::MAX, READ_BYTES)?[..] {
+        while let entries @ [.., last] = &log.read(applied.next_position()..LogPosition::MAX, READ_BYTES)?[..]
+        {
             changes.appended(entries);
-            applied = last.log_id.index + 1;
+            applied = last.log_id.log_index();
         }
         Ok(changes)
     }
@@ -54,15 +58,15 @@ impl Changes {
         }
     }
 
-    /// The log keeps only its first `kept` entries.
-    pub fn truncated(&self, kept: u64) {
+    /// The log keeps only the entries up to `kept`.
+    pub fn truncated(&self, kept: LogIndex) {
         self.advance(Concealed::Appended, Concealed::MaybeLost);
-        self.pending.send_modify(|pending| pending.retain(|id| id.index < kept));
+        self.pending.send_modify(|pending| pending.retain(|id| id.log_index() <= kept));
     }
 
-    /// openraft uses the members after the first `applied` entries.
-    pub fn took_effect(&self, applied: u64) {
-        self.pending.send_modify(|pending| pending.retain(|id| id.index >= applied));
+    /// openraft uses the members after the entry `applied`.
+    pub fn took_effect(&self, applied: LogIndex) {
+        self.pending.send_modify(|pending| pending.retain(|id| id.log_index() > applied));
     }
 
     pub fn first(&self) -> Option<LogId> {
@@ -121,11 +125,11 @@ mod tests {
     #[test]
     fn a_member_that_may_have_lost_its_concealed_members_does_not_campaign() {
         let changes = Changes::default();
-        changes.truncated(9);
+        changes.truncated(LogIndex::new(9));
         assert!(!changes.conceal() && changes.allow_campaign());
         changes.expect_concealed();
         assert_eq!([changes.conceal(), changes.conceal(), changes.allow_campaign()], [true, false, true]);
-        changes.truncated(9);
+        changes.truncated(LogIndex::new(9));
         assert!(!changes.allow_campaign());
         changes.forget_concealed();
         assert!(changes.allow_campaign());

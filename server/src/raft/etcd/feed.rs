@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use datadir::mixed::Waiting;
+use numbering::LogIndex;
 use openraft::EntryPayload;
-use openraft::storage::RaftLogReader;
 
 use super::{Etcd, Stage, snapshot};
 use crate::raft::storage::Feed;
@@ -21,7 +21,7 @@ pub(super) struct Backlog {
     /// The database that replaces the state before any further entry.
     pub database: Option<Waiting>,
     /// The last committed entry.
-    pub committed: u64,
+    pub committed: LogIndex,
 }
 
 #[tonic::async_trait]
@@ -34,11 +34,11 @@ impl Feed for Etcd {
         self.changes.appended(entries);
     }
 
-    fn truncated(&self, kept: u64) {
+    fn truncated(&self, kept: LogIndex) {
         self.changes.truncated(kept);
     }
 
-    fn committed(&self, index: u64) {
+    fn committed(&self, index: LogIndex) {
         self.backlog.send_modify(|backlog| backlog.committed = backlog.committed.max(index));
     }
 
@@ -62,8 +62,8 @@ impl Etcd {
         self.backlog.subscribe().wait_for(|backlog| backlog.database.is_none()).await.ok();
     }
 
-    /// Returns the number of entries that the state has got, when the adoption ends. The entry that ends it stays unapplied, so no snapshot in etcd's format covers it.
-    pub(super) async fn feed(self: Arc<Self>, applier: Applier) -> io::Result<u64> {
+    /// Returns the last entry that the state has got, when the adoption ends. The entry that ends it stays unapplied, so no snapshot in etcd's format covers it.
+    pub(super) async fn feed(self: Arc<Self>, applier: Applier) -> io::Result<LogIndex> {
         let mut log = LogStore::new(self.log.clone(), Arc::clone(&self.status));
         let mut backlog = self.backlog.subscribe();
         let mut fed = self.status.status().applied;
@@ -73,13 +73,13 @@ impl Etcd {
                 (backlog.database.clone(), backlog.committed)
             };
             if let Some(database) = database {
-                fed = database.applied.index;
+                fed = LogIndex::new(database.applied.index);
                 snapshot::import(self.dir(), database, &applier).await?;
                 self.backlog.send_modify(|backlog| backlog.database = None);
                 continue;
             }
             let mut entries =
-                if fed < committed { log.limited_get_log_entries(fed, committed).await? } else { Vec::new() };
+                if fed < committed { log.entries_after(fed, committed).await? } else { Vec::new() };
             if let Some(end) =
                 entries.iter().position(|entry| matches!(entry.payload, EntryPayload::Membership(_)))
             {
@@ -99,12 +99,12 @@ impl Etcd {
         }
     }
 
-    /// Gives the state of the running openraft the committed entries after the first `fed`. openraft applies all later ones.
-    pub(super) async fn end_feed(&self, machine: &mut StateMachine, mut fed: u64) -> io::Result<()> {
+    /// Gives the state of the running openraft the committed entries after `fed`. openraft applies all later ones.
+    pub(super) async fn end_feed(&self, machine: &mut StateMachine, mut fed: LogIndex) -> io::Result<()> {
         let mut log = machine.log_store();
         let committed = self.backlog.borrow().committed;
         while fed < committed {
-            let entries = log.limited_get_log_entries(fed, committed).await?;
+            let entries = log.entries_after(fed, committed).await?;
             if entries.is_empty() {
                 return Err(io::Error::other(format!("the log has lost the committed entry {}", fed + 1)));
             }

@@ -58,7 +58,7 @@ impl Etcd {
 
     /// On the leader: begins the last step.
     pub fn begin_finish(self: &Arc<Self>) -> Finishing {
-        Finishing { etcd: Arc::clone(self), changes: self.changes.watch(), term: self.status.leader().1 }
+        Finishing { etcd: Arc::clone(self), changes: self.changes.watch(), term: self.status.leader().term }
     }
 
     /// Another member calls in Quorate's protocol. Returns true once this one speaks it too, and false if it must not.

@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use adoption::entries;
+use numbering::{EtcdTerm, LogIndex};
 use openraft::EntryPayload;
 use openraft::errors::Fatal;
 use openraft::raft::AppendEntriesRequest;
@@ -16,21 +17,17 @@ use openraft::storage::Snapshot;
 use parking_lot::Mutex;
 use proto::peer::MESSAGE_BYTES_MAX;
 use proto::raftpb::{Entry, Kind, Message};
-use state::LogId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tracing::warn;
 
-use self::plan::{Step, Unfit};
+use self::plan::{EtcdLogId, Step, Unfit};
 use super::snapshot::{self, Checked};
 use super::{Etcd, Release, stop};
 use crate::raft::consensus::Consensus;
 use crate::raft::election::Elections;
-use crate::raft::status::{FOUNDING_TERM, consensus_term};
 use crate::raft::storage::codec;
 use crate::raft::storage::state_machine::StateFiles;
-use crate::raft::types::{
-    Command, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, log_index, openraft_log_id, state_index,
-};
+use crate::raft::types::{Command, Indexed, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, openraft_log_id};
 
 /// Messages that may wait. Then the streams are not read, and etcd holds further ones back.
 const MESSAGES_MAX: usize = 4096;
@@ -75,30 +72,29 @@ impl Inbox {
 
 /// The vote that made the sender of a message the leader. `None`: no leader has its term, or its id.
 pub(super) fn vote_of(message: &Message) -> Option<Vote> {
-    let is_possible = message.term > FOUNDING_TERM && ![0, message.to].contains(&message.from);
-    is_possible.then(|| Vote::new_committed(consensus_term(message.term), message.from))
+    let term = EtcdTerm::new(message.term);
+    let is_possible = term > EtcdTerm::FOUNDING && ![0, message.to].contains(&message.from);
+    is_possible.then(|| Vote::new_committed(term.to_consensus(), message.from))
 }
 
-/// The same entry in the terms of the state.
-pub(super) fn in_state(id: LogId) -> LogId {
-    LogId { term: consensus_term(id.term), ..id }
+/// The same entry in the numbers of the state.
+pub(super) fn in_state(id: EtcdLogId) -> state::LogId {
+    state::LogId { term: EtcdTerm::new(id.term).to_consensus(), index: LogIndex::new(id.index) }
 }
 
-pub(super) fn in_openraft(id: LogId) -> Option<OpenraftLogId> {
+pub(super) fn in_openraft(id: EtcdLogId) -> Option<OpenraftLogId> {
     openraft_log_id(in_state(id))
 }
 
 /// The opposite of [`in_openraft`].
-pub(super) fn in_etcd(id: Option<OpenraftLogId>) -> LogId {
-    id.map_or(LogId::default(), |id| LogId {
-        term: id.leader_id.term + FOUNDING_TERM,
-        index: state_index(id.index),
-    })
+pub(super) fn in_etcd(id: Option<OpenraftLogId>) -> EtcdLogId {
+    let Some(id) = id else { return EtcdLogId::default() };
+    EtcdLogId { term: EtcdTerm::from_consensus(id.leader_id.term).get(), index: id.log_index().get() }
 }
 
 /// The term of a vote, as etcd counts it.
-pub(super) fn term_of(vote: &Vote) -> u64 {
-    vote.leader_id.term + FOUNDING_TERM
+pub(super) fn term_of(vote: &Vote) -> EtcdTerm {
+    EtcdTerm::from_consensus(vote.leader_id.term)
 }
 
 pub(super) struct Follower<'a> {
@@ -137,7 +133,7 @@ impl<'a> Follower<'a> {
                     }
                     Kind::TimeoutNow => etcd.take_over(&input.message).await?,
                     Kind::AppendResponse | Kind::HeartbeatResponse => {
-                        self.consensus.step_down(consensus_term(input.message.term)).await;
+                        self.consensus.step_down(EtcdTerm::new(input.message.term).to_consensus()).await;
                     }
                     _ => self.take(input).await?,
                 }
@@ -182,7 +178,7 @@ impl<'a> Follower<'a> {
                 warn!(%error, from = format!("{leader:x}"), "ignored a message of a peer");
                 return Ok(());
             }
-            Err(Unfit::Lost(index)) => self.etcd.status.fence.lose_log(index),
+            Err(Unfit::Lost(index)) => self.etcd.status.fence.lose_log(LogIndex::new(index)),
             Err(error) => stop(&error),
         }
         // This also stores the vote, before a snapshot replaces the log.
@@ -205,14 +201,16 @@ impl<'a> Follower<'a> {
     }
 
     async fn plan(&self, message: Message) -> Result<Result<Step, Unfit>, Fatal<TypeConfig>> {
-        let index = |id: Option<&OpenraftLogId>| id.map_or(0, |id| state_index(id.index));
         let core = self.etcd.core();
         let planned = core.with_raft_state(move |state| {
-            let term_at = &|index| Some(state.log_ids.get(log_index(index)?)?.leader_id.term + FOUNDING_TERM);
+            let term_at = &|index| {
+                let position = LogIndex::new(index).position()?;
+                Some(in_etcd(Some(state.log_ids.get(position.get())?)).term)
+            };
             let log = plan::Log {
                 term_at,
-                last: index(state.log_ids.last()),
-                committed: index(state.local_committed()),
+                last: state.log_ids.last().log_index().get(),
+                committed: state.local_committed().log_index().get(),
             };
             plan::step(message, &log)
         });

@@ -8,21 +8,21 @@ use std::sync::Arc;
 
 use adoption::entries::{to_etcd, with_release};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use numbering::{EtcdTerm, LogIndex};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
 use proto::raftpb::{Kind, Message};
-use state::LogId;
 use tokio::sync::broadcast;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::Etcd;
+use super::follower::plan::EtcdLogId;
 use super::follower::{in_etcd, term_of};
 use crate::raft::replication::inflights::{Inflights, limit_in_flight};
-use crate::raft::status::consensus_term;
 use crate::raft::storage::codec;
 use crate::raft::storage::log_store::last_log_id;
 use crate::raft::transport::link::Link;
-use crate::raft::types::{OpenraftEntry, OpenraftLogId, TypeConfig, log_index, state_index};
+use crate::raft::types::{Indexed, OpenraftEntry, OpenraftLogId, TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Answer = Result<AppendResult<TypeConfig>, Status>;
@@ -38,7 +38,7 @@ pub(super) struct Responses {
 pub(super) struct Replica {
     etcd: Arc<Etcd>,
     link: Arc<Link>,
-    term: u64,
+    term: EtcdTerm,
     responses: Responses,
 }
 
@@ -82,19 +82,21 @@ impl Etcd {
             self.replica(self.peers.link(to)?, term)
                 .until_it_has(in_etcd(request.last_log_id().copied()))
                 .await?;
-            self.outbox.send(Kind::TimeoutNow, to, Message { term, ..Message::default() });
+            self.outbox.send(Kind::TimeoutNow, to, Message { term: term.get(), ..Message::default() });
         }
         Ok(())
     }
 
     /// Takes the response of a follower or a voter.
     pub(super) fn take_response(&self, response: Message) {
+        let index = LogIndex::new(response.index);
         if response.kind() == Kind::AppendResponse
             && !response.reject
-            && let (Ok(link), Some(index)) = (self.peers.link(response.from), log_index(response.index))
-            && last_log_id(&self.log).is_some_and(|last| index <= last.index)
+            && let Ok(link) = self.peers.link(response.from)
+            && index != LogIndex::NONE
+            && index <= last_log_id(&self.log).log_index()
         {
-            link.record_matched(consensus_term(response.term), index);
+            link.record_matched(EtcdTerm::new(response.term).to_consensus(), index);
         }
         // Perhaps nobody waits.
         self.responses.send(response).ok();
@@ -104,7 +106,7 @@ impl Etcd {
         Responses { from, kind, all: self.responses.subscribe() }
     }
 
-    pub(super) fn replica(self: &Arc<Self>, link: Arc<Link>, term: u64) -> Replica {
+    pub(super) fn replica(self: &Arc<Self>, link: Arc<Link>, term: EtcdTerm) -> Replica {
         Replica {
             etcd: Arc::clone(self),
             responses: self.responses_of(link.id, Kind::AppendResponse),
@@ -130,10 +132,10 @@ impl Responses {
 
 impl Replica {
     /// Waits until the follower has acknowledged an entry that is on its way.
-    pub async fn until_it_has(&mut self, entry: LogId) -> Result<(), Status> {
+    pub async fn until_it_has(&mut self, entry: EtcdLogId) -> Result<(), Status> {
         let limit = self.etcd.peers.timeouts().request();
         let waiting = async {
-            while self.acknowledged() < entry.index {
+            while self.acknowledged() < LogIndex::new(entry.index) {
                 self.response_or_probe(entry).await?;
             }
             Ok(())
@@ -141,21 +143,21 @@ impl Replica {
         timeout(limit, waiting).await.map_err(|_elapsed| silent())?
     }
 
-    fn acknowledged(&self) -> u64 {
-        self.link.acknowledged(consensus_term(self.term))
+    fn acknowledged(&self) -> LogIndex {
+        self.link.acknowledged(self.term.to_consensus())
     }
 
     /// Looks for an entry that the follower has, from the end of the log. Without one, it needs all entries or a snapshot.
     async fn locate(&mut self) -> Result<(), Status> {
-        let mut index = in_etcd(last_log_id(&self.etcd.log)).index;
+        let mut index = last_log_id(&self.etcd.log).log_index();
         let mut step = 1;
-        while let Some(at) = log_index(index).filter(|_| self.acknowledged() == 0) {
-            let found = self.etcd.core().with_raft_state(move |state| state.log_ids.get(at)).await;
+        while let Some(at) = index.position().filter(|_| self.acknowledged() == LogIndex::NONE) {
+            let found = self.etcd.core().with_raft_state(move |state| state.log_ids.get(at.get())).await;
             let entry = found.ok().flatten().ok_or_else(|| Status::cancelled("the log has changed"))?;
             let limit = self.etcd.peers.timeouts().request();
             let answer =
                 timeout(limit, self.ask_for(in_etcd(Some(entry)))).await.map_err(|_elapsed| silent())??;
-            let purged = self.etcd.log.state().purged.map_or(0, |purged| state_index(purged.index));
+            let purged = self.etcd.log.state().purged.log_index();
             let Some(hint) = answer.filter(|_| index > purged) else { break };
             index = hint.min(index.saturating_sub(step)).max(purged);
             step *= 4;
@@ -164,24 +166,24 @@ impl Replica {
     }
 
     /// If the follower lacks the entry, returns the highest index at which its log may match.
-    async fn ask_for(&mut self, entry: LogId) -> Result<Option<u64>, Status> {
+    async fn ask_for(&mut self, entry: EtcdLogId) -> Result<Option<LogIndex>, Status> {
         self.append(entry, Message::default());
-        while self.acknowledged() == 0 {
+        while self.acknowledged() == LogIndex::NONE {
             let response = self.response_or_probe(entry).await?;
             if let Some(rejection) =
                 response.filter(|response| response.reject && response.index == entry.index)
             {
-                return Ok(Some(rejection.reject_hint));
+                return Ok(Some(LogIndex::new(rejection.reject_hint)));
             }
         }
         Ok(None)
     }
 
     /// The next response. After a silence, this asks whether the follower has the entry, which reveals a lost message.
-    async fn response_or_probe(&mut self, entry: LogId) -> Result<Option<Message>, Status> {
+    async fn response_or_probe(&mut self, entry: EtcdLogId) -> Result<Option<Message>, Status> {
         let term = self.term;
         let pause = self.etcd.peers.timeouts().heartbeat;
-        let response = timeout(pause, self.responses.find(|response| response.term == term)).await.ok();
+        let response = timeout(pause, self.responses.find(|response| response.term == term.get())).await.ok();
         let is_same_link =
             self.etcd.peers.link(self.link.id).is_ok_and(|link| Arc::ptr_eq(&link, &self.link));
         if term_of(&self.etcd.status.vote()) != term || !is_same_link {
@@ -194,8 +196,9 @@ impl Replica {
         Ok(response)
     }
 
-    fn append(&self, previous: LogId, message: Message) {
-        let message = Message { term: self.term, log_term: previous.term, index: previous.index, ..message };
+    fn append(&self, previous: EtcdLogId, message: Message) {
+        let message =
+            Message { term: self.term.get(), log_term: previous.term, index: previous.index, ..message };
         self.etcd.outbox.send(Kind::Append, self.link.id, message);
     }
 }
@@ -204,7 +207,7 @@ impl Flight {
     async fn next(&mut self) -> Option<Answer> {
         loop {
             let acknowledged = self.replica.acknowledged();
-            if let Some(last) = self.open.pop_front_if(|last| in_etcd(*last).index <= acknowledged) {
+            if let Some(last) = self.open.pop_front_if(|last| last.log_index() <= acknowledged) {
                 self.inflights.answered();
                 return Some(Ok(Ok(last)));
             }
@@ -213,7 +216,7 @@ impl Flight {
                 Some(sent) => tokio::select! {
                     Some(request) = self.requests.next() => request,
                     response = self.replica.response_or_probe(in_etcd(sent)) => match response {
-                        Ok(Some(response)) if response.reject && response.index > self.replica.acknowledged() => {
+                        Ok(Some(response)) if response.reject && response.index > self.replica.acknowledged().get() => {
                             return Some(Err(Status::cancelled("a message with entries was lost")));
                         }
                         Ok(_) => continue,
@@ -222,7 +225,7 @@ impl Flight {
                 },
             };
             let unknown =
-                request.prev_log_id.filter(|previous| previous.index >= self.replica.acknowledged());
+                request.prev_log_id.filter(|previous| previous.log_index() > self.replica.acknowledged());
             if let Some(previous) = unknown.filter(|_| self.open.is_empty()) {
                 return Some(Ok(Err(AppendError::Conflict { log_id: previous, hint: None })));
             }
@@ -239,7 +242,7 @@ impl Flight {
     ) -> Result<(), Status> {
         self.open.push_back(entries.last().map(|entry| entry.log_id).or(prev_log_id));
         let acknowledged = self.replica.acknowledged();
-        let known = entries.partition_point(|entry| entry.log_id.index < acknowledged);
+        let known = entries.partition_point(|entry| entry.log_id.log_index() <= acknowledged);
         prev_log_id = entries.drain(..known).next_back().map(|entry| entry.log_id).or(prev_log_id);
         let runs_quorate = self.replica.etcd.runs_etcd(self.replica.link.id) == Some(false);
         let convert = |entry: OpenraftEntry| {

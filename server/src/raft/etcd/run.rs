@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datadir::mixed::FINISHED;
+use numbering::LogIndex;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use tokio::task::JoinSet;
@@ -23,7 +24,7 @@ use crate::raft::requests::membership;
 use crate::raft::storage::log_store::{LogStore, last_log_id};
 use crate::raft::storage::state_machine::StateMachine;
 use crate::raft::transport::roster::Fact;
-use crate::raft::types::{OpenraftNode, SnapshotMeta, peer_urls, state_index};
+use crate::raft::types::{Indexed, OpenraftNode, SnapshotMeta, peer_urls};
 
 impl Etcd {
     /// Starts openraft with the applied members.
@@ -35,7 +36,7 @@ impl Etcd {
         let database = self.backlog.borrow().database.as_ref().map(snapshot::meta).transpose()?;
         let position = machine.restart_with(self.clone(), database).await?;
         self.log.hint_committed(self.changes.proven());
-        self.status.set_committed(self.log.committed().map_or(0, |committed| state_index(committed.index)));
+        self.status.set_committed(self.log.committed().log_index());
         self.changes.forget_concealed();
         self.use_members(&position);
         consensus.start_openraft(machine.clone()).await
@@ -43,7 +44,7 @@ impl Etcd {
 
     /// Records that openraft has the members of this position.
     fn use_members(&self, SnapshotMeta { last_log_id, last_membership: members }: &SnapshotMeta) {
-        let index = last_log_id.map_or(0, |last| state_index(last.index));
+        let index = last_log_id.log_index();
         self.changes.took_effect(index);
         let own = members.membership().get_node(&self.peers.member_id());
         self.status.set_learner(own.is_none_or(|own| own.learner));
@@ -165,19 +166,19 @@ impl Etcd {
         }
     }
 
-    /// Changes to Quorate's protocol. The state has got the first `fed` entries, so `fed` is the index of the next one. If that is
+    /// Changes to Quorate's protocol. The state has got the entries up to `fed`. If the next one is
     /// the committed last step, a leader needs no restart.
     async fn switch(
         self: &Arc<Self>,
         consensus: &Consensus,
         mut machine: StateMachine,
-        fed: u64,
+        fed: LogIndex,
     ) -> anyhow::Result<()> {
         let etcd = Arc::clone(self);
         let transports = Arc::clone(&consensus.transports);
         let core = self.core();
         let keeps_leading = core.with_raft_state(move |state| {
-            let last_step = state.membership_state.committed().log_id().is_some_and(|at| at.index == fed);
+            let last_step = state.membership_state.committed().log_id().log_index() == fed + 1;
             state.server_state.is_leader() && last_step
         });
         if keeps_leading.await? {
@@ -200,11 +201,11 @@ impl Etcd {
     pub(super) async fn change_is_due(&self) {
         let mut changes = self.changes.watch();
         while !self.changes.are_members_outdated()
-            && self.changes.proven().is_none_or(|proven| proven.index < self.status.status().committed)
+            && self.changes.proven().is_none_or(|proven| proven.log_index() <= self.status.status().committed)
         {
-            let first = self.changes.first().map(|first| state_index(first.index));
+            let first = self.changes.first().map(|first| first.log_index());
             tokio::select! {
-                _ = self.status.wait_applied(first.unwrap_or(0)), if first.is_some() => return,
+                _ = self.status.wait_applied(first.unwrap_or_default()), if first.is_some() => return,
                 () = self.reached(Stage::Finishing) => return,
                 _ = changes.changed() => {}
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use adoption::entries::to_log;
 use datadir::mixed::RELEASE;
+use numbering::EtcdTerm;
 use proto::command::command::Op;
 use proto::command::{ClusterVersion, EtcdEntry};
 use proto::raftpb::{Entry, Kind, Message};
@@ -12,7 +13,6 @@ use raftlog::Log;
 
 use super::{Etcd, Proposal, Release};
 use crate::base::simulation;
-use crate::raft::status::{FOUNDING_TERM, consensus_term};
 use crate::raft::storage::codec;
 use crate::raft::types::{Change, NOBODY, Vote};
 
@@ -23,21 +23,21 @@ use crate::raft::types::{Change, NOBODY, Vote};
 pub fn found(log: &Log, dir: &Path, founders: &[state::Node], rules: &EtcdEntry) -> anyhow::Result<()> {
     datadir::make_dir(dir)?;
     datadir::write(dir, RELEASE, Release { minor: rules.minor, patch: rules.patch }.to_string())?;
-    let term = FOUNDING_TERM + 1;
+    let term = EtcdTerm::from_consensus(1);
     let version = Op::ClusterVersion(ClusterVersion { version: format!("3.{}.0", rules.minor) });
     let additions =
-        founders.iter().map(|node| (FOUNDING_TERM, Proposal::of_change(Change::Add(node.clone()), &[])));
+        founders.iter().map(|node| (EtcdTerm::FOUNDING, Proposal::of_change(Change::Add(node.clone()), &[])));
     let mut entries = Vec::new();
     for (index, (term, proposal)) in
         (1..).zip(additions.chain([(term, Proposal::of_command(version.into()))]))
     {
-        entries.push(to_log(Entry { term, index, ..proposal?.entry(index) }, rules));
+        entries.push(to_log(Entry { term: term.get(), index, ..proposal?.entry(index) }, rules));
     }
     let last = entries.last().map(|entry| entry.log_id);
     // `close` reports a failure of both writes.
     log.append(entries, Box::new(|_| {}))?;
     log.hint_committed(last);
-    log.save_vote(codec::encode_vote(&Vote::new(consensus_term(term), NOBODY)), Box::new(|_| {}))?;
+    log.save_vote(codec::encode_vote(&Vote::new(term.to_consensus(), NOBODY)), Box::new(|_| {}))?;
     log.run_pending();
     Ok(log.close()?)
 }

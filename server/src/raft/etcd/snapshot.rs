@@ -19,17 +19,18 @@ use anyhow::{Context, bail, ensure};
 use bytes::BytesMut;
 use datadir::mixed::{DATABASE, MESSAGE, Waiting};
 use hyper::body::Incoming;
+use numbering::LogIndex;
 use prost::Message as _;
 use proto::raftpb::{Kind, Message};
 use snapshot::bbolt::Database;
 use snapshot::directory::V2Store;
 use snapshot::schema::{Bucket, CONSISTENT_INDEX};
-use state::LogId;
 use state::etcd_log::Foreign;
 use state::snapshot::Sent;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tracing::{info, warn};
 
+use super::follower::plan::EtcdLogId;
 use super::follower::plan::end_of;
 use super::follower::{in_openraft, in_state};
 use super::transport::client::next_bytes;
@@ -181,9 +182,9 @@ pub(super) async fn import(dir: PathBuf, database: Waiting, applier: &Applier) -
 }
 
 /// The database that the last process has left, unless the state with the entry `applied` has it.
-pub(super) fn resume(dir: &Path, applied: u64) -> anyhow::Result<Option<Waiting>> {
+pub(super) fn resume(dir: &Path, applied: LogIndex) -> anyhow::Result<Option<Waiting>> {
     unless_missing(fs::remove_file(dir.join(PART)))?;
-    let waiting = Waiting::find(dir, applied)?;
+    let waiting = Waiting::find(dir, applied.get())?;
     if waiting.is_none() {
         unless_missing(remove_database(dir))?;
     }
@@ -221,8 +222,8 @@ fn build(dir: &Path, database: Waiting) -> anyhow::Result<PathBuf> {
     Ok(files)
 }
 
-fn last_of(database: &Waiting) -> LogId {
-    LogId { term: database.applied.term, index: database.applied.index }
+fn last_of(database: &Waiting) -> EtcdLogId {
+    EtcdLogId { term: database.applied.term, index: database.applied.index }
 }
 
 fn v2_store(message: &Message) -> Option<V2Store> {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use numbering::{EtcdTerm, LogIndex};
 use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
@@ -24,7 +25,6 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Etcd;
-use crate::raft::status::{FOUNDING_TERM, consensus_term};
 use crate::raft::storage::send_snapshot::{STALL_MAX, SendState};
 use crate::raft::transport::link::Link;
 use crate::raft::transport::probes::Answer;
@@ -59,7 +59,12 @@ impl Transport for Etcd {
             let context = [round, (at - self.epoch).as_nanos() as u64].map(u64::to_be_bytes).concat().into();
             // etcd believes this number without a look at its log.
             let commit = link.acknowledged(term).min(self.status.status().committed);
-            let message = Message { term: term + FOUNDING_TERM, commit, context, ..Message::default() };
+            let message = Message {
+                term: EtcdTerm::from_consensus(term).get(),
+                commit: commit.get(),
+                context,
+                ..Message::default()
+            };
             self.outbox.send(Kind::Heartbeat, link.id, message);
         }
         Ok(())
@@ -70,7 +75,7 @@ impl Transport for Etcd {
         self: Arc<Self>,
         link: &Link,
         vote: Vote,
-        _at_least: Option<u64>,
+        _at_least: Option<LogIndex>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         self.ping(link).await?;
         let to = link.id;
@@ -136,7 +141,8 @@ impl Etcd {
     fn take_heartbeat_response(&self, response: &Message) {
         let ([round, nanos], []) = response.context.as_chunks() else { return };
         let at = self.epoch + Duration::from_nanos(u64::from_be_bytes(*nanos));
-        let sent = Sent { term: consensus_term(response.term), round: u64::from_be_bytes(*round), at };
+        let sent =
+            Sent { term: EtcdTerm::new(response.term).to_consensus(), round: u64::from_be_bytes(*round), at };
         self.heartbeats.answered(response.from, sent, Ok(None));
     }
 }

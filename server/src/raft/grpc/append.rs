@@ -8,6 +8,7 @@ use std::task::Poll;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use mutants::Mutant;
+use numbering::LogPosition;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -67,7 +68,9 @@ impl Grpc {
                 if mutants::on(Mutant::AnswerBeforeCommit) {
                     let last = request.entries.last().map(|entry| (entry.term, entry.index));
                     let last = last.or(request.previous.map(|previous| (previous.term, previous.index)));
-                    assumed_sender.send(Ok(Ok(last.map(|(term, index)| new_log_id(term, index))))).ok();
+                    assumed_sender
+                        .send(Ok(Ok(last.map(|(term, index)| new_log_id(term, LogPosition::new(index))))))
+                        .ok();
                 }
                 request
             });

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt, future};
 use mutants::Rule;
+use numbering::LogIndex;
 use proto::peer as pb;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
@@ -20,7 +21,8 @@ impl Service {
     pub async fn on_lend_state(&self, from: u64, request: pb::LendRequest) -> Result<pb::LentState, Status> {
         let Consensus { status, peers, .. } = &*self.consensus;
         self.may_lend(from)?;
-        let applied = timeout(peers.timeouts().request(), status.wait_applied(request.at_least)).await;
+        let applied =
+            timeout(peers.timeouts().request(), status.wait_applied(LogIndex::new(request.at_least))).await;
         if !matches!(applied, Ok(Ok(()))) {
             return Err(Status::failed_precondition(format!(
                 "it has not applied entry {}",
@@ -28,7 +30,7 @@ impl Service {
             )));
         }
         self.consensus.check_history(request.history.unwrap_or_default()).await?;
-        let stored = self.lent.checkpoint(from, Some(request.at_least)).await?;
+        let stored = self.lent.checkpoint(from, Some(LogIndex::new(request.at_least))).await?;
         if request.log_version < stored.checkpoint.log_version {
             return Err(Status::failed_precondition("its state needs a newer release"));
         }
@@ -36,7 +38,10 @@ impl Service {
             self.lent.verify(from, &stored).await?;
         }
         self.lent.progressed(from, STALL_MAX);
-        Ok(pb::LentState { manifest: Some(stored.manifest.clone()), last: stored.checkpoint.applied.index })
+        Ok(pb::LentState {
+            manifest: Some(stored.manifest.clone()),
+            last: stored.checkpoint.applied.index.get(),
+        })
     }
 
     /// The member `from` fetches the files of its checkpoint.

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use numbering::LogIndex;
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::storage::Snapshot;
@@ -33,7 +34,7 @@ use crate::raft::storage::log_store::last_log_id;
 use crate::raft::storage::receive_snapshot::ReceiveState;
 use crate::raft::storage::send_snapshot::SendState;
 use crate::raft::storage::state_machine::{StateFiles, stored};
-use crate::raft::types::{Origin, SnapshotMeta, TypeConfig, state_index};
+use crate::raft::types::{Indexed, Origin, SnapshotMeta, TypeConfig};
 
 /// Responses that may wait until the peer reads them.
 const ANSWERS_MAX: usize = 4096;
@@ -153,7 +154,7 @@ impl Service {
             Err(AppendError::HigherVote(own))
         } else if let Some(matched) = request.prev_log_id.filter(|matched| Some(*matched) > last) {
             // The leader may only have guessed that entries of earlier terms are on disk. A received state covers entries too.
-            let index = state_index(matched.index);
+            let index = matched.log_index();
             if matched.leader_id.term == request.vote.leader_id.term && index > status.status().applied {
                 status.fence.lose_log(index);
             }
@@ -162,7 +163,7 @@ impl Service {
         } else {
             status.heard_from_leader();
             // openraft must learn of a new leader, of a leader that is back, and of new commits.
-            let committed = request.leader_commit.map_or(0, |committed| state_index(committed.index));
+            let committed = request.leader_commit.log_index();
             let is_news = request.vote != own || was_silent || committed > status.status().committed;
             if is_news && let Ok(permit) = room.try_acquire_owned() {
                 tokio::spawn(append_one(consensus.core(), request).map(move |_answer| drop(permit)));
@@ -269,7 +270,7 @@ impl Service {
     fn on_read_index(&self, number: u64, answers: mpsc::Sender<pb::LeadResponse>) {
         self.requests.read_index_for_member(move |read| {
             let answer = match read {
-                Ok(index) => pb::ReadIndexResponse { number, index, ..Default::default() },
+                Ok(index) => pb::ReadIndexResponse { number, index: index.get(), ..Default::default() },
                 Err(error) => {
                     pb::ReadIndexResponse { number, refused: refused(error).into(), ..Default::default() }
                 }
@@ -322,7 +323,7 @@ impl Service {
     /// When a file is missing or damaged, the request is malformed, or consensus has ended.
     pub async fn on_install_state(&self, request: pb::InstallRequest) -> Result<pb::InstallResponse, Status> {
         let vote = wire::to_vote(request.vote)?;
-        let id = |id: pb::LogId| state::LogId { term: id.term, index: id.index };
+        let id = |id: pb::LogId| state::LogId { term: id.term, index: LogIndex::new(id.index) };
         let membership = request.membership_at.map(|at| (id(at), request.membership));
         let malformed = |error: std::io::Error| Status::invalid_argument(error.to_string());
         let meta = SnapshotMeta {

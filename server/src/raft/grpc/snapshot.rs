@@ -37,7 +37,7 @@ pub(super) async fn send_checkpoint(
         files = stored.manifest.files.len(),
         files_there = progress.files,
         bytes = stored.bytes(),
-        applied_index = stored.checkpoint.applied.index,
+        applied_index = stored.checkpoint.applied.index.get(),
         "sending database snapshot"
     );
     let this = Arc::clone(snapshots);
@@ -45,7 +45,7 @@ pub(super) async fn send_checkpoint(
     with_pulses(link, client.clone(), client.send_state(link.request(chunks))).await.0?;
     snapshots.progressed(to, INSTALL_MAX);
     let membership = stored.checkpoint.membership.clone();
-    let id = |id: state::LogId| pb::LogId { term: id.term, index: id.index };
+    let id = |id: state::LogId| pb::LogId { term: id.term, index: id.index.get() };
     let install = pb::InstallRequest {
         vote: Some(wire::vote(&vote)),
         name: stored.manifest.name.clone(),

@@ -1,5 +1,6 @@
 //! Converts openraft's messages to those of [`proto::peer`], and back.
 
+use numbering::LogPosition;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -33,7 +34,7 @@ pub(crate) fn log_id(log_id: &OpenraftLogId) -> pb::LogId {
 fn to_log_id(log_id: pb::LogId) -> Result<OpenraftLogId, Status> {
     match log_id.index {
         u64::MAX => Err(malformed("a valid index")),
-        index => Ok(new_log_id(log_id.term, index)),
+        index => Ok(new_log_id(log_id.term, LogPosition::new(index))),
     }
 }
 
@@ -43,12 +44,12 @@ pub(crate) fn to_log_id_if_any(log_id: Option<pb::LogId>) -> Result<Option<Openr
 
 fn entry(entry: OpenraftEntry) -> pb::Entry {
     let raftlog::Entry { log_id, tag, payload } = codec::encode_entry(entry);
-    pb::Entry { term: log_id.term, index: log_id.index, kind: tag.into(), payload }
+    pb::Entry { term: log_id.term, index: log_id.position.get(), kind: tag.into(), payload }
 }
 
 fn to_entry(entry: pb::Entry) -> Result<OpenraftEntry, Status> {
     to_log_id(pb::LogId { term: entry.term, index: entry.index })?;
-    let log_id = raftlog::LogId { term: entry.term, index: entry.index };
+    let log_id = raftlog::LogId { term: entry.term, position: LogPosition::new(entry.index) };
     let tag = u8::try_from(entry.kind).map_err(|_| malformed("a valid entry kind"))?;
     codec::decode_entry(raftlog::Entry { log_id, tag, payload: entry.payload })
         .map_err(|error| Status::invalid_argument(error.to_string()))

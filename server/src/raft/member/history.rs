@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use numbering::LogIndex;
 use openraft::async_runtime::WatchReceiver;
 use proto::peer::History;
+use raftformat::state_id;
 use state::LogId;
 
 use super::Raft;
 use crate::base::error::Unavailable;
-use crate::raft::types::{state_index, state_log_id};
+use crate::raft::types::state_log_id;
 
 /// This member's log at one moment.
 #[derive(Debug, Clone, Default)]
@@ -30,24 +32,26 @@ impl Raft {
     /// The last entry that the log knows as committed.
     pub fn last_committed(&self) -> LogId {
         let log = &self.consensus().log;
-        log.committed().max(log.state().purged).map(of_log).unwrap_or_default()
+        log.committed().max(log.state().purged).map(state_id).unwrap_or_default()
     }
 
     /// The last entry that the log no longer has.
     pub fn last_purged(&self) -> LogId {
-        self.consensus().log.state().purged.map(of_log).unwrap_or_default()
+        self.consensus().log.state().purged.map(state_id).unwrap_or_default()
     }
 
     /// Describes the log.
     pub async fn log_summary(&self) -> LogSummary {
         let consensus = self.consensus();
         let committed = self.last_committed();
-        let last = consensus.log.state().last.map(of_log).unwrap_or_default().max(committed);
+        let last = consensus.log.state().last.map(state_id).unwrap_or_default().max(committed);
         let members = Arc::clone(&consensus.core().metrics().borrow_watched().membership_config);
         let is_listed = members.membership().get_node(&consensus.config.member_id).is_some();
         let mut history = consensus.history(committed.index).await;
         let whole = consensus.history(last.index).await;
-        history.samples.extend(whole.samples.into_iter().filter(|sample| sample.index > committed.index));
+        history
+            .samples
+            .extend(whole.samples.into_iter().filter(|sample| sample.index > committed.index.get()));
         LogSummary {
             committed,
             last,
@@ -69,11 +73,7 @@ impl Raft {
     ///
     /// # Errors
     /// When the member stops.
-    pub async fn contradiction(&self, theirs: History) -> Result<Option<u64>, Unavailable> {
+    pub async fn contradiction(&self, theirs: History) -> Result<Option<LogIndex>, Unavailable> {
         self.consensus().contradiction(theirs).await
     }
-}
-
-fn of_log(id: raftlog::LogId) -> LogId {
-    LogId { term: id.term, index: state_index(id.index) }
 }

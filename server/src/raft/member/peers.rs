@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use numbering::LogIndex;
 use openraft::async_runtime::WatchReceiver;
 use proto::peer::Method;
 
@@ -17,7 +18,7 @@ use crate::raft::transport::link::Link;
 use crate::raft::transport::listen::Grpc;
 use crate::raft::transport::roster::Fact;
 use crate::raft::types::preference::Preference;
-use crate::raft::types::{is_quorum, state_index};
+use crate::raft::types::{Indexed, is_quorum};
 
 /// The connection to another member, and how much of the log that member has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +28,7 @@ pub struct Contact {
     /// Since when the member has answered without a failure. `None`: it does not answer.
     pub active_since: Option<std::time::Instant>,
     /// The last entry that the member is known to have in its log. Only the leader knows this.
-    pub matched: Option<u64>,
+    pub matched: Option<LogIndex>,
 }
 
 impl Raft {
@@ -38,7 +39,7 @@ impl Raft {
         let contacts = self.consensus().peers.probed().into_iter().map(|(id, probed)| Contact {
             id,
             active_since: probed.active_since,
-            matched: matched.get(&id).and_then(|last| *last).map(|last| state_index(last.index)),
+            matched: matched.get(&id).and_then(|last| *last).map(|last| last.log_index()),
         });
         contacts.collect()
     }

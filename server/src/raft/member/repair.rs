@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use datadir::{Cause, Repairs};
 use mutants::Rule;
+use numbering::LogIndex;
 use proto::peer as pb;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -57,7 +58,7 @@ struct Attempts {
 struct Transfer {
     lender: u64,
     /// No purge has passed this entry, and none will.
-    at_least: u64,
+    at_least: LogIndex,
     _hold: Arc<()>,
     /// When its last bytes arrived.
     progressed_at: Option<Instant>,
@@ -163,7 +164,7 @@ impl Repair {
             history: Some(self.consensus.history(at_least).await),
             log_version: state::LOG_VERSION,
             verify: attempts.suspects.contains(&link.id) && transfer.progressed_at.is_none(),
-            at_least,
+            at_least: at_least.get(),
         };
         let fetched =
             Fetch { peers, link, receive: &self.receive, request }.run(&mut transfer.progressed_at).await;
@@ -186,7 +187,7 @@ impl Repair {
             let verified = blocking(move || receive.verified(files)).await.map_err(std::io::Error::other)?;
             verified.inspect_err(|_| _ = attempts.suspects.insert(link.id))?;
         }
-        while self.applier.given().await?.index < last {
+        while self.applier.given().await?.index < LogIndex::new(last) {
             status
                 .fence
                 .set_obstacle(format!("it waits until a leader tells it that entry {last} is committed"));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use datadir::Format;
+use numbering::ClusterId;
 use parking_lot::Mutex;
 use raftformat::log_options;
 use raftlog::{Inspection, Log};
@@ -21,7 +22,7 @@ use crate::raft::grpc::service::Service;
 use crate::raft::grpc::{Grpc, probe_all};
 use crate::raft::replication::heartbeats::Heartbeats;
 use crate::raft::requests::{self, Requests, reads};
-use crate::raft::status::Shared;
+use crate::raft::status::{Leader, Shared};
 use crate::raft::storage::apply::{Applier, ApplySink, Record, Surroundings, Thread};
 use crate::raft::storage::apply_timing::Timing;
 use crate::raft::storage::force_new_cluster::force_new_cluster;
@@ -166,7 +167,7 @@ fn assemble(
     let lent = Arc::new(lent.verifying(machine.verifier(), config.fence.clone()));
     let fetched = Arc::new(ReceiveState::new(config.receive_dir.with_file_name("fetch"), machine.verifier()));
     let peers = Peers::with_senders(
-        config.cluster_id,
+        ClusterId::new(config.cluster_id),
         config.member_id,
         config.dialer.clone(),
         config.timeouts,
@@ -177,7 +178,7 @@ fn assemble(
         let vote = codec::decode_vote(&vote)?;
         status.set_vote(vote, false);
         // Otherwise the status would have term 0 until the first regular check.
-        status.set_leader(0, vote.leader_id.term);
+        status.set_leader(Leader { id: 0, term: vote.leader_id.term });
     }
     let surroundings = Surroundings {
         status: Arc::clone(&status),

@@ -13,7 +13,7 @@ use crate::raft::consensus::{Consensus, Openraft};
 use crate::raft::grpc::service::Service;
 use crate::raft::requests::membership;
 use crate::raft::transport::Feature;
-use crate::raft::types::{OpenraftLogId, StoredMembership, state_log_id};
+use crate::raft::types::{Indexed, StoredMembership};
 
 /// The longest pause between two checks. With a long heartbeat interval, the log must still be purged in time.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -48,7 +48,7 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
         if let Err(error) = &metrics.borrow_watched().running_state {
             return format!("raft: {error}");
         }
-        if status.leader().0 == me && consensus.transport().supports(Feature::ChangesAtLeader) {
+        if status.leader().id == me && consensus.transport().supports(Feature::ChangesAtLeader) {
             if status.read_index_alone().is_none() && is_alone(&members, me) {
                 check_alone(consensus, raft).await;
             }
@@ -82,7 +82,7 @@ async fn check_alone(consensus: &Consensus, raft: &Openraft) {
         if let Some(committed) = committed
             && is_alone(state.membership_state.effective(), id)
         {
-            status.set_alone(state_log_id(committed).index);
+            status.set_alone(committed.log_index());
         }
     });
     // If openraft has ended, `supervise` reports it.
@@ -96,11 +96,10 @@ async fn check_log(consensus: &Consensus, raft: &Openraft) {
     if consensus.retention.is_held() || consensus.status.fence.is_stuck() {
         return;
     }
-    let next = |log_id: &Option<OpenraftLogId>| log_id.map_or(0, |log_id| log_id.index + 1);
     let (covered, purged) = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        (next(&metrics.snapshot), next(&metrics.purged))
+        (metrics.snapshot.log_index(), metrics.purged.log_index())
     };
     // If the entries that are not applied yet are too long already, a flush helps little. So it is not repeated at
     // each check.
@@ -109,8 +108,11 @@ async fn check_log(consensus: &Consensus, raft: &Openraft) {
         !consensus.retention.is_too_long(applied) || applied > covered + consensus.config.snapshot_count;
     let flushes = consensus.retention.is_too_long(covered) && flush_helps;
     let flushed = if flushes { raft.trigger().snapshot().await } else { Ok(()) };
-    let begin = consensus.retention.begin(covered, consensus.status.unarchived());
-    let purged = if begin > purged { raft.trigger().purge_log(begin - 1).await } else { Ok(()) };
+    let purgeable = consensus.retention.purgeable(covered, consensus.status.archived());
+    let purged = match purgeable.position() {
+        Some(last) if purgeable > purged => raft.trigger().purge_log(last.get()).await,
+        _ => Ok(()),
+    };
     if let Err(error) = flushed.and(purged) {
         tracing::debug!(%error, "the raft log is not purged");
     }

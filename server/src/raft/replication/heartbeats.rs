@@ -16,6 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use mutants::Simulated;
+use numbering::LogIndex;
 use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
@@ -189,7 +190,7 @@ impl Heartbeats {
         transports: &Transports,
         to: u64,
         request: Append,
-        fingerprints: Vec<(u64, state::Fingerprint)>,
+        fingerprints: Vec<(LogIndex, state::Fingerprint)>,
     ) {
         let (Ok(link), false) = (self.peers.link(to), self.is_quiet()) else { return };
         let mut followers = self.followers.lock();

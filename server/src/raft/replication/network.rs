@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use numbering::LogIndex;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -22,14 +23,14 @@ use tonic::{Code, Status};
 
 use super::heartbeat_timing::HeartbeatTiming;
 use super::heartbeats::Heartbeats;
-use crate::raft::status::{Shared, consensus_term};
+use crate::raft::status::Shared;
 use crate::raft::storage::retention::Retention;
 use crate::raft::storage::state_machine::StateFiles;
 use crate::raft::transport::connections::ConnectionKind;
 use crate::raft::transport::link::Link;
 use crate::raft::transport::peers::Peers;
 use crate::raft::transport::{Append, Transports};
-use crate::raft::types::{Membership, OpenraftNode, Term, TypeConfig, Vote, state_index};
+use crate::raft::types::{Indexed, Membership, OpenraftNode, Term, TypeConfig, Vote};
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type Answers = BoxStream<'static, Rpc<AppendResult<TypeConfig>>>;
@@ -117,7 +118,7 @@ impl Client {
             tokio::select! {
                 _ = alive.changed() => {}
                 _ = switches.changed() => {}
-                _ = changes.wait_for(|status| consensus_term(status.term) > term) => {}
+                _ = changes.wait_for(|status| status.term.to_consensus() > term) => {}
             }
         }
     }
@@ -125,7 +126,7 @@ impl Client {
     async fn send_snapshot(
         &self,
         vote: Vote,
-        last: Option<u64>,
+        last: Option<LogIndex>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         let Parts { transports, peers, status, .. } = &self.parts;
         if let Some(finding) = status.fence.finding() {
@@ -135,9 +136,8 @@ impl Client {
                 finding.reason
             )));
         }
-        let response = Arc::clone(transports.current())
-            .send_snapshot(&*peers.link(self.id)?, vote, last.map(state_index))
-            .await?;
+        let response =
+            Arc::clone(transports.current()).send_snapshot(&*peers.link(self.id)?, vote, last).await?;
         if let (Ok(link), Some(last), true) = (peers.link(self.id), last, response.vote == vote) {
             link.record_matched(vote.leader_id.term, last);
         }
@@ -167,12 +167,12 @@ fn end_when_too_far_behind(
                     Ok(Some(answer)) => break answer?,
                     Ok(None) => return Ok(None),
                     // Perhaps the peer has nothing to answer.
-                    Err(_elapsed) if retention.still_serves(link.next_index()) => {}
+                    Err(_elapsed) if retention.still_serves(link.last_acknowledged()) => {}
                     Err(_elapsed) => return Err(too_far()),
                 }
             };
             // A new leader starts with a low guess. `link` may know that the peer has more.
-            let behind = matches!(answer, Ok(Some(matched)) if !retention.still_serves(link.next_index().max(matched.index + 1)));
+            let behind = matches!(answer, Ok(Some(matched)) if !retention.still_serves(link.last_acknowledged().max(matched.log_index())));
             Ok(Some((answer, (answers, behind))))
         }
     })
@@ -263,7 +263,7 @@ impl NetSnapshot<TypeConfig> for Client {
             biased;
             closed = cancel => Err(closed.into()),
             () = self.closed() => Err(error(was_closed()).into()),
-            sent = self.send_snapshot(vote, snapshot.meta.last_log_id.map(|last| last.index)) => {
+            sent = self.send_snapshot(vote, snapshot.meta.last_log_id.map(|last| last.log_index())) => {
                 sent.map_err(|status| self.failed(ConnectionKind::State, status).into())
             }
         }
@@ -282,6 +282,8 @@ impl NetTransferLeader<TypeConfig> for Client {
 
 #[cfg(test)]
 mod tests {
+    use numbering::{ClusterId, LogPosition};
+
     use super::*;
     use crate::net::dial::Dialer;
     use crate::raft::storage::retention::tests::{ENTRIES, long};
@@ -302,7 +304,7 @@ mod tests {
     async fn a_member_that_lags_too_far_does_not_keep_the_log() {
         let dir = tempfile::tempdir().expect("a folder");
         let retention = Arc::new(long(dir.path()));
-        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
+        let peers = Peers::new(ClusterId::new(9), 7, Dialer::default(), Default::default());
         let link = peers.add(8, "http://localhost:1");
         let silent =
             || end_when_too_far_behind(futures::stream::pending(), Arc::clone(&link), Arc::clone(&retention));
@@ -310,12 +312,12 @@ mod tests {
             let answers = futures::stream::iter([Ok(Ok(Some(new_log_id(1, index))))]);
             end_when_too_far_behind(answers, Arc::clone(&link), Arc::clone(&retention))
         };
-        assert_eq!(ends(1, answering(ENTRIES - 1)).await, Some(false));
-        assert_eq!(ends(0, answering(10)).await, Some(false), "the answer counts");
-        assert_eq!(ends(1, answering(10)).await, Some(true));
+        assert_eq!(ends(1, answering(LogPosition::new(ENTRIES - 1))).await, Some(false));
+        assert_eq!(ends(0, answering(LogPosition::new(10))).await, Some(false), "the answer counts");
+        assert_eq!(ends(1, answering(LogPosition::new(10))).await, Some(true));
         assert_eq!(ends(0, silent()).await, Some(true));
         assert_eq!(ends(1, silent()).await, Some(false), "openraft reads a closed stream to its end");
-        link.record_matched(1, ENTRIES - 1);
+        link.record_matched(1, LogIndex::new(ENTRIES - 1));
         assert_eq!(ends(0, silent()).await, None, "it has everything, and nothing to say");
     }
 }

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::base::error::Unavailable;
 use crate::raft::consensus::{Consensus, has_caught_up};
-use crate::raft::types::{Change, OpenraftNode, StoredMembership, Term, TypeConfig, state_index};
+use crate::raft::types::{Change, Indexed, OpenraftNode, StoredMembership, Term, TypeConfig};
 use votes::{Readiness, Votes};
 
 type Edit = ChangeMembers<u64, OpenraftNode>;
@@ -61,10 +61,7 @@ impl<'a> Turn<'a> {
             tracing::info!("completed the last leader's change of the membership");
         }
         if !mutants::breaks(Rule::CheckPendingChanges) {
-            consensus
-                .status
-                .wait_applied(turn.members.log_id().map_or(0, |at| state_index(at.index)))
-                .await?;
+            consensus.status.wait_applied(turn.members.log_id().log_index()).await?;
         }
         Ok(turn)
     }
@@ -174,7 +171,7 @@ impl<'a> Turn<'a> {
         };
         let members = written.membership.expect("openraft returns the membership of a change");
         self.members = Arc::new(StoredMembership::new(Some(written.log_id), members));
-        self.consensus.status.wait_applied(state_index(written.log_id.index)).await
+        self.consensus.status.wait_applied(written.log_id.log_index()).await
     }
 }
 

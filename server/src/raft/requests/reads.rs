@@ -9,13 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mutants::Simulated;
+use numbering::LogPosition;
 use openraft::ServerState;
 use tokio::time::{sleep, timeout};
 
 use crate::base::error::Unavailable;
 use crate::raft::consensus::Consensus;
 use crate::raft::requests::{ReadRequest, Requests};
-use crate::raft::types::{Read, new_log_id, state_index};
+use crate::raft::status::Leader;
+use crate::raft::types::{Indexed, Read, new_log_id};
 
 /// If at least this many reads shared a round …
 const BUSY_READS: usize = 3;
@@ -44,7 +46,7 @@ pub(crate) async fn read_all(requests: Arc<Requests>, consensus: Arc<Consensus>)
 /// Runs one round. It fails as soon as the leader changes, so that the callers can ask the next one.
 async fn serve_batch(mut waiting: Vec<ReadRequest>, consensus: Arc<Consensus>) {
     let mut changes = consensus.status.watch();
-    let (leader, term) = consensus.status.leader();
+    let Leader { id: leader, term } = consensus.status.leader();
     let leads = leader == consensus.peers.member_id();
     if leader != 0 && !leads {
         for read in waiting.extract_if(.., |read| read.from_member) {
@@ -86,16 +88,16 @@ async fn read_index_here(consensus: &Consensus, term: u64) -> Read {
     }
     consensus.heartbeats.confirm(&consensus.transports, &vote, membership.membership()).await;
     // Only with an entry of its own term does a leader know all committed entries.
-    let floor = Some(new_log_id(term, 0));
+    let floor = Some(new_log_id(term, LogPosition::FIRST));
     if let Some(committed) = committed.filter(|_| committed >= floor) {
-        return Ok(state_index(committed.index));
+        return Ok(committed.log_index());
     }
     if mutants::simulated(Simulated::UncommittedReadIndex) {
         let last = core.with_raft_state(|state| state.log_ids.last().copied()).await;
-        return Ok(last.ok().flatten().map_or(0, |last| state_index(last.index)));
+        return Ok(last.ok().flatten().log_index());
     }
     let mut commits = core.watch_commit_progress();
     let committed = commits.wait_until(|committed| *committed >= floor);
     let committed = committed.await.map_err(|_| Unavailable::NoLeader)?;
-    Ok(committed.map_or(0, |committed| state_index(committed.index)))
+    Ok(committed.log_index())
 }

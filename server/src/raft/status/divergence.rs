@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use numbering::LogIndex;
 use parking_lot::Mutex;
 use proto::peer as pb;
 use state::apply::FINGERPRINT_INTERVAL;
@@ -29,9 +30,9 @@ const AHEAD_MAX: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Divergence {
     /// The entry's index.
-    pub index: u64,
+    pub index: LogIndex,
     /// If only the rows differ: the last entry at which they were equal.
-    pub equal_rows: Option<u64>,
+    pub equal_rows: Option<LogIndex>,
 }
 
 /// Compares the fingerprints of this member with those of its leaders.
@@ -43,11 +44,11 @@ pub(crate) struct Fingerprints {
 
 #[derive(Default)]
 struct Seen {
-    own: BTreeMap<u64, Fingerprint>,
-    common: BTreeMap<u64, Fingerprint>,
-    ahead: BTreeMap<u64, Fingerprint>,
+    own: BTreeMap<LogIndex, Fingerprint>,
+    common: BTreeMap<LogIndex, Fingerprint>,
+    ahead: BTreeMap<LogIndex, Fingerprint>,
     /// The last entry at which the leader's fingerprint was equal.
-    equal: u64,
+    equal: LogIndex,
     /// The beginning of the leader's row sum, and its distance from this member's sum.
     base: Option<RowSum>,
 }
@@ -72,7 +73,7 @@ impl Default for Fingerprints {
 
 impl Fingerprints {
     /// Adds fingerprints of entries that this member has applied.
-    pub fn applied(&self, fingerprints: &[(u64, Fingerprint)]) {
+    pub fn applied(&self, fingerprints: &[(LogIndex, Fingerprint)]) {
         let mut seen = self.seen.lock();
         for (index, own) in fingerprints {
             seen.own.insert(*index, *own);
@@ -87,7 +88,7 @@ impl Fingerprints {
         }
         while seen.own.len() > OWN_MAX {
             let oldest = seen.own.pop_first();
-            seen.common.extend(oldest.filter(|(index, _)| index.is_multiple_of(FINGERPRINT_INTERVAL)));
+            seen.common.extend(oldest.filter(|(index, _)| index.get().is_multiple_of(FINGERPRINT_INTERVAL)));
         }
         while seen.common.len() > COMMON_MAX {
             seen.common.pop_first();
@@ -109,7 +110,7 @@ impl Fingerprints {
     }
 
     /// Compares a leader's fingerprint with this member's own, as soon as this member has applied the entry.
-    pub fn leader_applied(&self, index: u64, theirs: Fingerprint) {
+    pub fn leader_applied(&self, index: LogIndex, theirs: Fingerprint) {
         let mut seen = self.seen.lock();
         if let Some(own) = seen.own.get(&index).copied() {
             self.compare(&mut seen, index, own, theirs);
@@ -124,18 +125,18 @@ impl Fingerprints {
     /// The fingerprints for a heartbeat: the newest one, and the newest at a multiple of
     /// [`FINGERPRINT_INTERVAL`]. Every member has a fingerprint there, however it groups entries. A
     /// member that found a difference sends none.
-    pub fn for_heartbeat(&self) -> Vec<(u64, Fingerprint)> {
+    pub fn for_heartbeat(&self) -> Vec<(LogIndex, Fingerprint)> {
         let seen = self.seen.lock();
         let Some((newest, _)) = seen.own.last_key_value().filter(|_| !self.diverged()) else {
             return Vec::new();
         };
-        let mark = newest - newest % FINGERPRINT_INTERVAL;
+        let mark = *newest - newest.get() % FINGERPRINT_INTERVAL;
         let marked = seen.own.range(mark..=mark).filter(|_| mark < *newest);
         marked.chain(seen.own.range(newest..)).map(|(index, own)| (*index, seen.rebased(*own))).collect()
     }
 
     /// This member's fingerprints, ascending.
-    pub fn own(&self) -> Vec<(u64, Fingerprint)> {
+    pub fn own(&self) -> Vec<(LogIndex, Fingerprint)> {
         let seen = self.seen.lock();
         seen.common.iter().chain(&seen.own).map(|(index, own)| (*index, *own)).collect()
     }
@@ -150,7 +151,7 @@ impl Fingerprints {
         self.diverged.load(Ordering::Acquire)
     }
 
-    fn compare(&self, seen: &mut Seen, index: u64, own: Fingerprint, theirs: Fingerprint) {
+    fn compare(&self, seen: &mut Seen, index: LogIndex, own: Fingerprint, theirs: Fingerprint) {
         if let Some((rows, leader)) = own.rows.zip(theirs.rows)
             && seen.base.unwrap_or(rows).since != leader.since
         {
@@ -162,22 +163,24 @@ impl Fingerprints {
         } else if !self.diverged.swap(true, Ordering::AcqRel) {
             let equal_rows = (!own.entries.differs(theirs.entries)).then_some(seen.equal);
             let part = equal_rows.map_or("entries", |_| "rows");
-            tracing::error!(index, part, ?own, leader = ?theirs, "this member's data differs from its leader's");
+            tracing::error!(index = index.get(), part, ?own, leader = ?theirs, "this member's data differs from its leader's");
             self.divergence.send_replace(Some(Divergence { index, equal_rows }));
         }
     }
 }
 
 /// A fingerprint in the form of a heartbeat.
-pub(crate) fn encode((index, Fingerprint { entries, rows }): (u64, Fingerprint)) -> pb::Fingerprint {
-    let rows = rows.map(|RowSum { since, value }| pb::RowSum { since, value });
-    pb::Fingerprint { index, since: entries.since, value: entries.value, rows }
+pub(crate) fn encode((index, Fingerprint { entries, rows }): (LogIndex, Fingerprint)) -> pb::Fingerprint {
+    let rows = rows.map(|RowSum { since, value }| pb::RowSum { since: since.get(), value });
+    pb::Fingerprint { index: index.get(), since: entries.since.get(), value: entries.value, rows }
 }
 
 /// The index and the fingerprint from a heartbeat.
-pub(crate) fn decode(pb::Fingerprint { index, since, value, rows }: pb::Fingerprint) -> (u64, Fingerprint) {
-    let rows = rows.map(|pb::RowSum { since, value }| RowSum { since, value });
-    (index, Fingerprint { entries: EntryHash { since, value }, rows })
+pub(crate) fn decode(
+    pb::Fingerprint { index, since, value, rows }: pb::Fingerprint,
+) -> (LogIndex, Fingerprint) {
+    let rows = rows.map(|pb::RowSum { since, value }| RowSum { since: LogIndex::new(since), value });
+    (LogIndex::new(index), Fingerprint { entries: EntryHash { since: LogIndex::new(since), value }, rows })
 }
 
 #[cfg(test)]
@@ -185,13 +188,13 @@ mod tests {
     use super::*;
 
     fn fingerprint(value: u64) -> Fingerprint {
-        Fingerprint { entries: EntryHash { since: 0, value }, rows: None }
+        Fingerprint { entries: EntryHash { since: LogIndex::NONE, value }, rows: None }
     }
 
     /// The fingerprint at `index` of a member that started after `since`. Each entry adds 10 to its sum.
-    fn with_rows(since: u64, index: u64, error: u64) -> (u64, Fingerprint) {
-        let rows = Some(RowSum { since, value: (index - since) * 10 + error });
-        (index, Fingerprint { rows, ..fingerprint(index) })
+    fn with_rows(since: LogIndex, index: LogIndex, error: u64) -> (LogIndex, Fingerprint) {
+        let rows = Some(RowSum { since, value: index.since(since) * 10 + error });
+        (index, Fingerprint { rows, ..fingerprint(index.get()) })
     }
 
     fn heartbeat(leader: &Fingerprints, follower: &Fingerprints) {
@@ -205,8 +208,8 @@ mod tests {
         for starts in [[0, 0], [3, 7], [7, 3]] {
             let [leader, follower] = [(); 2].map(|()| Fingerprints::default());
             for (index, error) in [(8, 0), (9, 0), (5000, 0), (9000, 1)] {
-                leader.applied(&[with_rows(starts[0], index, 0)]);
-                follower.applied(&[with_rows(starts[1], index, error)]);
+                leader.applied(&[with_rows(LogIndex::new(starts[0]), LogIndex::new(index), 0)]);
+                follower.applied(&[with_rows(LogIndex::new(starts[1]), LogIndex::new(index), error)]);
                 heartbeat(&leader, &follower);
                 assert_eq!(follower.diverged(), error != 0, "{starts:?} at {index}");
             }
@@ -218,12 +221,12 @@ mod tests {
         for error in [0, 1] {
             let [old, new, follower] = [(); 3].map(|()| Fingerprints::default());
             for (member, since) in [(&old, 1), (&new, 2), (&follower, 3)] {
-                member.applied(&[with_rows(since, 8, 0)]);
+                member.applied(&[with_rows(LogIndex::new(since), LogIndex::new(8), 0)]);
             }
             heartbeat(&old, &new);
             heartbeat(&old, &follower);
-            new.applied(&[with_rows(2, 20, 0)]);
-            follower.applied(&[with_rows(3, 20, error)]);
+            new.applied(&[with_rows(LogIndex::new(2), LogIndex::new(20), 0)]);
+            follower.applied(&[with_rows(LogIndex::new(3), LogIndex::new(20), error)]);
             heartbeat(&new, &follower);
             assert_eq!(follower.diverged(), error != 0);
         }
@@ -232,10 +235,13 @@ mod tests {
     #[test]
     fn a_leader_without_row_sums_or_after_a_restart_is_no_difference() {
         let follower = Fingerprints::default();
-        for (index, leader) in
-            [with_rows(1, 8, 0), (9, fingerprint(9)), with_rows(9, 10, 0), with_rows(1, 11, 0)]
-        {
-            follower.applied(&[with_rows(3, index, 0)]);
+        for (index, leader) in [
+            with_rows(LogIndex::new(1), LogIndex::new(8), 0),
+            (LogIndex::new(9), fingerprint(9)),
+            with_rows(LogIndex::new(9), LogIndex::new(10), 0),
+            with_rows(LogIndex::new(1), LogIndex::new(11), 0),
+        ] {
+            follower.applied(&[with_rows(LogIndex::new(3), index, 0)]);
             follower.leader_applied(index, leader);
         }
         assert!(!follower.diverged());
@@ -248,15 +254,17 @@ mod tests {
                 let fingerprints = Fingerprints::default();
                 let divergence = fingerprints.divergence();
                 if own_first {
-                    fingerprints.applied(&[(3, fingerprint(1)), (5, fingerprint(own))]);
-                    fingerprints.leader_applied(4, fingerprint(9));
-                    fingerprints.leader_applied(5, fingerprint(7));
+                    fingerprints
+                        .applied(&[(LogIndex::new(3), fingerprint(1)), (LogIndex::new(5), fingerprint(own))]);
+                    fingerprints.leader_applied(LogIndex::new(4), fingerprint(9));
+                    fingerprints.leader_applied(LogIndex::new(5), fingerprint(7));
                 } else {
-                    fingerprints.leader_applied(4, fingerprint(9));
-                    fingerprints.leader_applied(5, fingerprint(7));
-                    fingerprints.applied(&[(3, fingerprint(1)), (5, fingerprint(own))]);
+                    fingerprints.leader_applied(LogIndex::new(4), fingerprint(9));
+                    fingerprints.leader_applied(LogIndex::new(5), fingerprint(7));
+                    fingerprints
+                        .applied(&[(LogIndex::new(3), fingerprint(1)), (LogIndex::new(5), fingerprint(own))]);
                 }
-                let expected = differs.then_some(Divergence { index: 5, equal_rows: None });
+                let expected = differs.then_some(Divergence { index: LogIndex::new(5), equal_rows: None });
                 assert_eq!(*divergence.borrow(), expected, "own first: {own_first}");
             }
         }
@@ -266,9 +274,20 @@ mod tests {
     fn the_newest_and_the_newest_common_fingerprint_are_sent() {
         let fingerprints = Fingerprints::default();
         assert_eq!(fingerprints.for_heartbeat(), []);
-        fingerprints.applied(&[(1000, fingerprint(1)), (1024, fingerprint(2)), (1030, fingerprint(3))]);
-        assert_eq!(fingerprints.for_heartbeat(), [(1024, fingerprint(2)), (1030, fingerprint(3))]);
-        fingerprints.applied(&[(2048, fingerprint(4))]);
-        assert_eq!(fingerprints.for_heartbeat(), [(2048, fingerprint(4))], "once, where they are the same");
+        fingerprints.applied(&[
+            (LogIndex::new(1000), fingerprint(1)),
+            (LogIndex::new(1024), fingerprint(2)),
+            (LogIndex::new(1030), fingerprint(3)),
+        ]);
+        assert_eq!(
+            fingerprints.for_heartbeat(),
+            [(LogIndex::new(1024), fingerprint(2)), (LogIndex::new(1030), fingerprint(3))]
+        );
+        fingerprints.applied(&[(LogIndex::new(2048), fingerprint(4))]);
+        assert_eq!(
+            fingerprints.for_heartbeat(),
+            [(LogIndex::new(2048), fingerprint(4))],
+            "once, where they are the same"
+        );
     }
 }

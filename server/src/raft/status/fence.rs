@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use datadir::{Cause, Format, IF_MAJORITY_LOST};
+use numbering::LogIndex;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -163,7 +164,7 @@ impl Fence {
     }
 
     /// Ends the process for good, because a leader knows of an acknowledged entry that the log lacks.
-    pub(crate) fn lose_log(&self, index: u64) -> ! {
+    pub(crate) fn lose_log(&self, index: LogIndex) -> ! {
         let reason = format!(
             "it lacks the entry {index}, which it had acknowledged: its data directory is lost or old"
         );

@@ -167,7 +167,7 @@ mod tests {
         let number = next();
         let failure = loop {
             // The member notices repeatedly that this leader does not exist.
-            raft.status.set_leader(leader, 1);
+            raft.status.set_leader(crate::raft::status::Leader { id: leader, term: 1 });
             raft.status.forwarded.entries_skipped();
             if let Poll::Ready(applied) = poll!(&mut proposal) {
                 break applied.expect_err("no member applies it");

@@ -18,6 +18,7 @@ use std::vec;
 use bytes::Bytes;
 use datadir::{Cause, Repairs};
 use mutants::Mutant;
+use numbering::LogIndex;
 use openraft::storage::ApplyResponder;
 use raftlog::Log;
 use state::auth::TokenChange;
@@ -33,7 +34,7 @@ use crate::raft::storage::codec;
 use crate::raft::storage::machine::Machine;
 use crate::raft::transport::peers::Peers;
 use crate::raft::transport::roster::Fact;
-use crate::raft::types::{TypeConfig, peer_urls};
+use crate::raft::types::{Indexed, TypeConfig, peer_urls};
 pub(crate) use covered::Record;
 
 /// A group of this many entries takes no more from the queue. This limits its memory.
@@ -228,15 +229,14 @@ impl Drop for AbortOnPanic {
 }
 
 fn replay(machine: &mut impl Machine, sink: &mut impl ApplySink, log: &Log) -> anyhow::Result<()> {
-    // Counted as in the log, where an index is lower by one than in the state. So this is the first entry to apply.
-    let mut next = machine.applied().index;
-    let end = log.committed().map_or(0, |committed| committed.index + 1);
-    if next < end {
-        tracing::info!(from = next + 1, to = end, "replaying the raft log");
+    let mut replayed = machine.applied().index;
+    let end = log.committed().log_index();
+    if replayed < end {
+        tracing::info!(from = (replayed + 1).get(), to = end.get(), "replaying the raft log");
     }
-    while next < end {
-        let batch = read_after(log, next, end)?;
-        next += batch.len() as u64;
+    while replayed < end {
+        let batch = read_after(log, replayed, end)?;
+        replayed += batch.len() as u64;
         let mut batch = batch.into_iter();
         while !batch.as_slice().is_empty() {
             let applied = machine.apply(&mut batch, &|_| false)?;
@@ -244,7 +244,7 @@ fn replay(machine: &mut impl Machine, sink: &mut impl ApplySink, log: &Log) -> a
         }
     }
     if mutants::on(Mutant::ApplyTwice) {
-        let again = log.read(end.saturating_sub(10)..end, REPLAY_BYTES)?;
+        let again = log.read(end.saturating_sub(10).next_position()..end.next_position(), REPLAY_BYTES)?;
         let again = again.into_iter().map(|entry| Ok(codec::state_entry(codec::decode_entry(entry)?)));
         machine.apply(&mut again.collect::<io::Result<Vec<_>>>()?.into_iter(), &|_| false)?;
     }
@@ -252,10 +252,11 @@ fn replay(machine: &mut impl Machine, sink: &mut impl ApplySink, log: &Log) -> a
 }
 
 /// Some of the entries after the index `after`, up to the index `last`.
-fn read_after(log: &Log, after: u64, last: u64) -> io::Result<Vec<state::Entry>> {
-    let entries = log.read(after..last.min(after + GROUP_ENTRIES_MAX as u64), REPLAY_BYTES);
+fn read_after(log: &Log, after: LogIndex, last: LogIndex) -> io::Result<Vec<state::Entry>> {
+    let last = last.min(after + GROUP_ENTRIES_MAX as u64);
+    let entries = log.read(after.next_position()..last.next_position(), REPLAY_BYTES);
     let entries = entries.map_err(raftlog::Error::into_io)?;
-    if entries.first().is_none_or(|first| first.log_id.index != after) {
+    if entries.first().is_none_or(|first| first.log_id.position != after.next_position()) {
         return Err(io::Error::other(format!("the raft log has no entry {}", after + 1)));
     }
     entries.into_iter().map(|entry| Ok(codec::state_entry(codec::decode_entry(entry)?))).collect()
@@ -407,7 +408,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
     }
 
     /// Publishes the members after the entry at `index`.
-    fn set_members(&self, index: u64, membership: &[u8]) {
+    fn set_members(&self, index: LogIndex, membership: &[u8]) {
         match codec::decode_membership(membership) {
             Ok(membership) => {
                 self.peers.learn(Fact::Applied(index, peer_urls(&membership)));
@@ -437,7 +438,8 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             send_result(done, position);
             return Ok(());
         }
-        let far = persisted.index == 0 || position.applied.index - persisted.index > behind_max;
+        let far =
+            persisted.index == LogIndex::NONE || position.applied.index.since(persisted.index) > behind_max;
         // Only the current membership is known. So the state on disk must include it.
         let changed = position.membership.as_ref().is_some_and(|(at, _)| at.index > persisted.index);
         if !far && !changed {

@@ -8,7 +8,7 @@ use openraft::EntryPayload;
 use prost::Message;
 use raftformat::{BLANK, COMMAND, FORWARDED, MEMBERSHIP, MembershipRecord, ORIGIN_LEN, VoteRecord};
 
-use crate::raft::types::{Command, Membership, OpenraftEntry, OpenraftNode, Vote, new_log_id};
+use crate::raft::types::{Command, Membership, OpenraftEntry, OpenraftNode, Vote, new_log_id, position_of};
 
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     let leader = vote.leader_id();
@@ -42,7 +42,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
 
 /// An entry as the log stores it.
 pub(crate) fn encode_entry(entry: OpenraftEntry) -> raftlog::Entry {
-    let log_id = raftlog::LogId { term: entry.log_id.leader_id.term, index: entry.log_id.index };
+    let log_id = raftlog::LogId { term: entry.log_id.leader_id.term, position: position_of(&entry.log_id) };
     let (tag, payload) = match entry.payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
         EntryPayload::Normal(Command { is_forwarded, payload }) => {
@@ -63,7 +63,7 @@ pub(crate) fn decode_entry(entry: raftlog::Entry) -> io::Result<OpenraftEntry> {
         MEMBERSHIP => EntryPayload::Membership(decode_membership(&entry.payload)?),
         tag => return Err(invalid("entry", &format!("unknown kind {tag}, written by a newer version"))),
     };
-    Ok(OpenraftEntry { log_id: new_log_id(entry.log_id.term, entry.log_id.index), payload })
+    Ok(OpenraftEntry { log_id: new_log_id(entry.log_id.term, entry.log_id.position), payload })
 }
 
 /// Converts a committed entry for the state machine.
@@ -96,6 +96,8 @@ fn invalid(what: &str, detail: &dyn std::fmt::Display) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use numbering::LogPosition;
+
     use super::*;
     use crate::raft::types::Origin;
 
@@ -123,7 +125,7 @@ mod tests {
             let command = Command::new(origin, "put".into());
             assert_eq!((command.origin(), command.clone().into_bytes()), (origin, "put".into()));
             let payload = EntryPayload::Normal(command);
-            let entry = OpenraftEntry { log_id: new_log_id(3, 4), payload };
+            let entry = OpenraftEntry { log_id: new_log_id(3, LogPosition::new(4)), payload };
             assert_eq!(decode_entry(encode_entry(entry.clone())).expect("an entry"), entry);
         }
     }

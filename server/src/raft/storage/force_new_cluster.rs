@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 use raftlog::Log;
 
 use super::codec;
-use crate::raft::types::{Membership, OpenraftEntry, Vote, log_index, new_log_id, state_index};
+use crate::raft::types::{Indexed, Membership, OpenraftEntry, Vote, new_log_id};
 
 /// Appends a membership to the log in which this member is alone, and marks all earlier entries as committed. No other
 /// member is left that could have a different log.
@@ -17,13 +17,12 @@ pub(crate) fn force_new_cluster(
     applied: state::LogId,
 ) -> anyhow::Result<()> {
     let last = match log.state().last {
-        Some(last) if applied.index <= state_index(last.index) => last,
+        Some(last) if applied.index <= last.log_index() => last,
         // The log has lost its end, or the state has just been received from a leader. The new entry must come after
         // the last applied one, because the state ignores older entries.
         _ => {
             // A new member creates a new cluster anyway.
-            let Some(index) = log_index(applied.index) else { return Ok(()) };
-            let last = raftlog::LogId { term: applied.term, index };
+            let Some(last) = raftformat::log_id(applied) else { return Ok(()) };
             log.purge(last)?;
             last
         }
@@ -37,7 +36,7 @@ pub(crate) fn force_new_cluster(
     let id = own.id;
     let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, own.into())]))?;
     let entry = OpenraftEntry {
-        log_id: new_log_id(last.term, last.index + 1),
+        log_id: new_log_id(last.term, last.position + 1),
         payload: EntryPayload::Membership(alone),
     };
     let entry = codec::encode_entry(entry);
@@ -49,7 +48,7 @@ pub(crate) fn force_new_cluster(
     tracing::warn!(
         cluster_id = format!("{cluster_id:x}"),
         local_member_id = format!("{id:x}"),
-        log_index = state_index(at.index),
+        log_index = at.log_index().get(),
         "forced a new cluster: all other members are removed"
     );
     Ok(())

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, Stream, TryStreamExt};
+use numbering::{LogIndex, LogPosition};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
 use raftlog::{Callback, Log};
@@ -20,7 +21,7 @@ use crate::raft::storage::codec;
 use crate::raft::transport::peers::Peers;
 use crate::raft::transport::roster::Fact;
 use crate::raft::types::{
-    Command, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, peer_urls, state_index, state_log_id,
+    Command, Indexed, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, peer_urls, position_of,
 };
 
 /// Bytes of entries in one read: for one message to a follower, or for the state machine.
@@ -69,7 +70,7 @@ impl LogStore {
             let is_command = matches!(entry.payload, EntryPayload::Normal(_));
             if is_command && ahead.as_slice().is_empty() {
                 let later = entries.size_hint().0 as u64;
-                ahead = self.read_some(id.index..id.index + 1 + later).await?.into_iter();
+                ahead = self.read_some(position_of(&id)..position_of(&id) + 1 + later).await?.into_iter();
             }
             match ahead.next() {
                 Some(whole) if whole.log_id == id => entry = whole,
@@ -78,6 +79,11 @@ impl LogStore {
             }
             Ok(Some(((entry, responder), (entries, ahead))))
         })
+    }
+
+    /// The first entries after `after`, up to `last`. Empty if the first of them is purged.
+    pub async fn entries_after(&mut self, after: LogIndex, last: LogIndex) -> io::Result<Vec<OpenraftEntry>> {
+        self.limited_get_log_entries(after.next_position().get(), last.next_position().get()).await
     }
 
     async fn store_vote(&mut self, vote: &Vote) -> io::Result<()> {
@@ -98,7 +104,7 @@ impl LogStore {
 
     /// The first entries of the range. If they are not in memory, another thread reads them, because this one sends
     /// heartbeats.
-    async fn read_some(&self, range: Range<u64>) -> io::Result<Vec<OpenraftEntry>> {
+    async fn read_some(&self, range: Range<LogPosition>) -> io::Result<Vec<OpenraftEntry>> {
         let entries = match self.log.read_recent(range.clone(), READ_BYTES_MAX) {
             Some(entries) => entries,
             None => {
@@ -111,8 +117,8 @@ impl LogStore {
     }
 }
 
-/// The range's start, and the index after its last one.
-fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+/// The range's start, and the position after its last one.
+fn half_open(range: &impl RangeBounds<u64>) -> Range<LogPosition> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before + 1,
@@ -123,7 +129,7 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
         Bound::Excluded(end) => *end,
         Bound::Unbounded => u64::MAX,
     };
-    start..end
+    LogPosition::new(start)..LogPosition::new(end)
 }
 
 /// The last entry of the log. It may not be on disk yet.
@@ -132,11 +138,11 @@ pub(crate) fn last_log_id(log: &Log) -> Option<OpenraftLogId> {
 }
 
 fn from_raftlog(log_id: raftlog::LogId) -> OpenraftLogId {
-    new_log_id(log_id.term, log_id.index)
+    new_log_id(log_id.term, log_id.position)
 }
 
 fn to_raftlog(log_id: &OpenraftLogId) -> raftlog::LogId {
-    raftlog::LogId { term: log_id.leader_id.term, index: log_id.index }
+    raftlog::LogId { term: log_id.leader_id.term, position: position_of(log_id) }
 }
 
 /// A callback for the log, and a receiver that waits for it. If the log cannot write, the member stops.
@@ -179,7 +185,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<OpenraftLogId>) -> io::Result<()> {
         if let Some(committed) = &committed {
-            self.status.set_committed(state_log_id(committed).index);
+            self.status.set_committed(committed.log_index());
         }
         self.log.hint_committed(committed.as_ref().map(to_raftlog));
         Ok(())
@@ -200,7 +206,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 if self.feed.as_ref().is_some_and(|feed| feed.conceals_membership()) {
                     entry.payload = EntryPayload::Blank;
                 } else {
-                    self.tell_peers(Fact::Appended(state_index(entry.log_id.index), peer_urls(membership)));
+                    self.tell_peers(Fact::Appended(entry.log_id.log_index(), peer_urls(membership)));
                 }
             }
             codec::encode_entry(entry)
@@ -216,7 +222,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<OpenraftLogId>) -> io::Result<()> {
         let (done, receiver) = waiter();
-        let kept = last.map_or(0, |last| state_index(last.index));
+        let kept = last.log_index();
         self.feed.iter().for_each(|feed| feed.truncated(kept));
         self.tell_peers(Fact::Truncated(kept));
         self.log.truncate_after(last.as_ref().map(to_raftlog), done).map_err(raftlog::Error::into_io)?;
@@ -226,7 +232,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: OpenraftLogId) -> io::Result<()> {
         self.log.purge(to_raftlog(&upto)).map_err(raftlog::Error::into_io)?;
         // The text and the level are etcd's.
-        tracing::debug!(compact_index = state_log_id(&upto).index, "compacted Raft logs");
+        tracing::debug!(compact_index = upto.log_index().get(), "compacted Raft logs");
         Ok(())
     }
 }
@@ -256,7 +262,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                         *command = Command::new(None, Bytes::new());
                     }
                 }
-                let last = entries.last().map(|entry| entry.log_id.index);
+                let last = entries.last().map(|entry| position_of(&entry.log_id));
                 Ok::<_, io::Error>(
                     last.map(|last| (stream::iter(entries.into_iter().map(Ok)), last + 1..range.end)),
                 )
@@ -270,7 +276,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<OpenraftEntry>> {
-        let entries = self.read_some(start..end).await?;
+        let entries = self.read_some(half_open(&(start..end))).await?;
         // If the first entries were purged meanwhile, openraft must not take the later ones for them.
         let begins = entries.first().is_some_and(|first| first.log_id.index == start);
         Ok(if begins { entries } else { Vec::new() })
@@ -311,7 +317,7 @@ mod tests {
         let disk = Arc::new(RealDisk::open(dir.path()).expect("a folder"));
         let nothing_in_memory = Options { ring_bytes: 0, ..Options::default() };
         let log = Log::open_manual(disk, nothing_in_memory, Arc::new(NoObserver)).expect("a log");
-        let entry = OpenraftEntry { log_id: new_log_id(1, 0), payload: EntryPayload::Blank };
+        let entry = OpenraftEntry { log_id: new_log_id(1, LogPosition::FIRST), payload: EntryPayload::Blank };
         let written = Box::new(|written: Result<(), raftlog::Error>| written.expect("written"));
         log.append(vec![codec::encode_entry(entry)], written).expect("accepted");
         log.run_pending();
@@ -335,12 +341,15 @@ mod tests {
         let log = Log::open_manual(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
         let entry = |index| OpenraftEntry {
             log_id: new_log_id(1, index),
-            payload: match index % 3 {
+            payload: match index.get() % 3 {
                 0 => EntryPayload::Blank,
-                _ => EntryPayload::Normal(Command::new(None, vec![index as u8; READ_BYTES_MAX / 3].into())),
+                _ => EntryPayload::Normal(Command::new(
+                    None,
+                    vec![index.get() as u8; READ_BYTES_MAX / 3].into(),
+                )),
             },
         };
-        let encoded = (0..12).map(entry).map(codec::encode_entry).collect();
+        let encoded = (0..12).map(LogPosition::new).map(entry).map(codec::encode_entry).collect();
         log.append(encoded, Box::new(|written| written.expect("written"))).expect("accepted");
         log.run_pending();
         let mut store = LogStore::new(log, Arc::new(Shared::new(7, Default::default())));
@@ -349,7 +358,7 @@ mod tests {
         assert_eq!(waiting.iter().map(bytes).sum::<usize>(), 0);
         let whole = store.with_commands(stream::iter(waiting.into_iter().map(|entry| Ok((entry, ())))));
         let whole: Vec<_> = whole.map_ok(|(entry, ())| entry).try_collect().await.expect("a read");
-        assert!(whole == (0..12).map(entry).collect::<Vec<_>>());
+        assert!(whole == (0..12).map(LogPosition::new).map(entry).collect::<Vec<_>>());
     }
 
     /// A leader sent the entries after a purge in place of the entries that had just been purged.
@@ -359,9 +368,9 @@ mod tests {
         let disk = Arc::new(RealDisk::open(dir.path()).expect("a folder"));
         let log = Log::open_manual(disk, Options::default(), Arc::new(NoObserver)).expect("a log");
         let blank = |index| OpenraftEntry { log_id: new_log_id(1, index), payload: EntryPayload::Blank };
-        let entries = (0..6).map(blank).map(codec::encode_entry).collect();
+        let entries = (0..6).map(LogPosition::new).map(blank).map(codec::encode_entry).collect();
         log.append(entries, Box::new(|written| written.expect("written"))).expect("accepted");
-        log.purge(raftlog::LogId { term: 1, index: 2 }).expect("accepted");
+        log.purge(raftlog::LogId { term: 1, position: LogPosition::new(2) }).expect("accepted");
         log.run_pending();
         let mut store = LogStore::new(log, Arc::new(Shared::new(7, Default::default())));
         assert_eq!(store.limited_get_log_entries(2, 6).await.expect("a read").len(), 0);

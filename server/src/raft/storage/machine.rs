@@ -17,7 +17,7 @@ pub(crate) type Verifier = fn(&Path) -> Result<(), Fault>;
 /// which produce the same replies.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// The replicated state, owned by the apply thread. Indexes begin at 1. Index 0 means that nothing was applied.
+/// The replicated state, owned by the apply thread.
 pub(crate) trait Machine: Send + 'static {
     /// Applies entries in the order of the log: at least one, and further ones until the replies are too long. The rest
     /// stays in `entries`. When the call returns, readers see the applied entries.

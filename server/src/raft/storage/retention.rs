@@ -3,7 +3,7 @@
 //! ```text
 //!                 │ kept for others      │ needed by this member
 //!   ─── purged ───┼──────────────────────┼────────────────────────► end
-//!               begin                 covered: up to here the state is on disk
+//!             purgeable               covered: up to here the state is on disk
 //! ```
 //!
 //! If there is an archive, the log also keeps the entries that the archive lacks.
@@ -15,11 +15,12 @@
 
 use std::sync::Arc;
 
+use numbering::LogIndex;
 use raftlog::Log;
 
 use crate::raft::storage::send_snapshot::SendState;
 
-/// Decides which entries may be purged. Indexes begin at 0, as in openraft.
+/// Decides which entries may be purged.
 pub(crate) struct Retention {
     log: Log,
     send_state: Arc<SendState>,
@@ -43,12 +44,11 @@ impl Retention {
         Arc::strong_count(&self.holds) > 1
     }
 
-    /// The first entry to keep. The state on disk covers all entries before `covered`. The archive needs all entries
-    /// from `unarchived` on; [`u64::MAX`]: there is no archive. For the archive, the log may have more entries than
-    /// configured, but not more bytes.
-    pub fn begin(&self, covered: u64, unarchived: u64) -> u64 {
-        let within_entries = covered.saturating_sub(self.entries_max).min(unarchived);
-        self.log.first_within(self.bytes_max).max(within_entries).min(covered)
+    /// The last entry that may be purged. The state on disk covers the entries up to `covered`, and the archive has those up to
+    /// `archived`. For the archive, the log may have more entries than configured, but not more bytes.
+    pub fn purgeable(&self, covered: LogIndex, archived: LogIndex) -> LogIndex {
+        let beyond_entries = covered.saturating_sub(self.entries_max).min(archived);
+        self.last_beyond(self.bytes_max).max(beyond_entries).min(covered)
     }
 
     /// The size of the log's files in bytes.
@@ -58,19 +58,24 @@ impl Retention {
 
     /// Whether the log is too long, and can be purged far enough only when the state on disk covers more than
     /// `covered`.
-    pub fn is_too_long(&self, covered: u64) -> bool {
-        self.log.first_within(self.bytes_max) > covered
+    pub fn is_too_long(&self, covered: LogIndex) -> bool {
+        self.last_beyond(self.bytes_max) > covered
     }
 
-    /// Whether a member that is receiving a state, or has just received one, needs all entries from `covered` on.
-    pub fn is_needed(&self, covered: u64) -> bool {
+    /// Whether a member that is receiving a state, or has just received one, needs all entries after `covered`.
+    pub fn is_needed(&self, covered: LogIndex) -> bool {
         self.send_state.is_sending() && self.still_serves(covered)
     }
 
-    /// Whether the log is kept for a member that follows it, and needs all entries from `next` on. For such a member
+    /// Whether the log is kept for a member that follows it, and needs all entries after `matched`. For such a member
     /// the log may be longer than for an absent one: up to the size of the state, which would be sent instead.
-    pub fn still_serves(&self, next: u64) -> bool {
-        next >= self.log.first_within(self.bytes_max.max(self.send_state.bytes()))
+    pub fn still_serves(&self, matched: LogIndex) -> bool {
+        matched >= self.last_beyond(self.bytes_max.max(self.send_state.bytes()))
+    }
+
+    /// The last entry that must go if the log's files may use this many bytes.
+    fn last_beyond(&self, bytes_max: u64) -> LogIndex {
+        self.log.first_within(bytes_max).log_index() - 1
     }
 }
 
@@ -79,6 +84,7 @@ pub(crate) mod tests {
     use std::path::Path;
 
     use bytes::Bytes;
+    use numbering::LogPosition;
     use raftlog::{Entry, LogId, NoObserver, Options, RealDisk};
 
     use super::*;
@@ -94,8 +100,11 @@ pub(crate) mod tests {
         let options = Options { segment_bytes: 64 << 10, fsync: false, ..Options::default() };
         let log = Log::open(disk, options, Arc::new(NoObserver)).expect("a log");
         for index in 0..ENTRIES {
-            let entry =
-                Entry { log_id: LogId { term: 1, index }, tag: 0, payload: Bytes::from(vec![0; 500]) };
+            let entry = Entry {
+                log_id: LogId { term: 1, position: LogPosition::new(index) },
+                tag: 0,
+                payload: Bytes::from(vec![0; 500]),
+            };
             let (sender, written) = std::sync::mpsc::channel();
             log.append(vec![entry], Box::new(move |result| drop(sender.send(result)))).expect("accepted");
             written.recv().expect("called").expect("written");
@@ -109,29 +118,44 @@ pub(crate) mod tests {
     fn the_log_is_kept_within_bytes() {
         let dir = tempfile::tempdir().expect("a folder");
         let retention = long(dir.path());
-        let begin = retention.begin(ENTRIES, u64::MAX);
-        assert!((ENTRIES * 3 / 4 - 100..ENTRIES - 100).contains(&begin), "{begin}");
-        assert_eq!(retention.begin(5, u64::MAX), 5, "this member needs the rest");
-        assert!(retention.is_too_long(begin - 1) && !retention.is_too_long(begin));
-        assert!(retention.still_serves(begin) && !retention.still_serves(begin - 1));
+        let purgeable = retention.purgeable(LogIndex::new(ENTRIES), LogIndex::MAX);
+        assert!((ENTRIES * 3 / 4 - 100..ENTRIES - 100).contains(&purgeable.get()), "{purgeable}");
+        assert_eq!(
+            retention.purgeable(LogIndex::new(5), LogIndex::MAX),
+            LogIndex::new(5),
+            "this member needs the rest"
+        );
+        assert!(retention.is_too_long(purgeable - 1) && !retention.is_too_long(purgeable));
+        assert!(retention.still_serves(purgeable) && !retention.still_serves(purgeable - 1));
     }
 
     #[test]
     fn the_log_is_kept_within_entries() {
         let dir = tempfile::tempdir().expect("a folder");
         let retention = Retention { bytes_max: u64::MAX, ..long(dir.path()) };
-        assert_eq!(retention.begin(ENTRIES, u64::MAX), ENTRIES - ENTRIES_MAX);
-        assert_eq!(retention.begin(ENTRIES_MAX, u64::MAX), 0);
+        assert_eq!(
+            retention.purgeable(LogIndex::new(ENTRIES), LogIndex::MAX),
+            LogIndex::new(ENTRIES - ENTRIES_MAX)
+        );
+        assert_eq!(retention.purgeable(LogIndex::new(ENTRIES_MAX), LogIndex::MAX), LogIndex::NONE);
     }
 
     #[test]
     fn the_log_is_kept_for_the_archive_within_bytes() {
         let dir = tempfile::tempdir().expect("a folder");
         let retention = long(dir.path());
-        let within_bytes = retention.begin(ENTRIES, u64::MAX);
-        assert_eq!(retention.begin(ENTRIES, 0), within_bytes, "it does not grow without limit");
+        let within_bytes = retention.purgeable(LogIndex::new(ENTRIES), LogIndex::MAX);
+        assert_eq!(
+            retention.purgeable(LogIndex::new(ENTRIES), LogIndex::NONE),
+            within_bytes,
+            "it does not grow without limit"
+        );
         let retention = Retention { bytes_max: u64::MAX, ..retention };
-        assert_eq!(retention.begin(ENTRIES, 10), 10);
-        assert_eq!(retention.begin(ENTRIES, ENTRIES), ENTRIES - ENTRIES_MAX, "other members need them");
+        assert_eq!(retention.purgeable(LogIndex::new(ENTRIES), LogIndex::new(10)), LogIndex::new(10));
+        assert_eq!(
+            retention.purgeable(LogIndex::new(ENTRIES), LogIndex::new(ENTRIES)),
+            LogIndex::new(ENTRIES - ENTRIES_MAX),
+            "other members need them"
+        );
     }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use datadir::Cause;
 use futures::Stream;
+use numbering::LogIndex;
 use openraft::raft::SnapshotResponse;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
@@ -177,7 +178,7 @@ impl SendState {
     pub async fn transfer<F: Future<Output = Result<SnapshotResponse<TypeConfig>, Status>>>(
         self: &Arc<Self>,
         to: u64,
-        at_least: Option<u64>,
+        at_least: Option<LogIndex>,
         log_version: u32,
         send: impl FnOnce(Arc<StoredCheckpoint>) -> F,
     ) -> Result<(u64, SnapshotResponse<TypeConfig>), Status> {
@@ -287,7 +288,7 @@ impl SendState {
     pub async fn checkpoint(
         self: &Arc<Self>,
         to: u64,
-        at_least: Option<u64>,
+        at_least: Option<LogIndex>,
     ) -> Result<Arc<StoredCheckpoint>, Status> {
         if let Some(stored) = self.stored(to)
             && at_least.is_none_or(|index| stored.checkpoint.applied.index >= index)
@@ -432,17 +433,17 @@ mod tests {
         let now = Arc::clone(&applied);
         let checkpointer: Checkpointer = Box::new(move |dir| {
             fs::create_dir(dir).map_err(|source| state::Fault::Io { path: dir.to_owned(), source })?;
-            let applied = state::LogId { term: 1, index: now.load(Ordering::Relaxed) };
+            let applied = state::LogId { term: 1, index: LogIndex::new(now.load(Ordering::Relaxed)) };
             Ok(Checkpoint { applied, ..Checkpoint::default() })
         });
         let send = Arc::new(SendState::new(checkpointer, dir.path().join("send")).expect("a folder"));
         let sent =
             async |at_least| send.checkpoint(7, at_least).await.expect("made").checkpoint.applied.index;
-        assert_eq!(sent(Some(90)).await, 100);
+        assert_eq!(sent(Some(LogIndex::new(90))).await, LogIndex::new(100));
         applied.store(200, Ordering::Relaxed);
-        assert_eq!(sent(Some(100)).await, 100);
-        assert_eq!(sent(Some(150)).await, 200);
-        assert_eq!(sent(None).await, 200);
+        assert_eq!(sent(Some(LogIndex::new(100))).await, LogIndex::new(100));
+        assert_eq!(sent(Some(LogIndex::new(150))).await, LogIndex::new(200));
+        assert_eq!(sent(None).await, LogIndex::new(200));
     }
 
     /// If a leader lost its role while it sent a state, the metric counted that transfer forever.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use datadir::mixed::Waiting;
 use futures::{Stream, StreamExt, TryStreamExt};
+use numbering::LogIndex;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
@@ -24,7 +25,7 @@ use crate::raft::storage::codec;
 use crate::raft::storage::log_store::LogStore;
 use crate::raft::storage::retention::Retention;
 use crate::raft::types::{
-    Membership, OpenraftLogId, SnapshotMeta, StoredMembership, Term, TypeConfig, openraft_log_id, state_index,
+    Indexed, Membership, OpenraftLogId, SnapshotMeta, StoredMembership, Term, TypeConfig, openraft_log_id,
 };
 
 /// A batch goes to the apply thread once its commands have this many bytes.
@@ -175,17 +176,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let Some((feed, _)) = &self.feed else {
             return queue(&self.applier, self.member_id, pin!(self.log.with_commands(entries))).await;
         };
-        let mut last = 0;
+        let mut last = LogIndex::NONE;
         while let Some(next) = entries.next().await {
-            last = state_index(next?.0.log_id.index);
+            last = next?.0.log_id.log_index();
         }
         feed.committed(last);
         Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        let covered = self.current.lock().as_ref().and_then(|meta| meta.last_log_id);
-        let covered = covered.map_or(0, |last| last.index + 1);
+        let covered = self.current.lock().as_ref().and_then(|meta| meta.last_log_id).log_index();
         // The log is purged at most up to the last snapshot. So without a new snapshot, the needed entries stay.
         if !force
             && (self.retention.is_needed(covered)
@@ -243,8 +243,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // A state that was installed meanwhile is newer. Its snapshot stays.
         if current.as_ref().is_none_or(|known| known.last_log_id < meta.last_log_id) {
             *current = Some(meta.clone());
-            let index = meta.last_log_id.map_or(0, |last| state_index(last.index));
-            tracing::info!(snapshot_index = index, "saved snapshot to disk");
+            let index = meta.last_log_id.log_index();
+            tracing::info!(snapshot_index = index.get(), "saved snapshot to disk");
         }
         Ok(Snapshot { meta, snapshot: StateFiles::Own })
     }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use numbering::{LogIndex, LogPosition};
 use prost::Message;
 use prost::encoding::encode_varint;
 use proto::command::{self, command::Op};
@@ -245,7 +246,10 @@ fn payload(random: &mut StdRng) -> (u8, Vec<u8>) {
 }
 
 fn log_id(random: &mut StdRng) -> raftlog::LogId {
-    raftlog::LogId { term: extreme(random, 10), index: random.random_range(0..=u64::MAX - 1) }
+    raftlog::LogId {
+        term: extreme(random, 10),
+        position: LogPosition::new(random.random_range(0..=u64::MAX - 1)),
+    }
 }
 
 #[test]
@@ -347,7 +351,10 @@ fn commands_that_pass_their_checks_can_be_applied() {
                 continue;
             }
             *index.borrow_mut() += 1;
-            entries.push(state::Entry { log_id: state::LogId { term: 1, index: *index.borrow() }, body });
+            entries.push(state::Entry {
+                log_id: state::LogId { term: 1, index: LogIndex::new(*index.borrow()) },
+                body,
+            });
         }
         let count = entries.len();
         let applied = state.borrow_mut().apply(entries).expect("applied or refused");
@@ -358,7 +365,10 @@ fn commands_that_pass_their_checks_can_be_applied() {
         count > 0
     });
     let garbage = state::EntryBody::Command(Bytes::from_static(b"\x0a\xff"));
-    let entry = state::Entry { log_id: state::LogId { term: 1, index: *index.borrow() + 1 }, body: garbage };
+    let entry = state::Entry {
+        log_id: state::LogId { term: 1, index: LogIndex::new(*index.borrow() + 1) },
+        body: garbage,
+    };
     let fault = state.borrow_mut().apply(vec![entry]).expect_err("no command").to_string();
     assert!(fault.contains(&format!("entry {}", *index.borrow() + 1)), "{fault}");
 }

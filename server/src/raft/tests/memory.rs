@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use numbering::LogIndex;
 use parking_lot::Mutex;
 use state::{Applied, Awaited, Checkpoint, Entry, EntryBody, Fault, LogId, Reply, Response};
 
@@ -92,9 +93,9 @@ impl Machine for Memory {
         let disk = self.disk.clone();
         Box::new(move |dir| {
             let Content { applied, membership, commands } = disk.lock().written.clone();
-            let mut file = [applied.term, applied.index].map(u64::to_be_bytes).concat();
+            let mut file = [applied.term, applied.index.get()].map(u64::to_be_bytes).concat();
             let (at, opaque) = membership.clone().unwrap_or_default();
-            file.extend([at.term, at.index].map(u64::to_be_bytes).concat());
+            file.extend([at.term, at.index.get()].map(u64::to_be_bytes).concat());
             for part in std::iter::once(&opaque).chain(&commands) {
                 file.extend((part.len() as u64).to_be_bytes());
                 file.extend(part);
@@ -108,7 +109,7 @@ impl Machine for Memory {
     fn install(&mut self, files: &Path, _: state::Later<'_>) -> Result<(), Fault> {
         let io = |source| Fault::Io { path: files.to_owned(), source };
         let mut file = Bytes::from(std::fs::read(files.join("content")).map_err(io)?);
-        let mut log_id = || LogId { term: file.get_u64(), index: file.get_u64() };
+        let mut log_id = || LogId { term: file.get_u64(), index: LogIndex::new(file.get_u64()) };
         let applied = log_id();
         let at = log_id();
         let mut parts = std::iter::from_fn(|| {

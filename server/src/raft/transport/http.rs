@@ -15,6 +15,7 @@ use http::header::{HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
 use tonic::body::Body;
 
@@ -64,7 +65,7 @@ pub trait Cluster: Send + Sync + 'static {
         false
     }
     /// The term and the index of the last entry in the member's log.
-    fn log_end(&self) -> Option<(u64, u64)> {
+    fn log_end(&self) -> Option<(EtcdTerm, LogIndex)> {
         None
     }
     /// `None` unless the member speaks etcd's protocol.

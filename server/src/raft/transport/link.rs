@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use datadir::url::Url;
+use numbering::{ClusterId, LogIndex};
 use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
@@ -13,7 +14,7 @@ use tonic::{Request, Status};
 use super::connections::Connections;
 use super::probes::Probed;
 use crate::observe::metrics::METRICS;
-use crate::raft::types::{TypeConfig, state_index};
+use crate::raft::types::{Indexed, TypeConfig};
 
 /// The header with the cluster's id. Every call has all three headers.
 pub const CLUSTER_HEADER: &str = "quorate-cluster";
@@ -30,8 +31,8 @@ pub(crate) struct Link {
     pub tunnel_wanted: Notify,
     headers: MetadataMap,
     pub probed: Mutex<Probed>,
-    /// The last entry that the peer acknowledged, and the term of the leader that got the acknowledgement.
-    matched: Mutex<(u64, u64)>,
+    /// The term of the leader that got the last acknowledgement, and the acknowledged entry.
+    matched: Mutex<(u64, LogIndex)>,
     loss_logged: AtomicBool,
     /// Bytes of messages to and from the peer.
     pub sent: IntCounter,
@@ -40,9 +41,9 @@ pub(crate) struct Link {
 
 impl Link {
     /// The link from the member `from` to the member `id`.
-    pub(super) fn new(cluster_id: u64, from: u64, id: u64, urls: Vec<String>) -> Self {
+    pub(super) fn new(cluster_id: ClusterId, from: u64, id: u64, urls: Vec<String>) -> Self {
         let mut headers = MetadataMap::new();
-        for (name, id) in [(CLUSTER_HEADER, cluster_id), (FROM_HEADER, from), (TO_HEADER, id)] {
+        for (name, id) in [(CLUSTER_HEADER, cluster_id.get()), (FROM_HEADER, from), (TO_HEADER, id)] {
             let value: MetadataValue<Ascii> =
                 format!("{id:x}").parse().expect("hexadecimal digits are ASCII");
             headers.insert(name, value);
@@ -77,8 +78,8 @@ impl Link {
     ) -> Result<AppendResult<TypeConfig>, Status> {
         self.probed.lock().note_answer();
         match &answer {
-            Ok(Some(matched)) => self.record_matched(term, matched.index),
-            Err(AppendError::Conflict { log_id, .. }) => self.record_missing(term, log_id.index)?,
+            Ok(Some(matched)) => self.record_matched(term, matched.log_index()),
+            Err(AppendError::Conflict { log_id, .. }) => self.record_missing(term, log_id.log_index())?,
             _ => {}
         }
         Ok(answer)
@@ -95,21 +96,20 @@ impl Link {
     }
 
     /// The peer has acknowledged all entries up to `index` to the leader of `term`.
-    pub fn record_matched(&self, term: u64, index: u64) {
+    pub fn record_matched(&self, term: u64, index: LogIndex) {
         let mut matched = self.matched.lock();
         *matched = (*matched).max((term, index));
     }
 
-    /// The number of entries that the peer has acknowledged to the leader of `term`.
-    pub fn acknowledged(&self, term: u64) -> u64 {
+    /// The last entry that the peer has acknowledged to the leader of `term`.
+    pub fn acknowledged(&self, term: u64) -> LogIndex {
         let (known_term, index) = *self.matched.lock();
-        if known_term == term { index + 1 } else { 0 }
+        if known_term == term { index } else { LogIndex::NONE }
     }
 
-    /// The first entry that the peer may not have.
-    pub fn next_index(&self) -> u64 {
-        let (term, index) = *self.matched.lock();
-        if term == 0 { 0 } else { index + 1 }
+    /// The last entry that the peer has acknowledged in any term.
+    pub fn last_acknowledged(&self) -> LogIndex {
+        self.matched.lock().1
     }
 
     /// The peer reports to the leader of `term` that it lacks the entry at `index`.
@@ -117,7 +117,7 @@ impl Link {
     /// # Errors
     /// When the peer had acknowledged this entry to the same leader. Then it has lost its log, and with it acknowledged
     /// writes.
-    pub fn record_missing(&self, term: u64, index: u64) -> Result<(), Status> {
+    pub fn record_missing(&self, term: u64, index: LogIndex) -> Result<(), Status> {
         let (known_term, known) = *self.matched.lock();
         if known_term != term || index > known {
             return Ok(());
@@ -125,12 +125,12 @@ impl Link {
         if !self.loss_logged.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 peer = self.name(),
-                acknowledged = state_index(known),
-                missing = state_index(index),
+                acknowledged = known.get(),
+                missing = index.get(),
                 "a member has lost its log: remove it from the cluster, rename its directory and add it as a new one"
             );
         }
-        Err(Status::data_loss(format!("member {:x} has lost entry {}", self.id, state_index(index))))
+        Err(Status::data_loss(format!("member {:x} has lost entry {index}", self.id)))
     }
 
     /// The peer's id in hexadecimal, as in metrics and logs.

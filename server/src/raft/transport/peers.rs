@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use numbering::ClusterId;
 use parking_lot::Mutex;
 use proto::peer as pb;
 use proto::peer::peer_client::PeerClient;
@@ -49,7 +50,7 @@ pub(crate) struct Peers {
 }
 
 struct Shared {
-    cluster_id: u64,
+    cluster_id: ClusterId,
     member_id: u64,
     dialer: Dialer,
     timeouts: Timeouts,
@@ -65,7 +66,7 @@ struct Shared {
 
 impl Peers {
     #[cfg(test)]
-    pub fn new(cluster_id: u64, member_id: u64, dialer: Dialer, timeouts: Timeouts) -> Self {
+    pub fn new(cluster_id: ClusterId, member_id: u64, dialer: Dialer, timeouts: Timeouts) -> Self {
         Self::with_senders(cluster_id, member_id, dialer, timeouts, Senders::default())
     }
 
@@ -78,7 +79,7 @@ impl Peers {
 
     /// Starts without peers. Later connections use the current runtime, or one of `senders`.
     pub fn with_senders(
-        cluster_id: u64,
+        cluster_id: ClusterId,
         member_id: u64,
         dialer: Dialer,
         timeouts: Timeouts,

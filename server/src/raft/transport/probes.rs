@@ -216,6 +216,8 @@ fn log_other_cluster(link: &Link, status: &Status) {
 
 #[cfg(test)]
 mod tests {
+    use numbering::ClusterId;
+
     use super::*;
     use crate::net::dial::Dialer;
     use crate::raft::transport::connections::ConnectionKind;
@@ -224,7 +226,7 @@ mod tests {
     /// new member serves its clients.
     #[tokio::test]
     async fn a_peer_is_active_since_its_first_answer_after_the_last_failure() {
-        let peers = Peers::new(9, 7, Dialer::default(), Default::default());
+        let peers = Peers::new(ClusterId::new(9), 7, Dialer::default(), Default::default());
         let link = peers.add(8, "http://localhost:1");
         let fail = || peers.failed(&link, ConnectionKind::Append, &Status::unavailable("not started"));
         let append = || assert!(link.record_progress(1, Ok(None)).is_ok());

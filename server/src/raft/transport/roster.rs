@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use numbering::LogIndex;
+
 /// The peer URLs of some members, by id.
 pub(crate) type Urls = BTreeMap<u64, Vec<String>>;
 
-/// A fact about the members. Indexes begin at 1.
+/// A fact about the members.
 #[derive(Debug, Clone)]
 pub(crate) enum Fact {
     /// The cluster had these members when this one joined it.
@@ -17,21 +19,21 @@ pub(crate) enum Fact {
     /// The state has all entries from before this member's first start.
     CaughtUp,
     /// The log has a membership at this index.
-    Appended(u64, Urls),
+    Appended(LogIndex, Urls),
     /// The log has dropped the entries after this index.
-    Truncated(u64),
+    Truncated(LogIndex),
     /// The state has these members after the entry at this index.
-    Applied(u64, Urls),
+    Applied(LogIndex, Urls),
 }
 
 /// The facts that still matter.
 #[derive(Debug, Default)]
 pub(super) struct Roster {
     joined: Urls,
-    applied_index: u64,
+    applied_index: LogIndex,
     applied: Urls,
     /// The memberships after `applied_index`, by index.
-    appended: BTreeMap<u64, Urls>,
+    appended: BTreeMap<LogIndex, Urls>,
 }
 
 impl Roster {
@@ -90,9 +92,9 @@ mod tests {
     fn a_new_member_keeps_its_first_peers_until_it_has_caught_up() {
         check([
             (Joined(urls("2x 3c 4d")), "2x 3c 4d"),
-            (Applied(1, urls("1a 2b 3c")), "1a 2bx 3c 4d"),
-            (Applied(5, urls("2x 4d")), "2x 4d"),
-            (Applied(6, urls("2x 4y")), "2x 4yd"),
+            (Applied(LogIndex::new(1), urls("1a 2b 3c")), "1a 2bx 3c 4d"),
+            (Applied(LogIndex::new(5), urls("2x 4d")), "2x 4d"),
+            (Applied(LogIndex::new(6), urls("2x 4y")), "2x 4yd"),
             (CaughtUp, "2x 4y"),
         ]);
     }
@@ -100,14 +102,14 @@ mod tests {
     #[test]
     fn an_appended_membership_adds_at_once_and_removes_when_it_is_applied() {
         check([
-            (Applied(1, urls("1a 2b")), "1a 2b"),
-            (Appended(2, urls("1x 3c")), "1x 2b 3c"),
-            (Truncated(1), "1a 2b"),
-            (Appended(2, urls("1x 3c")), "1x 2b 3c"),
-            (Appended(3, urls("1y 3c")), "1y 2b 3c"),
-            (Applied(2, urls("1x 3c")), "1y 3c"),
-            (Applied(1, urls("1a 2b")), "1y 3c"),
-            (Appended(1, urls("1a 2b")), "1y 3c"),
+            (Applied(LogIndex::new(1), urls("1a 2b")), "1a 2b"),
+            (Appended(LogIndex::new(2), urls("1x 3c")), "1x 2b 3c"),
+            (Truncated(LogIndex::new(1)), "1a 2b"),
+            (Appended(LogIndex::new(2), urls("1x 3c")), "1x 2b 3c"),
+            (Appended(LogIndex::new(3), urls("1y 3c")), "1y 2b 3c"),
+            (Applied(LogIndex::new(2), urls("1x 3c")), "1y 3c"),
+            (Applied(LogIndex::new(1), urls("1a 2b")), "1y 3c"),
+            (Appended(LogIndex::new(1), urls("1a 2b")), "1y 3c"),
         ]);
     }
 }

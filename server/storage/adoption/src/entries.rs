@@ -1,11 +1,11 @@
 //! Converts etcd's entries to those of the log, and back. etcd's bytes stay unchanged.
 
 use bytes::Bytes;
+use numbering::{EtcdTerm, LogIndex};
 use prost::Message;
 use proto::command::{Command, EtcdEntry, command::Op};
 use proto::raftpb::{Entry, EntryKind, Release};
-use raftformat::{BLANK, COMMAND, FORWARDED, MEMBERSHIP, ORIGIN_LEN, state_index};
-use state::etcd_log::FOUNDING_TERM;
+use raftformat::{BLANK, COMMAND, FORWARDED, MEMBERSHIP, ORIGIN_LEN};
 
 /// The command for an entry. `rules` has the release and the settings by which it is applied.
 pub fn command(Entry { kind, data, .. }: Entry, rules: &EtcdEntry) -> Bytes {
@@ -14,7 +14,9 @@ pub fn command(Entry { kind, data, .. }: Entry, rules: &EtcdEntry) -> Bytes {
 
 /// An entry for the log. Its term and index must not be 0.
 pub fn to_log(entry: Entry, rules: &EtcdEntry) -> raftlog::Entry {
-    let log_id = raftlog::LogId { term: entry.term - FOUNDING_TERM, index: entry.index - 1 };
+    let term = EtcdTerm::new(entry.term).to_consensus();
+    let position = LogIndex::new(entry.index).position().expect("the caller has checked the index");
+    let log_id = raftlog::LogId { term, position };
     let (tag, payload) = match EntryKind::try_from(entry.kind) {
         Ok(EntryKind::Normal) if entry.data.is_empty() => (BLANK, entry.data),
         Ok(EntryKind::Finish) => (MEMBERSHIP, entry.data),
@@ -42,7 +44,8 @@ pub fn with_release(raftlog::Entry { log_id, tag, payload }: &raftlog::Entry) ->
         FORWARDED => of_command(payload.slice(ORIGIN_LEN.min(payload.len())..))?,
         _ => of_command(payload.clone())?,
     };
-    Some(Entry { kind, term: log_id.term + FOUNDING_TERM, index: state_index(log_id.index), data, release })
+    let term = EtcdTerm::from_consensus(log_id.term).get();
+    Some(Entry { kind, term, index: log_id.position.log_index().get(), data, release })
 }
 
 /// True if an entry changes the members, or ends the adoption.

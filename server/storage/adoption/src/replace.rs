@@ -8,6 +8,7 @@ use std::io::Write;
 
 use anyhow::{Context, bail, ensure};
 use datadir::{DataDir, Founding, RestoredDir};
+use numbering::{EtcdTerm, LogIndex};
 use prost::Message as _;
 use proto::command::EtcdEntry;
 use proto::raftpb::{Entry, Kind, Message, Snapshot};
@@ -15,7 +16,7 @@ use raftformat::VoteRecord;
 use snapshot::bbolt::Database;
 use snapshot::directory::{HardState, Restored};
 use snapshot::schema::{AUTH_ENABLED, Bucket};
-use state::etcd_log::{self, FOUNDING_TERM};
+use state::etcd_log::{self};
 use tracing::info;
 
 use crate::{convert, entries, requests, restored, rows};
@@ -48,13 +49,13 @@ pub fn replace(dir: &mut DataDir, rules: &EtcdEntry) -> anyhow::Result<()> {
         hard_state.entries.iter().map(|entry| Ok(entries::to_log(Entry::decode(&entry[..])?, rules)));
     let content = restored::Content {
         purged: state::LogId {
-            term: hard_state.applied.term - FOUNDING_TERM,
-            index: hard_state.applied.index,
+            term: EtcdTerm::new(hard_state.applied.term).to_consensus(),
+            index: LogIndex::new(hard_state.applied.index),
         },
         entries: entries.collect::<anyhow::Result<_>>()?,
-        committed: hard_state.commit,
+        committed: LogIndex::new(hard_state.commit),
         vote: VoteRecord {
-            term: hard_state.term - FOUNDING_TERM,
+            term: EtcdTerm::new(hard_state.term).to_consensus(),
             voted_for: hard_state.vote,
             committed: false,
         },

@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use numbering::LogIndex;
 use prost::Message;
-use raftformat::{COMMAND, VoteRecord, log_index, log_options};
+use raftformat::{COMMAND, VoteRecord, log_options};
 use raftlog::{Log, NoObserver, RealDisk};
 
 /// The term of the entries that etcd's restore would write.
@@ -25,7 +26,7 @@ const TERM: u64 = 1;
 
 /// The last purged entry in the log of a restored cluster with this number of members.
 pub fn begin(members: usize) -> state::LogId {
-    state::LogId { term: TERM, index: members as u64 }
+    state::LogId { term: TERM, index: LogIndex::new(members as u64) }
 }
 
 /// The encoded membership of a cluster, for the state. The other members get their vote once they have caught up,
@@ -53,21 +54,21 @@ pub fn create_log(
 ) -> anyhow::Result<()> {
     let leader = *voters.first().context("a cluster has voters")?;
     let term = last.term;
-    let entries = (last.index..).zip(commands);
-    let entries = entries.map(|(index, payload)| raftlog::Entry {
-        log_id: raftlog::LogId { term, index },
+    let first = last.index.next_position();
+    let entries = (0..).zip(commands).map(|(before, payload)| raftlog::Entry {
+        log_id: raftlog::LogId { term, position: first + before },
         tag: COMMAND,
         payload,
     });
     let vote = VoteRecord { term, voted_for: leader, committed: true };
-    Content { purged: last, entries: entries.collect(), committed: u64::MAX, vote }.write(dir, member_id)
+    Content { purged: last, entries: entries.collect(), committed: LogIndex::MAX, vote }.write(dir, member_id)
 }
 
-/// The content of a new log. Indexes outside of the entries begin at 1.
+/// The content of a new log.
 pub struct Content {
     pub purged: state::LogId,
     pub entries: Vec<raftlog::Entry>,
-    pub committed: u64,
+    pub committed: LogIndex,
     pub vote: VoteRecord,
 }
 
@@ -75,9 +76,12 @@ impl Content {
     /// Creates the log in the empty directory `dir`. It is on disk when the call returns.
     pub fn write(self, dir: &Path, member_id: u64) -> anyhow::Result<()> {
         let log = open(dir, member_id)?;
-        let index = log_index(self.purged.index).context("the log begins behind an entry")?;
-        log.purge(raftlog::LogId { term: self.purged.term, index })?;
-        let committed = self.entries.iter().map(|entry| entry.log_id).rfind(|id| id.index < self.committed);
+        log.purge(raftformat::log_id(self.purged).context("the log begins behind an entry")?)?;
+        let committed = self
+            .entries
+            .iter()
+            .map(|entry| entry.log_id)
+            .rfind(|id| id.position.log_index() <= self.committed);
         if !self.entries.is_empty() {
             // The vote below reports a failure of this write too.
             log.append(self.entries, Box::new(|_| {}))?;
@@ -98,6 +102,7 @@ fn open(dir: &Path, member_id: u64) -> anyhow::Result<Log> {
 
 #[cfg(test)]
 mod tests {
+    use numbering::LogPosition;
     use raftformat::MembershipRecord;
     use raftlog::Options;
 
@@ -113,8 +118,11 @@ mod tests {
         let options = Options { owner: 7, ..Options::default() };
         let disk = Arc::new(RealDisk::open(dir.path()).expect("there"));
         let log = Log::open(disk, options, Arc::new(NoObserver)).expect("a log");
-        let at = |index| Some(raftlog::LogId { term: 1, index });
-        assert_eq!((log.state().purged, log.state().last), (at(2), at(3)));
+        let at = |index| Some(raftlog::LogId { term: 1, position: index });
+        assert_eq!(
+            (log.state().purged, log.state().last),
+            (at(LogPosition::new(2)), at(LogPosition::new(3)))
+        );
         let vote = VoteRecord::decode(log.vote().expect("a vote")).expect("a vote");
         assert_eq!(vote, VoteRecord { term: 1, voted_for: 3, committed: true });
         let membership = membership(&members, voters).expect("members");

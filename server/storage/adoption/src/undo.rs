@@ -10,13 +10,13 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, bail, ensure};
 use datadir::mixed::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
 use datadir::{DataDir, Identity, NewDirs};
+use numbering::{EtcdTerm, LogIndex, LogPosition};
 use prost::Message;
-use raftformat::{VoteRecord, log_options, state_index};
+use raftformat::{VoteRecord, log_options};
 use raftlog::{Log, NoObserver, RealDisk};
 use recovery::Usable;
 use snapshot::directory::{HardState, Position, Syncing, is_database, write_database};
 use state::LogId;
-use state::etcd_log::FOUNDING_TERM;
 
 use crate::entries;
 
@@ -79,35 +79,44 @@ fn create(dir: &DataDir, usable: Usable, identity: Identity, new: &NewDirs) -> a
 /// Writes etcd's database.
 fn database(dir: &DataDir, state: state::Inspection, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
     let (mut state, reader) = state.open()?;
-    if let Some(waiting) = Waiting::find(&dir.mixed_dir(), state.applied().index)? {
+    if let Some(waiting) = Waiting::find(&dir.mixed_dir(), state.applied().index.get())? {
         return link(&dir.mixed_dir().join(DATABASE), path).map(|()| waiting);
     }
     // etcd needs a database with members. A new member may have been killed before its first flush.
-    if state.applied().index == 0 && log.state().purged.is_none() {
-        let entries = log.read(0..committed(log), usize::MAX)?.into_iter().map(raftformat::to_state);
+    if state.applied().index == LogIndex::NONE && log.state().purged.is_none() {
+        let entries = log
+            .read(LogPosition::FIRST..committed(log).next_position(), usize::MAX)?
+            .into_iter()
+            .map(raftformat::to_state);
         state.apply(entries.collect::<Option<_>>().context("the log has an entry of an unknown kind")?)?;
     }
-    ensure!(state.applied().index > 0, "the member has no data yet: start it, and stop it when it is ready");
+    ensure!(
+        state.applied().index > LogIndex::NONE,
+        "the member has no data yet: start it, and stop it when it is ready"
+    );
     reader.image_for_etcd(&|| true, |image| {
         write_database(image, path, Syncing::InSteps, &mut |_| {})
             .with_context(|| format!("write {}", path.display()))??;
         let LogId { term, index } = image.applied();
-        Ok(Waiting { applied: Position { term, index }, roster: image.roster() })
+        Ok(Waiting { applied: Position { term, index: index.get() }, roster: image.roster() })
     })?
 }
 
 fn hard_state(log: &Log, Waiting { applied, roster }: Waiting) -> anyhow::Result<HardState> {
     let vote = VoteRecord::decode(log.vote().context("the log has no vote: use the member's --wal-dir")?)?;
-    let later = log.read(applied.index..u64::MAX, usize::MAX)?;
+    let applied_index = LogIndex::new(applied.index);
+    let later = log.read(applied_index.next_position()..LogPosition::MAX, usize::MAX)?;
     // A second change proves that the first one is committed. etcd's elections rely on knowing this.
     let proven = later.iter().filter(|entry| entries::is_change(entry)).nth_back(1);
-    let commit = proven.map_or(applied.index, |entry| state_index(entry.log_id.index)).max(committed(log));
+    let commit =
+        proven.map_or(applied_index, |entry| entry.log_id.position.log_index()).max(committed(log)).get();
     let entries: Option<Vec<_>> =
         later.iter().map(|entry| Some(entries::to_etcd(entry)?.encode_to_vec())).collect();
     let entries = entries.with_context(|| format!("the log has commands that etcd lacks; {BY_SNAPSHOT}"))?;
-    Ok(HardState { applied, roster, entries, term: vote.term + FOUNDING_TERM, vote: vote.voted_for, commit })
+    let term = EtcdTerm::from_consensus(vote.term).get();
+    Ok(HardState { applied, roster, entries, term, vote: vote.voted_for, commit })
 }
 
-fn committed(log: &Log) -> u64 {
-    log.committed().map_or(0, |committed| state_index(committed.index))
+fn committed(log: &Log) -> LogIndex {
+    raftlog::LogId::index_of(log.committed())
 }

@@ -13,6 +13,7 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use flate2::read::DeflateDecoder;
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
+use numbering::LogIndex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use state::entry::NodeRecord;
@@ -92,12 +93,12 @@ struct MembershipRecord {
 impl Part {
     /// The index of the first entry; 0 if there is none.
     pub fn first(&self) -> u64 {
-        self.entries.first().map_or(0, |entry| entry.log_id.index)
+        self.entries.first().map_or(0, |entry| entry.log_id.index.get())
     }
 
     /// The index of the last entry; 0 if there is none.
     pub fn last(&self) -> u64 {
-        self.entries.last().map_or(0, |entry| entry.log_id.index)
+        self.entries.last().map_or(0, |entry| entry.log_id.index.get())
     }
 
     /// The bytes of the object.
@@ -166,7 +167,7 @@ fn entry(index: u64, EntryRecord { term, command, membership }: EntryRecord) -> 
         }
         (None, None) => EntryBody::Blank,
     };
-    Entry { log_id: LogId { term, index }, body }
+    Entry { log_id: LogId { term, index: LogIndex::new(index) }, body }
 }
 
 #[cfg(test)]
@@ -194,7 +195,7 @@ mod tests {
     /// Regression: the indexes of the entries overflowed.
     #[test]
     fn the_greatest_index_is_refused() {
-        let entries = vec![Entry { log_id: LogId { term: 1, index: u64::MAX }, body: EntryBody::Blank }];
+        let entries = vec![Entry { log_id: LogId { term: 1, index: LogIndex::MAX }, body: EntryBody::Blank }];
         let part = Part { branch: Branch { cluster_id: 1, id: 1 }, entries, moments: Vec::new() };
         assert!(matches!(Part::decode(&part.encode()), Err(Damage::Content(_))));
     }
@@ -202,7 +203,10 @@ mod tests {
     /// An archive keeps its objects for weeks, also across an upgrade.
     #[test]
     fn objects_of_the_first_version_can_be_read() {
-        let entry = Entry { log_id: LogId { term: 2, index: 5 }, body: EntryBody::Command("put".into()) };
+        let entry = Entry {
+            log_id: LogId { term: 2, index: LogIndex::new(5) },
+            body: EntryBody::Command("put".into()),
+        };
         let content = Content { first: 5, entries: vec![record(entry.clone())], ..Content::default() };
         let mut encoder =
             flate2::write::DeflateEncoder::new(b"QUORLOG1".to_vec(), flate2::Compression::fast());
@@ -222,7 +226,7 @@ mod tests {
             moments in vec((any::<u64>(), any::<i64>(), any::<u64>()), 0..5),
             damaged in any::<prop::sample::Index>(),
         ) {
-            let entries = (first..).zip(bodies).map(|(index, (term, body))| Entry { log_id: LogId { term, index }, body });
+            let entries = (first..).zip(bodies).map(|(index, (term, body))| Entry { log_id: LogId { term, index: LogIndex::new(index) }, body });
             let moments = moments.into_iter().map(|(index, revision, time)| Moment { index, revision, time });
             let branch = Branch { cluster_id: 7, id: first };
             let part = Part { branch, entries: entries.collect(), moments: moments.collect() };

@@ -62,7 +62,7 @@ impl Replay {
     }
 
     pub(crate) fn applied(&self) -> u64 {
-        self.state.applied().index
+        self.state.applied().index.get()
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -82,14 +82,14 @@ impl Replay {
 
     /// Applies the entries that the state lacks, until it [has reached](Self::has_reached) the entry `until`.
     pub(crate) fn apply(&mut self, part: Part, until: u64) -> Result<(), Error> {
-        let applied = self.state.applied().index;
+        let applied = self.applied();
         let last = part.last();
-        let mut entries = part.entries.into_iter().skip_while(|entry| entry.log_id.index <= applied);
+        let mut entries = part.entries.into_iter().skip_while(|entry| entry.log_id.index.get() <= applied);
         let moments = part.moments.iter().filter(|moment| moment.index > applied && moment.index <= last);
         let ends = moments.map(|moment| (moment.index, Some(moment))).chain([(last, None)]);
         for (end, moment) in ends {
-            while self.state.applied().index < end && !self.has_reached(until) {
-                let left = end.min(until) - self.state.applied().index;
+            while self.applied() < end && !self.has_reached(until) {
+                let left = end.min(until) - self.applied();
                 // An entry raises the revision by at most 1. So this stops at the first state with the revision.
                 let to_revision = self.revision.abs_diff(self.reader.view().revision());
                 let count = left.min(to_revision).min(GROUP_ENTRIES_MAX);
@@ -99,7 +99,7 @@ impl Replay {
                     &|_| false,
                 )?;
             }
-            let index = self.state.applied().index;
+            let index = self.applied();
             let found = self.reader.view().revision();
             if let Some(Moment { revision: expected, time, .. }) =
                 moment.filter(|moment| moment.index == index)
@@ -118,7 +118,7 @@ impl Replay {
         let Self { state, reader, dir, time, .. } = self;
         // Each member of the new cluster may restore by itself, and all must get the same records.
         reader.wait_compacted(reader.view().compacted(), COMPACTION_MAX);
-        let at = Moment { index: state.applied().index, revision: reader.view().revision(), time };
+        let at = Moment { index: state.applied().index.get(), revision: reader.view().revision(), time };
         (at, Replayed { reader, dir })
     }
 }

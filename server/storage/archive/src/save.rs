@@ -38,7 +38,7 @@ pub async fn base(
     let reading = spawn_blocking(move || {
         let wanted = || !pieces.is_closed();
         reader.image(&wanted, |image| {
-            let at = Moment { index: image.applied().index, revision: image.revision(), time: clock() };
+            let at = Moment { index: image.applied().index.get(), revision: image.revision(), time: clock() };
             let rows = WithGrants(image);
             let plan = Plan::of(&rows)?;
             // If the receiver is gone, the first piece ends the export.

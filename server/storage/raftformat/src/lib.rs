@@ -93,7 +93,7 @@ pub fn to_state(raftlog::Entry { log_id, tag, payload }: raftlog::Entry) -> Opti
         }
         _ => return None,
     };
-    Some(state::Entry { log_id: state::LogId { term: log_id.term, index: state_index(log_id.index) }, body })
+    Some(state::Entry { log_id: state_id(log_id), body })
 }
 
 /// The log's options. The first segment's number is random, so that no client can write a value that looks like a
@@ -104,15 +104,14 @@ pub fn log_options(owner: u64) -> raftlog::Options {
     raftlog::Options { owner, first_segment, keeps_old_names: true, ..raftlog::Options::default() }
 }
 
-/// The index of a log entry in the state, in messages for people, and in etcd: there the first entry has index 1, and 0
-/// means no entry. openraft and `raftlog` begin with index 0.
-pub fn state_index(index: u64) -> u64 {
-    index + 1
+/// The id of a log entry in the state.
+pub fn state_id(id: raftlog::LogId) -> state::LogId {
+    state::LogId { term: id.term, index: id.position.log_index() }
 }
 
-/// The opposite of [`state_index`]. `None`: no entry.
-pub fn log_index(state_index: u64) -> Option<u64> {
-    state_index.checked_sub(1)
+/// The opposite of [`state_id`]. `None`: no entry.
+pub fn log_id(id: state::LogId) -> Option<raftlog::LogId> {
+    Some(raftlog::LogId { term: id.term, position: id.index.position()? })
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use numbering::LogPosition;
+
 /// An error of the log. It can be cloned, because all callers that wait for a flush get it.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
@@ -39,9 +41,9 @@ pub enum Error {
     #[error("raft log: entry {found} is out of order, expected entry {expected}")]
     Gap {
         /// The index that must come next.
-        expected: u64,
+        expected: LogPosition,
         /// The index of the given entry.
-        found: u64,
+        found: LogPosition,
     },
     /// An entry that is too large: offsets in a segment have 32 bits.
     #[error("raft log: an entry of {bytes} bytes is too large")]

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use numbering::LogPosition;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -44,17 +45,17 @@ impl Model {
         match step {
             Step::Entry(entry) => {
                 self.last = Some(entry.log_id);
-                self.entries.insert(entry.log_id.index, entry.clone());
+                self.entries.insert(entry.log_id.position.get(), entry.clone());
             }
             Step::Vote(vote) => self.vote = Some(vote.clone()),
             Step::Truncate(after) => {
-                self.entries.split_off(&after.map_or(0, |after| after.index + 1));
+                self.entries.split_off(&after.map_or(0, |after| (after.position + 1).get()));
                 self.last = *after.max(&self.purged);
             }
             Step::Purge(upto) => {
-                self.entries = self.entries.split_off(&(upto.index + 1));
+                self.entries = self.entries.split_off(&(upto.position.get() + 1));
                 self.purged = Some(*upto);
-                if self.last.is_none_or(|last| last.index <= upto.index) {
+                if self.last.is_none_or(|last| last.position <= upto.position) {
                     self.last = Some(*upto);
                 }
             }
@@ -68,12 +69,14 @@ impl Model {
 
     pub fn of(log: &Log) -> Self {
         let state = log.state();
-        let entries = log.read(0..u64::MAX, usize::MAX).expect("a log that opened can be read");
+        let entries = log
+            .read(LogPosition::FIRST..LogPosition::MAX, usize::MAX)
+            .expect("a log that opened can be read");
         Self {
             vote: log.vote(),
             purged: state.purged,
             last: state.last,
-            entries: entries.into_iter().map(|entry| (entry.log_id.index, entry)).collect(),
+            entries: entries.into_iter().map(|entry| (entry.log_id.position.get(), entry)).collect(),
         }
     }
 }
@@ -149,8 +152,8 @@ impl Case {
 
     /// Runs one random operation. `Err`: the log has failed.
     pub fn run_random_operation(&mut self, flushes: bool) -> Result<(), Error> {
-        let next = self.now.last.map_or(0, |last| last.index + 1);
-        let first = self.now.purged.map_or(0, |purged| purged.index + 1);
+        let next = self.now.last.map_or(0, |last| (last.position + 1).get());
+        let first = self.now.purged.map_or(0, |purged| (purged.position + 1).get());
         match self.random.random_range(0..if flushes { 20 } else { 14 }) {
             0..9 => {
                 let mut entries = Vec::new();
@@ -159,7 +162,7 @@ impl Case {
                     let len = self.random.random_range(0..size);
                     let mut payload = vec![0; len];
                     self.random.fill(&mut payload[..]);
-                    let log_id = LogId { term: self.term, index };
+                    let log_id = LogId { term: self.term, position: LogPosition::new(index) };
                     entries.push(Entry { log_id, tag: self.random.random(), payload: payload.into() });
                 }
                 self.add_steps(entries.iter().cloned().map(Step::Entry).collect());
@@ -190,7 +193,9 @@ impl Case {
                     .now
                     .entries
                     .get(&index)
-                    .map_or(LogId { term: self.term, index }, |entry| entry.log_id);
+                    .map_or(LogId { term: self.term, position: LogPosition::new(index) }, |entry| {
+                        entry.log_id
+                    });
                 self.add_steps(vec![Step::Purge(upto)]);
                 self.log.purge(upto)
             }
@@ -201,7 +206,7 @@ impl Case {
             13 => {
                 let start = self.random.random_range(first..=next);
                 let end = self.random.random_range(start..=next);
-                let read = self.log.read(start..end, usize::MAX)?;
+                let read = self.log.read(LogPosition::new(start)..LogPosition::new(end), usize::MAX)?;
                 let expected: Vec<Entry> =
                     self.now.entries.range(start..end).map(|(_, entry)| entry.clone()).collect();
                 assert!(read == expected, "a read of {start}..{end} is wrong");
@@ -341,20 +346,25 @@ fn damage_is_never_silent() {
 #[test]
 fn a_full_disk_is_an_error_and_the_log_starts_again() {
     let small = Options { segment_bytes: 4096, first_segment_bytes: 4096, ..Options::default() };
-    let entry = |index| Entry { log_id: LogId { term: 1, index }, tag: 0, payload: vec![7; 3000].into() };
+    let entry =
+        |index| Entry { log_id: LogId { term: 1, position: index }, tag: 0, payload: vec![7; 3000].into() };
     let ignore = || -> Callback { Box::new(|_| {}) };
     let mut refused = 0;
     for full_at in 0..60 {
         let disk = FakeDisk::new(1);
         let log =
             Log::open_manual(Arc::new(disk.clone()), small.clone(), Arc::new(NoObserver)).expect("opens");
-        log.append(vec![entry(0)], ignore()).expect("works");
+        log.append(vec![entry(LogPosition::FIRST)], ignore()).expect("works");
         log.run_pending();
-        log.append(vec![entry(1), entry(2), entry(3)], ignore()).expect("is queued");
+        log.append(
+            vec![entry(LogPosition::new(1)), entry(LogPosition::new(2)), entry(LogPosition::new(3))],
+            ignore(),
+        )
+        .expect("is queued");
         disk.arm(full_at, Fault::Full);
         log.run_pending();
         // Not every operation needs space, and a missing spare file is not an error yet.
-        if let Err(error) = log.append(vec![entry(4)], ignore()) {
+        if let Err(error) = log.append(vec![entry(LogPosition::new(4))], ignore()) {
             assert_eq!(error.clone().into_io().kind(), std::io::ErrorKind::StorageFull, "{error}");
             assert!(error.to_string().contains("fake/"), "{error}");
             refused += 1;
@@ -362,9 +372,12 @@ fn a_full_disk_is_an_error_and_the_log_starts_again() {
         let log = Log::open_manual(Arc::new(disk.restart(End::Kill)), small.clone(), Arc::new(NoObserver))
             .expect("opens once there is space");
         let last = log.state().last.expect("what was durable is there");
-        log.append(vec![entry(last.index + 1)], ignore()).expect("works again");
+        log.append(vec![entry(last.position + 1)], ignore()).expect("works again");
         log.run_pending();
-        assert_eq!(log.read(0..100, usize::MAX).expect("reads").len() as u64, last.index + 2);
+        assert_eq!(
+            log.read(LogPosition::FIRST..LogPosition::new(100), usize::MAX).expect("reads").len() as u64,
+            (last.position + 2).get()
+        );
     }
     assert!(refused > 0);
 }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use numbering::LogPosition;
 
 use crate::record::{HEADER_BYTES, Head, Kind};
 use crate::segment::Segment;
@@ -20,15 +21,15 @@ const READ_BYTES: u64 = 4 << 20;
 pub(crate) struct Index {
     /// Oldest first. The last one is the current segment.
     pub segments: VecDeque<Segment>,
-    /// The index after the last entry that is on disk.
-    next_on_disk: u64,
+    /// The position after the last entry that is on disk.
+    next_on_disk: LogPosition,
     ring: VecDeque<Entry>,
     ring_bytes: usize,
     pub ring_bytes_max: usize,
     /// Truncations that callers have made and the flush thread has not written yet.
     truncations_pending: usize,
-    /// The lowest index that an entry can have: that of the first entry ever, unless a truncation went further back.
-    pub begin: u64,
+    /// The lowest position that an entry can have: that of the first entry ever, unless a truncation went further back.
+    pub begin: LogPosition,
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
     pub vote: Option<Bytes>,
@@ -44,7 +45,7 @@ pub(crate) struct DiskRun {
     file: Arc<dyn File>,
     path: PathBuf,
     epoch: u32,
-    first: u64,
+    first: LogPosition,
     offsets: Vec<u32>,
     end: u64,
 }
@@ -55,8 +56,8 @@ pub(crate) enum Piece {
     Disk(DiskRun),
 }
 
-pub(crate) fn next_of(log_id: Option<LogId>) -> u64 {
-    log_id.map_or(0, |log_id| log_id.index + 1)
+pub(crate) fn next_of(log_id: Option<LogId>) -> LogPosition {
+    log_id.map_or(LogPosition::FIRST, |log_id| log_id.position + 1)
 }
 
 /// The last entry after a truncation. A truncation cannot extend the log, and cannot go back before the last purged
@@ -73,12 +74,12 @@ impl Index {
     pub fn new(ring_bytes_max: usize) -> Self {
         Self {
             segments: VecDeque::new(),
-            next_on_disk: 0,
+            next_on_disk: LogPosition::FIRST,
             ring: VecDeque::new(),
             ring_bytes: 0,
             ring_bytes_max,
             truncations_pending: 0,
-            begin: 0,
+            begin: LogPosition::FIRST,
             purged: None,
             last: None,
             vote: None,
@@ -89,11 +90,14 @@ impl Index {
     }
 
     pub fn append(&mut self, entries: &[Entry]) -> Result<(), Error> {
-        // An empty log can begin at any index.
-        let begins = self.last.is_none().then(|| entries.first().map_or(0, |entry| entry.log_id.index));
-        for (entry, expected) in entries.iter().zip(begins.unwrap_or(next_of(self.last))..) {
-            if entry.log_id.index != expected {
-                return Err(Error::Gap { expected, found: entry.log_id.index });
+        // An empty log can begin at any position.
+        let first = entries.first().map_or(LogPosition::FIRST, |entry| entry.log_id.position);
+        let begins = self.last.is_none().then_some(first);
+        let next = begins.unwrap_or(next_of(self.last));
+        for (entry, before) in entries.iter().zip(0..) {
+            let expected = next + before;
+            if entry.log_id.position != expected {
+                return Err(Error::Gap { expected, found: entry.log_id.position });
             }
             if entry.payload.len() > u32::MAX as usize / 4 {
                 return Err(Error::TooLarge { bytes: entry.payload.len() });
@@ -112,7 +116,7 @@ impl Index {
     pub fn truncate(&mut self, after: Option<LogId>) -> Option<LogId> {
         let after = cut_after(after, self.purged, self.last);
         let keep = next_of(after);
-        while self.ring.back().is_some_and(|entry| entry.log_id.index >= keep) {
+        while self.ring.back().is_some_and(|entry| entry.log_id.position >= keep) {
             self.ring_bytes -= self.ring.pop_back().map_or(0, |entry| entry.weight());
         }
         self.last = after;
@@ -122,34 +126,34 @@ impl Index {
     }
 
     pub fn purge(&mut self, upto: LogId) {
-        while self.ring.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
+        while self.ring.front().is_some_and(|entry| entry.log_id.position <= upto.position) {
             self.ring_bytes -= self.ring.pop_front().map_or(0, |entry| entry.weight());
         }
         self.purged = self.purged.max(Some(upto));
-        if next_of(self.last) <= upto.index {
+        if next_of(self.last) <= upto.position {
             self.last = Some(upto);
         }
     }
 
     /// Records that an entry is on disk, at this offset in the newest segment.
-    pub fn set_entry_offset(&mut self, index: u64, offset: u32) {
+    pub fn set_entry_offset(&mut self, position: LogPosition, offset: u32) {
         let segment = self.segments.back_mut().expect("a log has a segment");
         if segment.offsets.is_empty() {
-            segment.first = index;
+            segment.first = position;
         }
-        debug_assert_eq!(segment.next(), index);
+        debug_assert_eq!(segment.next(), position);
         segment.offsets.push(offset);
-        self.next_on_disk = index + 1;
+        self.next_on_disk = position + 1;
     }
 
-    /// Records that a truncation is on disk. `keep` is the index after the last remaining entry.
-    pub fn apply_truncation(&mut self, keep: u64) {
+    /// Records that a truncation is on disk. `keep` is the position after the last remaining entry.
+    pub fn apply_truncation(&mut self, keep: LogPosition) {
         self.forget_offsets(keep);
         self.truncations_pending = self.truncations_pending.saturating_sub(1);
     }
 
     /// Records that a purge is on disk. Returns the segments that are not needed any more, oldest first.
-    pub fn apply_purge(&mut self, upto: u64) -> Vec<Segment> {
+    pub fn apply_purge(&mut self, upto: LogPosition) -> Vec<Segment> {
         self.forget_purged(upto);
         let mut unneeded = Vec::new();
         while self.segments.len() > 1 {
@@ -163,19 +167,19 @@ impl Index {
     }
 
     /// Records that a purge is on disk, without removing segments.
-    pub fn forget_purged(&mut self, upto: u64) {
+    pub fn forget_purged(&mut self, upto: LogPosition) {
         if self.next_on_disk <= upto {
-            self.forget_offsets(0);
+            self.forget_offsets(LogPosition::FIRST);
             self.next_on_disk = upto + 1;
         }
     }
 
-    fn forget_offsets(&mut self, keep: u64) {
+    fn forget_offsets(&mut self, keep: LogPosition) {
         for segment in self.segments.iter_mut().rev() {
             if segment.offsets.is_empty() {
                 continue;
             }
-            let left = keep.saturating_sub(segment.first) as usize;
+            let left = keep.since(segment.first) as usize;
             if left >= segment.offsets.len() {
                 break;
             }
@@ -191,20 +195,20 @@ impl Index {
             return;
         }
         while self.ring_bytes > self.ring_bytes_max
-            && self.ring.front().is_some_and(|entry| entry.log_id.index < self.next_on_disk)
+            && self.ring.front().is_some_and(|entry| entry.log_id.position < self.next_on_disk)
         {
             self.ring_bytes -= self.ring.pop_front().map_or(0, |entry| entry.weight());
         }
     }
 
-    /// The index of the first entry. If the log is empty: of the next entry.
-    pub fn first(&self) -> u64 {
+    /// The position of the first entry. If the log is empty: of the next entry.
+    pub fn first(&self) -> LogPosition {
         self.begin.max(next_of(self.purged))
     }
 
     /// The first entry of the newest segments whose files together use at most `bytes_max` bytes. The newest segment
     /// with entries always counts.
-    pub fn first_within(&self, bytes_max: u64) -> u64 {
+    pub fn first_within(&self, bytes_max: u64) -> LogPosition {
         let mut filled = self.segments.iter().rev().filter(|segment| !segment.offsets.is_empty());
         let Some(newest) = filled.next() else { return self.first() };
         let mut bytes = newest.len;
@@ -218,8 +222,8 @@ impl Index {
     /// The next part of a read from `start` to `end`, with about `bytes_max` bytes. `None`: there is no entry.
     pub fn piece(
         &self,
-        start: u64,
-        end: u64,
+        start: LogPosition,
+        end: LogPosition,
         bytes_max: usize,
         path: impl Fn(&str) -> PathBuf,
     ) -> Option<Piece> {
@@ -227,26 +231,26 @@ impl Index {
         if start >= end || start < self.first() {
             return None;
         }
-        if let Some(front) = self.ring.front().filter(|front| front.log_id.index <= start) {
-            let skip = (start - front.log_id.index) as usize;
+        if let Some(front) = self.ring.front().filter(|front| front.log_id.position <= start) {
+            let skip = start.since(front.log_id.position) as usize;
             let mut bytes = 0;
-            let within = self.ring.iter().skip(skip).take((end - start) as usize).take_while(|entry| {
+            let within = self.ring.iter().skip(skip).take(end.since(start) as usize).take_while(|entry| {
                 let first = bytes == 0;
                 bytes += entry.weight();
                 first || bytes <= bytes_max
             });
             return Some(Piece::Memory(within.cloned().collect()));
         }
-        // From the index of the ring's first entry on, the disk may still contain entries that were replaced.
-        let end = self.ring.front().map_or(end, |front| end.min(front.log_id.index));
+        // From the position of the ring's first entry on, the disk may still contain entries that were replaced.
+        let end = self.ring.front().map_or(end, |front| end.min(front.log_id.position));
         let at =
             self.segments.partition_point(|segment| segment.offsets.is_empty() || segment.next() <= start);
         // The binary search can fail if there are empty segments between others. Then a linear search finds the
         // segment.
         let holds = |segment: &&Segment| segment.first <= start && start < segment.next();
         let segment = self.segments.get(at).filter(holds).or_else(|| self.segments.iter().find(holds))?;
-        let from = (start - segment.first) as usize;
-        let upto = segment.offsets.len().min((end - segment.first) as usize);
+        let from = start.since(segment.first) as usize;
+        let upto = segment.offsets.len().min(end.since(segment.first) as usize);
         let bytes_max = READ_BYTES.min(bytes_max as u64);
         let offsets = &segment.offsets[from..upto];
         let count = offsets.partition_point(|offset| u64::from(offset - offsets[0]) <= bytes_max).max(1);
@@ -272,14 +276,17 @@ impl DiskRun {
             Error::damaged(&self.path, u64::from(offset), "the entry does not match its checksum")
         };
         let mut entries = Vec::with_capacity(self.offsets.len());
-        for (offset, index) in self.offsets.iter().zip(self.first..) {
+        for (offset, before) in self.offsets.iter().zip(0..) {
             let at = (u64::from(*offset) - start) as usize;
             let head = bytes
                 .get(at..at + HEADER_BYTES)
                 .and_then(|head| Head::parse(head.try_into().ok()?, self.epoch))
                 .ok_or_else(|| damaged(*offset))?;
             let record = bytes.get(at..at + head.size() as usize).ok_or_else(|| damaged(*offset))?;
-            if !head.matches(record) || head.kind != Kind::Entry || head.log_id.index != index {
+            if !head.matches(record)
+                || head.kind != Kind::Entry
+                || head.log_id.position != self.first + before
+            {
                 return Err(damaged(*offset));
             }
             let payload = at + HEADER_BYTES;

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use numbering::LogPosition;
 
 use crate::index::Piece;
 use crate::recovery::{self, Damage, Recovered};
@@ -72,7 +73,7 @@ impl Inspection {
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
+    pub fn entries(&self, range: Range<LogPosition>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         match self.recovered.index.piece(range.start, range.end, bytes_max, |name| self.disk.path(name)) {
             Some(Piece::Disk(run)) => run.read(),
             Some(Piece::Memory(entries)) => Ok(entries),

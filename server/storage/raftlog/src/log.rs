@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
+use numbering::LogPosition;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::index::{Index, Piece, next_of};
@@ -182,7 +183,7 @@ impl Log {
     /// is durable.
     pub fn purge(&self, upto: LogId) -> Result<(), Error> {
         let mut index = self.usable()?;
-        if next_of(index.purged) > upto.index {
+        if next_of(index.purged) > upto.position {
             return Ok(());
         }
         index.purge(upto);
@@ -202,7 +203,7 @@ impl Log {
 
     /// The entries of the range that the log contains, in order: up to about `bytes_max` bytes, but at least one entry
     /// if `bytes_max` is not 0. Recent entries come from memory.
-    pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
+    pub fn read(&self, range: Range<LogPosition>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut start = range.start;
@@ -237,7 +238,7 @@ impl Log {
     }
 
     /// Like [`Log::read`], but only from memory. `None`: the first entry must be read from disk.
-    pub fn read_recent(&self, range: Range<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub fn read_recent(&self, range: Range<LogPosition>, bytes_max: usize) -> Option<Vec<Entry>> {
         let index = self.shared.index.lock();
         let start = range.start.max(index.first());
         match index.piece(start, range.end, bytes_max, |name| self.shared.disk.path(name)) {
@@ -248,7 +249,7 @@ impl Log {
     }
 
     /// The first entry to keep if the log's files may use `bytes_max` bytes. The newest file is always kept.
-    pub fn first_within(&self, bytes_max: u64) -> u64 {
+    pub fn first_within(&self, bytes_max: u64) -> LogPosition {
         self.shared.index.lock().first_within(bytes_max)
     }
 
@@ -376,7 +377,7 @@ fn open_writer(
     index.ring_bytes_max = options.ring_bytes;
     let fresh = index.segments.is_empty();
     let spares = Spares::open(disk.clone(), &names, &options, !fresh)?;
-    let unneeded = summary.purged.map(|purged| index.apply_purge(purged.index)).unwrap_or_default();
+    let unneeded = summary.purged.map(|purged| index.apply_purge(purged.position)).unwrap_or_default();
     let current = match index.segments.back() {
         Some(last) => Current {
             seq: last.seq,
@@ -428,7 +429,7 @@ fn open_writer(
 /// The first segment of a new log.
 fn first_segment(disk: &Arc<dyn Disk>, options: &Options) -> Result<(Segment, Current), Error> {
     let seq = options.first_segment;
-    let name = segment::new_name(options, seq, 0);
+    let name = segment::new_name(options, seq, LogPosition::FIRST);
     let len = options.first_segment_bytes.max(4096);
     let path = disk.path(&name);
     let file: Arc<dyn File> = disk.create(&name).map_err(|error| Error::io("create", &path, error))?;
@@ -436,7 +437,14 @@ fn first_segment(disk: &Arc<dyn Disk>, options: &Options) -> Result<(Segment, Cu
     if options.fsync {
         disk.sync_dir().map_err(|error| Error::io("sync the folder of", &path, error))?;
     }
-    let segment =
-        Segment { seq, name: name.clone(), file: file.clone(), len, first: 0, offsets: Vec::new(), end: 0 };
+    let segment = Segment {
+        seq,
+        name: name.clone(),
+        file: file.clone(),
+        len,
+        first: LogPosition::FIRST,
+        offsets: Vec::new(),
+        end: 0,
+    };
     Ok((segment, Current { seq, name, file, len, written: 0, synced: 0, filled: 0, crc: 0 }))
 }

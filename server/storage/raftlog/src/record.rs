@@ -9,6 +9,8 @@
 //! `epoch` is the number of the segment: a recycled file still contains records with other numbers. `synced` is the
 //! offset up to which the segment was durable when the record was written. Records begin at multiples of 8.
 
+use numbering::LogPosition;
+
 use crate::LogId;
 
 pub(crate) const HEADER_BYTES: usize = 40;
@@ -72,7 +74,7 @@ impl Head {
             kind: Kind::parse(bytes[16])?,
             tag: bytes[17],
             synced: u32_at(bytes, 20),
-            log_id: LogId { term: u64_at(bytes, 24), index: u64_at(bytes, 32) },
+            log_id: LogId { term: u64_at(bytes, 24), position: LogPosition::new(u64_at(bytes, 32)) },
         })
     }
 
@@ -102,7 +104,7 @@ pub(crate) fn encode(buffer: &mut Vec<u8>, head: Head, payload: &[u8]) -> u32 {
     buffer.extend_from_slice(&[head.kind as u8, head.tag, 0, 0]);
     buffer.extend_from_slice(&head.synced.to_le_bytes());
     buffer.extend_from_slice(&head.log_id.term.to_le_bytes());
-    buffer.extend_from_slice(&head.log_id.index.to_le_bytes());
+    buffer.extend_from_slice(&head.log_id.position.get().to_le_bytes());
     buffer.extend_from_slice(payload);
     buffer.resize(start + size(payload.len()) as usize, 0);
     let crc = checksum(&buffer[start..]);
@@ -160,7 +162,7 @@ mod tests {
             kind: Kind::Entry,
             tag: 3,
             synced: 64,
-            log_id: LogId { term: 2, index: 11 },
+            log_id: LogId { term: 2, position: LogPosition::new(11) },
         };
         let mut bytes = Vec::new();
         let crc = encode(&mut bytes, head, b"hello");

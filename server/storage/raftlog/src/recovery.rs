@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use numbering::LogPosition;
+
 use crate::index::{Index, cut_after, next_of};
 use crate::record::{Head, Kind};
 use crate::scan::{Scan, Tail};
@@ -71,7 +73,8 @@ pub(crate) fn recover(
         unused,
         damage: None,
     };
-    let mut replay = Replay { recovered, owner, needed_from: next_of(covered), kept_from: 0 };
+    let mut replay =
+        Replay { recovered, owner, needed_from: next_of(covered), kept_from: LogPosition::FIRST };
     while let Some(file) = found.pop_front().filter(|_| !replay.has_ended()) {
         replay.segment(disk.path(&file.name), file, found.front())?;
     }
@@ -123,7 +126,9 @@ fn pop_unused(disk: &dyn Disk, found: &mut VecDeque<SegmentFile>) -> Result<Opti
         _ if !scan.unreadable.is_empty() => false,
         Tail::Damaged(_) => false,
         Tail::Torn(_) => found.len() > 1,
-        Tail::Clean => found.len() > 1 || segment::renamed(&last.name) == segment::name(last.seq, 0),
+        Tail::Clean => {
+            found.len() > 1 || segment::renamed(&last.name) == segment::name(last.seq, LogPosition::FIRST)
+        }
     };
     Ok(found.pop_back_if(|_| is_unused).map(|last| last.name))
 }
@@ -132,9 +137,9 @@ struct Replay {
     recovered: Recovered,
     owner: Option<u64>,
     /// The first index whose entry the owner needs.
-    needed_from: u64,
+    needed_from: LogPosition,
     /// The first index whose entry the segments may still contain.
-    kept_from: u64,
+    kept_from: LogPosition,
 }
 
 impl Replay {
@@ -147,7 +152,15 @@ impl Replay {
     ) -> Result<(), Error> {
         let SegmentFile { seq, name, file, len, header } = found;
         let mut scan = Scan::new(&*file, len, path.clone(), seq);
-        let segment = Segment { seq, name, file: file.clone(), len, first: 0, offsets: Vec::new(), end: 0 };
+        let segment = Segment {
+            seq,
+            name,
+            file: file.clone(),
+            len,
+            first: LogPosition::FIRST,
+            offsets: Vec::new(),
+            end: 0,
+        };
         self.recovered.index.segments.push_back(segment);
         let mut offset = 0;
         loop {
@@ -206,7 +219,7 @@ impl Replay {
     }
 
     fn record(&mut self, scan: &mut Scan<'_>, path: &Path, offset: u64, head: Head) -> Result<(), Error> {
-        if head.log_id.index == u64::MAX {
+        if head.log_id.position == LogPosition::MAX {
             return Err(Error::damaged(path, offset, "an impossible index"));
         }
         match head.kind {
@@ -224,7 +237,7 @@ impl Replay {
             }
             Kind::Purged => {
                 // The files stay for now. Unneeded ones are removed after the log is open.
-                self.recovered.index.forget_purged(head.log_id.index);
+                self.recovered.index.forget_purged(head.log_id.position);
                 self.recovered.summary.purge(head.log_id);
             }
         }
@@ -265,17 +278,17 @@ impl Replay {
     fn entry(&mut self, path: &Path, offset: u64, log_id: LogId) -> Result<(), Error> {
         let last = self.recovered.summary.last;
         // Two entries of the same term with neighbouring indexes belong to the same log.
-        let continues = log_id.index == next_of(last) && last.is_none_or(|last| last.term == log_id.term);
+        let continues = log_id.position == next_of(last) && last.is_none_or(|last| last.term == log_id.term);
         if self.hides_end() && !continues {
-            self.resume_at(log_id.index);
+            self.resume_at(log_id.position);
         } else if last.is_none() {
-            self.recovered.index.begin = log_id.index;
-        } else if log_id.index != next_of(last) {
-            let detail = format!("entry {} instead of entry {}", log_id.index, next_of(last));
+            self.recovered.index.begin = log_id.position;
+        } else if log_id.position != next_of(last) {
+            let detail = format!("entry {} instead of entry {}", log_id.position, next_of(last));
             return Err(Error::damaged(path, offset, detail));
         }
         if !self.has_ended() {
-            self.recovered.index.set_entry_offset(log_id.index, offset as u32);
+            self.recovered.index.set_entry_offset(log_id.position, offset as u32);
             self.recovered.summary.last = Some(log_id);
             self.recovered.damage.iter_mut().for_each(|damage| damage.hides_end = false);
         }
@@ -307,13 +320,13 @@ impl Replay {
 
     /// Forgets the entries before a gap, behind which the log goes on at this index. Ends the reading instead, if the owner
     /// needs some of them.
-    fn resume_at(&mut self, index: u64) {
-        if index > self.needed_from {
+    fn resume_at(&mut self, position: LogPosition) {
+        if position > self.needed_from {
             return self.recovered.damage.iter_mut().for_each(|damage| damage.lacks_entries = true);
         }
-        self.recovered.index.apply_truncation(0);
-        self.recovered.index.begin = index;
-        self.kept_from = index;
+        self.recovered.index.apply_truncation(LogPosition::FIRST);
+        self.recovered.index.begin = position;
+        self.kept_from = position;
     }
 
     fn hides_end(&self) -> bool {
@@ -335,7 +348,7 @@ impl Replay {
             let whole = Damage { error, lacks_entries: false, hides_end: false, hides_vote: false };
             damage.get_or_insert(whole).lacks_entries |= kept_from > needed_from;
             if let Some(covered) = covered.filter(|_| kept_from <= needed_from) {
-                index.forget_purged(covered.index);
+                index.forget_purged(covered.position);
                 summary.purge(covered);
             }
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use numbering::LogPosition;
 
 use crate::record::{u32_at, u64_at};
 use crate::{File, LogId, Options};
@@ -14,12 +15,12 @@ const SUFFIX: &str = ".seg";
 const OLD_SUFFIX: &str = ".log";
 
 /// `SEQ-FIRST.seg`, both numbers with 16 hexadecimal digits.
-pub(crate) fn name(seq: u64, first: u64) -> String {
+pub(crate) fn name(seq: u64, first: LogPosition) -> String {
     format!("{seq:016x}-{first:016x}{SUFFIX}")
 }
 
 /// The name of a new segment in a log with these options.
-pub(crate) fn new_name(options: &Options, seq: u64, first: u64) -> String {
+pub(crate) fn new_name(options: &Options, seq: u64, first: LogPosition) -> String {
     if options.keeps_old_names { name(seq, first).replace(SUFFIX, OLD_SUFFIX) } else { name(seq, first) }
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct Segment {
     /// The length of the file.
     pub len: u64,
     /// The index of the first live entry in the segment, if `offsets` is not empty.
-    pub first: u64,
+    pub first: LogPosition,
     /// The offsets of the live entries, in order.
     pub offsets: Vec<u32>,
     /// The offset after the last record.
@@ -65,7 +66,7 @@ impl Segment {
     }
 
     /// The index after the last live entry.
-    pub fn next(&self) -> u64 {
+    pub fn next(&self) -> LogPosition {
         self.first + self.offsets.len() as u64
     }
 }
@@ -94,7 +95,7 @@ impl Header {
             bytes.push(u8::from(log_id.is_some()));
             let log_id = log_id.unwrap_or_default();
             bytes.extend_from_slice(&log_id.term.to_le_bytes());
-            bytes.extend_from_slice(&log_id.index.to_le_bytes());
+            bytes.extend_from_slice(&log_id.position.get().to_le_bytes());
         }
         bytes.push(u8::from(self.vote.is_some()));
         bytes.extend_from_slice(self.vote.as_deref().unwrap_or_default());
@@ -112,13 +113,16 @@ impl Header {
             return Err(format!("segment header of {} bytes is too short", bytes.len()));
         }
         let log_id = |at: usize| {
-            (bytes[at] == 1).then(|| LogId { term: u64_at(bytes, at + 1), index: u64_at(bytes, at + 9) })
+            (bytes[at] == 1).then(|| LogId {
+                term: u64_at(bytes, at + 1),
+                position: LogPosition::new(u64_at(bytes, at + 9)),
+            })
         };
         let [purged, last, committed] = [12, 29, 46].map(log_id);
-        if [purged, last, committed].iter().flatten().any(|log_id| log_id.index == u64::MAX) {
+        if [purged, last, committed].iter().flatten().any(|log_id| log_id.position == LogPosition::MAX) {
             return Err("segment header with an impossible index".to_owned());
         }
-        if last.map(|last| last.index) < purged.map(|purged| purged.index) {
+        if last.map(|last| last.position) < purged.map(|purged| purged.position) {
             return Err("segment header whose last entry comes before the last purged one".to_owned());
         }
         Ok(Self {
@@ -137,7 +141,7 @@ mod tests {
 
     #[test]
     fn names_read_back() {
-        assert_eq!(parse_name(&name(7, 0x1234)), Some(7));
+        assert_eq!(parse_name(&name(7, LogPosition::new(0x1234))), Some(7));
         assert_eq!(parse_name("0000000000000007-0000000000001234.log"), Some(7));
         assert_eq!(parse_name("spare-1"), None);
         assert_eq!(parse_name("0000000000000000-0000000000000000.wal"), None);
@@ -148,9 +152,9 @@ mod tests {
         let header = Header {
             owner: 5,
             vote: Some(Bytes::from_static(b"vote")),
-            purged: Some(LogId { term: 1, index: 2 }),
-            last: Some(LogId { term: 1, index: 2 }),
-            committed: Some(LogId { term: 3, index: 4 }),
+            purged: Some(LogId { term: 1, position: LogPosition::new(2) }),
+            last: Some(LogId { term: 1, position: LogPosition::new(2) }),
+            committed: Some(LogId { term: 3, position: LogPosition::new(4) }),
         };
         assert_eq!(Header::decode(&header.encode()), Ok(header));
         assert_eq!(Header::decode(&Header::default().encode()), Ok(Header::default()));

@@ -233,6 +233,8 @@ pub(crate) fn allocate(file: &dyn File, len: u64, fsync: bool) -> std::io::Resul
 
 #[cfg(test)]
 mod tests {
+    use numbering::LogPosition;
+
     use super::*;
     use crate::fake::FakeDisk;
 
@@ -246,10 +248,10 @@ mod tests {
     /// The task for this number of purged segments. Their bytes are ones.
     fn retire(disk: &FakeDisk, count: u64) -> Task {
         let segment = |seq| {
-            let name = crate::segment::name(seq, 0);
+            let name = crate::segment::name(seq, LogPosition::FIRST);
             disk.put(&name, vec![1; FULL as usize]);
             let file = disk.open(&name).expect("opens");
-            Segment { seq, name, file, len: FULL, first: 0, offsets: Vec::new(), end: 0 }
+            Segment { seq, name, file, len: FULL, first: LogPosition::FIRST, offsets: Vec::new(), end: 0 }
         };
         Task::Retire((1..=count).map(segment).collect())
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 use bytes::Bytes;
+use numbering::LogPosition;
 
 use crate::fake::FakeDisk;
 use crate::{Callback, Entry, Error, Log, LogId, NoObserver, Options, RealDisk};
@@ -23,7 +24,7 @@ fn small() -> Options {
 
 fn entry(term: u64, index: u64) -> Entry {
     let payload = Bytes::from(vec![index as u8; 100 + (index as usize * 37) % 900]);
-    Entry { log_id: LogId { term, index }, tag: 1, payload }
+    Entry { log_id: LogId { term, position: LogPosition::new(index) }, tag: 1, payload }
 }
 
 /// A log without threads that has the entries up to `count`, each from a group commit of its own.
@@ -68,12 +69,13 @@ fn entries_before_the_first_one_are_read_after_a_truncation() {
     let dir = tempfile::tempdir().expect("a folder");
     let log = open(dir.path(), small()).expect("opens");
     log.append(vec![entry(1, 9)], Box::new(drop)).expect("accepted");
-    log.truncate_after(Some(LogId { term: 1, index: 4 }), Box::new(drop)).expect("accepted");
+    log.truncate_after(Some(LogId { term: 1, position: LogPosition::new(4) }), Box::new(drop))
+        .expect("accepted");
     log.append(vec![entry(2, 5)], Box::new(drop)).expect("accepted");
-    assert_eq!(log.read(0..99, usize::MAX).expect("reads"), [entry(2, 5)]);
+    assert_eq!(log.read(LogPosition::FIRST..LogPosition::new(99), usize::MAX).expect("reads"), [entry(2, 5)]);
     log.close().expect("closes");
     let log = open(dir.path(), small()).expect("opens again");
-    assert_eq!(log.read(0..99, usize::MAX).expect("reads"), [entry(2, 5)]);
+    assert_eq!(log.read(LogPosition::FIRST..LogPosition::new(99), usize::MAX).expect("reads"), [entry(2, 5)]);
 }
 
 #[test]
@@ -93,22 +95,25 @@ fn everything_comes_back_after_a_restart() {
         receiver.recv().expect("called").expect("durable");
     }
     let expected: Vec<Entry> = (0..1000).map(|index| entry(1, index)).collect();
-    assert_eq!(log.read(0..2000, usize::MAX).expect("reads"), expected);
+    assert_eq!(log.read(LogPosition::FIRST..LogPosition::new(2000), usize::MAX).expect("reads"), expected);
     let (done, receiver) = waiter();
-    log.truncate_after(Some(LogId { term: 1, index: 899 }), done).expect("accepted");
+    log.truncate_after(Some(LogId { term: 1, position: LogPosition::new(899) }), done).expect("accepted");
     receiver.recv().expect("called").expect("durable");
-    log.purge(LogId { term: 1, index: 499 }).expect("accepted");
-    log.hint_committed(Some(LogId { term: 1, index: 700 }));
+    log.purge(LogId { term: 1, position: LogPosition::new(499) }).expect("accepted");
+    log.hint_committed(Some(LogId { term: 1, position: LogPosition::new(700) }));
     log.close().expect("closes");
 
     let log = open(dir.path(), small()).expect("opens again");
-    assert_eq!(log.state().purged, Some(LogId { term: 1, index: 499 }));
-    assert_eq!(log.state().last, Some(LogId { term: 1, index: 899 }));
+    assert_eq!(log.state().purged, Some(LogId { term: 1, position: LogPosition::new(499) }));
+    assert_eq!(log.state().last, Some(LogId { term: 1, position: LogPosition::new(899) }));
     assert_eq!(log.vote().as_deref(), Some(&b"me"[..]));
-    assert_eq!(log.committed(), Some(LogId { term: 1, index: 700 }));
-    assert_eq!(log.read(0..2000, usize::MAX).expect("reads"), expected[500..900]);
+    assert_eq!(log.committed(), Some(LogId { term: 1, position: LogPosition::new(700) }));
     assert_eq!(
-        log.read(600..700, 1).expect("reads"),
+        log.read(LogPosition::FIRST..LogPosition::new(2000), usize::MAX).expect("reads"),
+        expected[500..900]
+    );
+    assert_eq!(
+        log.read(LogPosition::new(600)..LogPosition::new(700), 1).expect("reads"),
         expected[600..601],
         "never empty where there is an entry"
     );
@@ -117,7 +122,7 @@ fn everything_comes_back_after_a_restart() {
     receiver.recv().expect("called").expect("durable");
     assert!(matches!(
         log.append(vec![entry(2, 950)], Box::new(|_| {})),
-        Err(Error::Gap { expected: 901, .. })
+        Err(Error::Gap { expected, .. }) if expected.get() == 901
     ));
 }
 
@@ -135,7 +140,7 @@ fn purged_segments_leave_the_disk() {
     log.append((0..2000).map(|index| entry(1, index)).collect(), done).expect("accepted");
     receiver.recv().expect("called").expect("durable");
     assert!(segments() > 10);
-    log.purge(LogId { term: 1, index: 1999 }).expect("accepted");
+    log.purge(LogId { term: 1, position: LogPosition::new(1999) }).expect("accepted");
     log.close().expect("closes");
     assert_eq!(segments(), 1);
     let files = std::fs::read_dir(dir.path()).expect("a folder").count();
@@ -160,7 +165,7 @@ fn a_new_log_ignores_old_records_in_spare_files() {
         Options { first_segment: 7, segment_bytes: 32 << 10, first_segment_bytes: 32 << 10, ..small() };
     let log = open(dir.path(), options.clone()).expect("opens");
     append(&log, 1, 200);
-    log.purge(LogId { term: 1, index: 199 }).expect("accepted");
+    log.purge(LogId { term: 1, position: LogPosition::new(199) }).expect("accepted");
     log.close().expect("closes");
     for segment in files().filter(|path| path.extension().is_some_and(|extension| extension == "seg")) {
         std::fs::remove_file(segment).expect("removed");
@@ -174,7 +179,7 @@ fn a_new_log_ignores_old_records_in_spare_files() {
     log.close().expect("closes");
     let log = open(dir.path(), options).expect("opens again");
     let expected: Vec<Entry> = (0..140).map(|index| entry(2, index)).collect();
-    assert_eq!(log.read(0..2000, usize::MAX).expect("reads"), expected);
+    assert_eq!(log.read(LogPosition::FIRST..LogPosition::new(2000), usize::MAX).expect("reads"), expected);
     log.close().expect("closes");
 }
 
@@ -183,23 +188,23 @@ fn a_new_log_ignores_old_records_in_spare_files() {
 fn first_within_limits_the_size_of_the_log() {
     let dir = tempfile::tempdir().expect("a folder");
     let log = open(dir.path(), small()).expect("opens");
-    assert_eq!(log.first_within(0), 0);
+    assert_eq!(log.first_within(0), LogPosition::FIRST);
     for first in (0..2000).step_by(10) {
         let (done, receiver) = waiter();
         log.append((first..first + 10).map(|index| entry(1, index)).collect(), done).expect("accepted");
         receiver.recv().expect("called").expect("durable");
     }
-    assert_eq!(log.first_within(u64::MAX), 0);
+    assert_eq!(log.first_within(u64::MAX), LogPosition::FIRST);
     let limit = 256 << 10;
     let first = log.first_within(limit);
     let bytes = |range| -> usize {
         let entries = log.read(range, usize::MAX).expect("reads");
         entries.iter().map(|entry| entry.payload.len()).sum()
     };
-    let left = bytes(first..2000) as u64;
+    let left = bytes(first..LogPosition::new(2000)) as u64;
     assert!((limit / 2..limit).contains(&left), "{left} bytes are left");
-    assert!((1..2000).contains(&log.first_within(0)), "the newest file is kept");
-    log.purge(LogId { term: 1, index: first - 1 }).expect("accepted");
+    assert!((1..2000).contains(&log.first_within(0).get()), "the newest file is kept");
+    log.purge(LogId { term: 1, position: first - 1 }).expect("accepted");
     assert_eq!(log.first_within(limit), first);
     assert_eq!(log.first_within(u64::MAX), first);
     log.close().expect("closes");
@@ -212,12 +217,20 @@ fn recent_entries_are_read_without_the_disk() {
     let (done, receiver) = waiter();
     log.append((0..2000).map(|index| entry(1, index)).collect(), done).expect("accepted");
     receiver.recv().expect("called").expect("durable");
-    log.purge(LogId { term: 1, index: 9 }).expect("accepted");
+    log.purge(LogId { term: 1, position: LogPosition::new(9) }).expect("accepted");
     let expected: Vec<Entry> = (1999..2000).map(|index| entry(1, index)).collect();
-    assert_eq!(log.read_recent(1999..2100, usize::MAX), Some(expected));
-    assert_eq!(log.read_recent(5..10, usize::MAX), Some(Vec::new()), "purged");
-    assert_eq!(log.read_recent(2000..2100, usize::MAX), Some(Vec::new()), "not there yet");
-    assert_eq!(log.read_recent(10..2000, usize::MAX), None);
+    assert_eq!(log.read_recent(LogPosition::new(1999)..LogPosition::new(2100), usize::MAX), Some(expected));
+    assert_eq!(
+        log.read_recent(LogPosition::new(5)..LogPosition::new(10), usize::MAX),
+        Some(Vec::new()),
+        "purged"
+    );
+    assert_eq!(
+        log.read_recent(LogPosition::new(2000)..LogPosition::new(2100), usize::MAX),
+        Some(Vec::new()),
+        "not there yet"
+    );
+    assert_eq!(log.read_recent(LogPosition::new(10)..LogPosition::new(2000), usize::MAX), None);
     log.close().expect("closes");
 }
 

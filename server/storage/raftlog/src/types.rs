@@ -3,22 +3,30 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use numbering::{LogIndex, LogPosition};
 
 use crate::Error;
 
-/// The position of an entry in the log. The log compares only indexes; it stores the term for its owner.
+/// Names an entry of the log. The log compares only positions; it stores the term for its owner.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
     /// The term of the leader that proposed the entry.
     pub term: u64,
     /// The position in the log.
-    pub index: u64,
+    pub position: LogPosition,
+}
+
+impl LogId {
+    /// The index of this entry, or [`LogIndex::NONE`] without an entry.
+    pub fn index_of(id: Option<Self>) -> LogIndex {
+        id.map_or(LogIndex::NONE, |id| id.position.log_index())
+    }
 }
 
 /// One entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The position in the log.
+    /// Its term and position.
     pub log_id: LogId,
     /// The kind of payload, as the owner defines it.
     pub tag: u8,

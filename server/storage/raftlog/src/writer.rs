@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mutants::Mutant;
+use numbering::LogPosition;
 use parking_lot::Mutex;
 
 use crate::index::{Index, next_of};
@@ -67,9 +68,9 @@ pub(crate) struct Current {
 
 /// Changes for the index, applied in order once a group is durable.
 pub(crate) enum Change {
-    Entry { index: u64, offset: u32 },
-    Truncated { keep: u64 },
-    Purged { upto: u64 },
+    Entry { position: LogPosition, offset: u32 },
+    Truncated { keep: LogPosition },
+    Purged { upto: LogPosition },
     End { seq: u64, end: u64 },
     NewSegment(Segment),
 }
@@ -122,7 +123,7 @@ impl Writer {
                         bytes += entry.payload.len();
                         let offset = self.record(Kind::Entry, entry.tag, entry.log_id, &entry.payload)?;
                         self.summary.last = Some(entry.log_id);
-                        self.changes.push(Change::Entry { index: entry.log_id.index, offset });
+                        self.changes.push(Change::Entry { position: entry.log_id.position, offset });
                     }
                 }
                 Op::Vote { vote, done } => {
@@ -139,7 +140,7 @@ impl Writer {
                 Op::Purge { upto } => {
                     self.record(Kind::Purged, 0, upto, &[])?;
                     self.summary.purge(upto);
-                    self.changes.push(Change::Purged { upto: upto.index });
+                    self.changes.push(Change::Purged { upto: upto.position });
                 }
                 Op::RenameSegments { .. } => unreachable!("`flush` has taken it"),
             }
@@ -317,7 +318,7 @@ impl Writer {
             name: name.clone(),
             file: file.clone(),
             len,
-            first: 0,
+            first: LogPosition::FIRST,
             offsets: Vec::new(),
             end: 0,
         }));
@@ -351,7 +352,7 @@ impl Writer {
         let mut index = self.index.lock();
         for change in self.changes.drain(..) {
             match change {
-                Change::Entry { index: entry, offset } => index.set_entry_offset(entry, offset),
+                Change::Entry { position, offset } => index.set_entry_offset(position, offset),
                 Change::Truncated { keep } => index.apply_truncation(keep),
                 Change::Purged { upto } => unneeded.append(&mut index.apply_purge(upto)),
                 Change::NewSegment(segment) => index.segments.push_back(segment),
@@ -388,11 +389,11 @@ impl Writer {
 
 impl Header {
     pub fn purge(&mut self, upto: LogId) {
-        if next_of(self.purged) > upto.index {
+        if next_of(self.purged) > upto.position {
             return;
         }
         self.purged = Some(upto);
-        if next_of(self.last) <= upto.index {
+        if next_of(self.last) <= upto.position {
             self.last = Some(upto);
         }
     }

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use datadir::COVERED_FILE;
+use numbering::LogIndex;
 use prost::Message;
 use raftformat::MembershipRecord;
 use state::LogId;
@@ -40,9 +41,10 @@ impl Covered {
         let (checksum, bytes) = file.split_first_chunk()?;
         let stored = Stored::decode(bytes).ok().filter(|stored| stored.owner == owner)?;
         let [term, index, membership_term, membership_index] = stored.ids[..] else { return None };
-        let membership = (LogId { term: membership_term, index: membership_index }, stored.membership);
+        let membership =
+            (LogId { term: membership_term, index: LogIndex::new(membership_index) }, stored.membership);
         (crc32fast::hash(bytes) == u32::from_le_bytes(*checksum))
-            .then_some(Self { last: LogId { term, index }, membership })
+            .then_some(Self { last: LogId { term, index: LogIndex::new(index) }, membership })
     }
 
     /// Stores the record durably.
@@ -52,7 +54,8 @@ impl Covered {
     pub fn write(&self, member: &Path, owner: u64) -> anyhow::Result<()> {
         let Self { last, membership: (at, membership) } = self.clone();
         let bytes =
-            Stored { owner, ids: vec![last.term, last.index, at.term, at.index], membership }.encode_to_vec();
+            Stored { owner, ids: vec![last.term, last.index.get(), at.term, at.index.get()], membership }
+                .encode_to_vec();
         datadir::write(member, COVERED_FILE, [&crc32fast::hash(&bytes).to_le_bytes()[..], &bytes].concat())
     }
 
@@ -71,8 +74,8 @@ mod tests {
     fn a_record_reads_back_unless_a_byte_is_wrong_or_it_is_of_another_member() {
         let dir = tempfile::tempdir().expect("a folder");
         let covered = Covered {
-            last: LogId { term: 3, index: 9 },
-            membership: (LogId { term: 2, index: 4 }, "ab".into()),
+            last: LogId { term: 3, index: LogIndex::new(9) },
+            membership: (LogId { term: 2, index: LogIndex::new(4) }, "ab".into()),
         };
         covered.write(dir.path(), 7).expect("written");
         assert_eq!([7, 1].map(|owner| Covered::read(dir.path(), owner)), [Some(covered), None]);

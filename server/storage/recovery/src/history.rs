@@ -3,50 +3,56 @@
 //! Members on empty disks can found their cluster again, with the same ids and the same terms. Only the commands show that
 //! this is another history. Samples that the other log has purged prove nothing.
 
+use numbering::{LogIndex, LogPosition};
 use prost::Message;
 use proto::command::Command;
 use proto::command::command::Op;
 use proto::peer::{History, Sample};
-use raftformat::{log_index, state_index};
 use raftlog::{Entry, State};
 use state::EntryBody;
 
 /// The number of samples of a log.
 const SAMPLES: u64 = 32;
 
-/// Reads the entries from this index of the log on. The first one may be a later one.
-pub type Read<'a> = &'a dyn Fn(u64) -> Vec<Entry>;
+/// Reads the entries from this position on. The first one may be a later one.
+pub type Read<'a> = &'a dyn Fn(LogPosition) -> Vec<Entry>;
 
 /// Samples of a log that is committed up to this index.
-pub fn of(log: State, read: Read<'_>, committed: u64) -> History {
-    let first = log.purged.map_or(0, |purged| state_index(purged.index)) + 1;
-    let step = (committed.saturating_sub(first) / SAMPLES).max(1);
-    let indexes = (first..=committed).rev().step_by(usize::try_from(step).unwrap_or(usize::MAX));
-    let mut samples: Vec<Sample> = indexes.filter_map(|index| sample(read, index)).collect();
-    samples.extend(log.purged.map(|id| Sample { term: id.term, index: state_index(id.index), crc: None }));
+pub fn of(log: State, read: Read<'_>, committed: LogIndex) -> History {
+    let first = raftlog::LogId::index_of(log.purged) + 1;
+    let step = (committed.since(first) / SAMPLES).max(1);
+    let indexes = (first.get()..=committed.get()).rev().step_by(usize::try_from(step).unwrap_or(usize::MAX));
+    let mut samples: Vec<Sample> = indexes.filter_map(|index| sample(read, LogIndex::new(index))).collect();
+    samples.extend(log.purged.map(|id| Sample {
+        term: id.term,
+        index: id.position.log_index().get(),
+        crc: None,
+    }));
     samples.reverse();
     History { samples }
 }
 
 /// The index of the first sample that a log contradicts. It must have committed all entries that the other member has.
-pub fn contradiction(history: &History, log: State, read: Read<'_>) -> Option<u64> {
-    let contradicts = |theirs: &&Sample| match (sample(read, theirs.index), log.purged) {
+pub fn contradiction(history: &History, log: State, read: Read<'_>) -> Option<LogIndex> {
+    let contradicts = |theirs: &&Sample| match (sample(read, LogIndex::new(theirs.index)), log.purged) {
         (Some(own), _) => own.term != theirs.term || own.crc.zip(theirs.crc).is_some_and(|(a, b)| a != b),
         // Terms never fall within a log.
-        (None, Some(purged)) if theirs.index <= state_index(purged.index) => theirs.term > purged.term,
+        (None, Some(purged)) if LogIndex::new(theirs.index) <= purged.position.log_index() => {
+            theirs.term > purged.term
+        }
         (None, _) => false,
     };
-    history.samples.iter().find(contradicts).map(|sample| sample.index)
+    history.samples.iter().find(contradicts).map(|sample| LogIndex::new(sample.index))
 }
 
-fn sample(read: Read<'_>, index: u64) -> Option<Sample> {
-    let entry = raftformat::to_state(read(log_index(index)?).into_iter().next()?)?;
+fn sample(read: Read<'_>, index: LogIndex) -> Option<Sample> {
+    let entry = raftformat::to_state(read(index.position()?).into_iter().next()?)?;
     let crc = match &entry.body {
         // Members store an entry of etcd in different forms.
         EntryBody::Command(bytes) if !is_of_etcd(bytes) => Some(crc32fast::hash(bytes)),
         _ => None,
     };
-    (entry.log_id.index == index).then_some(Sample { term: entry.log_id.term, index, crc })
+    (entry.log_id.index == index).then_some(Sample { term: entry.log_id.term, index: index.get(), crc })
 }
 
 fn is_of_etcd(command: &bytes::Bytes) -> bool {
@@ -58,30 +64,35 @@ mod tests {
     use super::*;
 
     /// Each word is an entry: its term, and its command. The log has purged the first `purged` ones.
-    fn log(words: &str, purged: usize) -> (State, impl Fn(u64) -> Vec<Entry>) {
+    fn log(words: &str, purged: usize) -> (State, impl Fn(LogPosition) -> Vec<Entry>) {
         let entry = |(word, index): (&str, u64)| Entry {
-            log_id: raftlog::LogId { term: word[..1].parse().expect("a term"), index },
+            log_id: raftlog::LogId {
+                term: word[..1].parse().expect("a term"),
+                position: LogPosition::new(index),
+            },
             tag: raftformat::COMMAND,
             payload: word[1..].to_owned().into(),
         };
         let entries: Vec<Entry> = words.split(' ').zip(0..).map(entry).collect();
         let id = |at: Option<usize>| at.map(|at| entries[at].log_id);
         let state = State { purged: id(purged.checked_sub(1)), last: id(Some(entries.len() - 1)) };
-        (state, move |index| entries.iter().skip(purged.max(index as usize)).cloned().collect())
+        (state, move |first: LogPosition| {
+            entries.iter().skip(purged.max(first.get() as usize)).cloned().collect()
+        })
     }
 
     #[test]
     fn another_term_or_another_command_is_a_contradiction() {
         let (state, read) = log("1a 1b 2c 2d 2e", 1);
-        let history = of(state, &read, 4);
+        let history = of(state, &read, LogIndex::new(4));
         let compare = |words, purged| {
             let (state, read) = log(words, purged);
             contradiction(&history, state, &read)
         };
         assert_eq!(compare("1a 1b 2c 2d 3x", 0), None, "the last entry was not committed");
         assert_eq!(compare("1a 1b 2c 2d 3x", 5), None);
-        assert_eq!(compare("1a 1x 2c 2d", 0), Some(2));
-        assert_eq!(compare("1a 1b 2c 3d", 2), Some(4));
-        assert_eq!(compare("1a 1b 1c 1d 1e", 4), Some(3));
+        assert_eq!(compare("1a 1x 2c 2d", 0), Some(2).map(LogIndex::new));
+        assert_eq!(compare("1a 1b 2c 3d", 2), Some(4).map(LogIndex::new));
+        assert_eq!(compare("1a 1b 1c 1d 1e", 4), Some(3).map(LogIndex::new));
     }
 }

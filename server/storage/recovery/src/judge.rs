@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use mutants::Rule;
+use numbering::{EtcdTerm, LogIndex, LogPosition};
 use prost::Message;
-use raftformat::{VoteRecord, state_index};
+use raftformat::VoteRecord;
 use raftlog::{Inspection, LogId};
-use state::etcd_log::FOUNDING_TERM;
 
-use crate::{LogEnd, in_the_log};
+use crate::LogEnd;
 
-/// A missing part of the stored data. Entry numbers begin at 1.
+/// A missing part of the stored data.
 #[derive(Debug, thiserror::Error)]
 pub enum Lack {
     /// The entries between the state and the log.
@@ -18,9 +18,9 @@ pub enum Lack {
     )]
     State {
         /// The state's last entry.
-        applied: u64,
+        applied: LogIndex,
         /// The last purged entry.
-        purged: u64,
+        purged: LogIndex,
     },
     /// Entries in the middle of the log, which the state does not have.
     #[error(transparent)]
@@ -36,13 +36,13 @@ pub enum Lack {
     )]
     End {
         /// Its last entry.
-        found: u64,
+        found: LogIndex,
         /// The term of its last vote, as `endpoint status` counts.
-        term: u64,
+        term: EtcdTerm,
         /// The last entry by the record.
-        recorded: u64,
+        recorded: LogIndex,
         /// The term of the last vote by the record.
-        recorded_term: u64,
+        recorded_term: EtcdTerm,
     },
     /// Records that may have been the last entries or the last vote.
     #[error("{0}; it may hide the last entries or the last vote")]
@@ -72,7 +72,7 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
     reaches_log(applied, log.state().purged)?;
     // A member that has just received its state also has no entries, but it has a vote.
     let is_blank = last.is_none() && log.vote().is_none() && damage.is_none();
-    if !log.exists() && end.is_some() || is_blank && applied.index > 0 {
+    if !log.exists() && end.is_some() || is_blank && applied.index > LogIndex::NONE {
         return Err(Lack::Log);
     }
     let Some(LogEnd { synced, is_closed }) = end else {
@@ -81,7 +81,7 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
             .map_or(Ok(()), |it| Err(Lack::Unknown(it.error)));
     };
     // After a regular stop, the record knows the very end.
-    let has_all = *is_closed && last.max(in_the_log(applied)) == synced.state.last;
+    let has_all = *is_closed && last.max(raftformat::log_id(applied)) == synced.state.last;
     let hides_vote = damage.as_ref().is_some_and(|damage| damage.hides_vote);
     let is_newer = |vote: &Bytes| term_of(Some(vote)) > term_of(log.vote().as_ref()) || log.vote().is_none();
     if let Some(vote) = synced.vote.clone().filter(|vote| (has_all || hides_vote) && is_newer(vote)) {
@@ -93,8 +93,8 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
     let term = term_of(log.vote().as_ref());
     let recorded_term = term_of(synced.vote.as_ref());
     if reach(term, last) < reach(recorded_term, synced.state.last) {
-        let [found, recorded] = [last, synced.state.last].map(|id| id.map_or(0, |id| state_index(id.index)));
-        let [term, recorded_term] = [term, recorded_term].map(|term| FOUNDING_TERM + term);
+        let [found, recorded] = [last, synced.state.last].map(LogId::index_of);
+        let [term, recorded_term] = [term, recorded_term].map(EtcdTerm::from_consensus);
         return Err(Lack::End { found, term, recorded, recorded_term });
     }
     let is_unknown =
@@ -105,14 +105,14 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
 /// Checks that the log continues the state.
 pub(crate) fn reaches_log(applied: state::LogId, purged: Option<LogId>) -> Result<(), Lack> {
     let applied = applied.index;
-    let purged = purged.map_or(0, |purged| state_index(purged.index));
+    let purged = LogId::index_of(purged);
     if applied < purged { Err(Lack::State { applied, purged }) } else { Ok(()) }
 }
 
 /// How far a log has come. This never falls, whichever release writes the log: a leader replaces only entries of earlier
 /// terms. Those need no evidence, because a leader counts only the acknowledgements of its own entries.
-fn reach(term: u64, last: Option<LogId>) -> (u64, Option<u64>) {
-    (term, last.filter(|last| last.term == term).map(|last| last.index))
+fn reach(term: u64, last: Option<LogId>) -> (u64, Option<LogPosition>) {
+    (term, last.filter(|last| last.term == term).map(|last| last.position))
 }
 
 fn term_of(vote: Option<&Bytes>) -> u64 {

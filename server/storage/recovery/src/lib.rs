@@ -25,11 +25,10 @@ use anyhow::{Context, anyhow};
 use datadir::mixed::Waiting;
 use datadir::{Cause, Fence, Format, Places};
 use mutants::Rule;
+use numbering::{EtcdTerm, LogIndex};
 use proto::peer::{History, Sample};
-use raftformat::{log_index, state_index};
 use raftlog::{Disk, RealDisk};
 use state::LogId;
-use state::etcd_log::FOUNDING_TERM;
 use tracing::warn;
 
 pub use covered::Covered;
@@ -181,7 +180,7 @@ impl Stored<'_> {
         };
         match judged {
             Err(lack) if accepts == Accepts::LostEnd && lack.may_be_forced() => {
-                let applied_index = applied.index.max(log.state().last.map_or(0, |last| last.index + 1));
+                let applied_index = applied.index.max(raftlog::LogId::index_of(log.state().last)).get();
                 warn!(%lack, applied_index, "--force-new-cluster accepts a loss: all writes after this entry are gone");
             }
             Err(lack @ Lack::State { .. }) => return refuse(lack.into(), false),
@@ -237,22 +236,21 @@ impl Stored<'_> {
 
     fn needs_new_id(&self, cause: anyhow::Error, applied: LogId) -> anyhow::Error {
         let log = self.read_log(LogId::default()).ok();
-        let read = |index| log.iter().flat_map(|log| log.entries(index..index + 1, 1)).flatten().collect();
+        let read = |at| log.iter().flat_map(|log| log.entries(at..at + 1, 1)).flatten().collect();
         // An old copy of the log may have later entries that a leader has replaced.
-        let committed =
-            log.as_ref().and_then(raftlog::Inspection::committed).map_or(0, |id| state_index(id.index));
+        let committed = raftlog::LogId::index_of(log.as_ref().and_then(raftlog::Inspection::committed));
         let mut history =
             history::of(log.as_ref().map(|log| log.state()).unwrap_or_default(), &read, committed);
         let covered = Covered::read(&self.places.member, self.member_id).map(|covered| covered.last);
         let LogId { term, index } = applied.max(covered.unwrap_or_default());
-        if history.samples.last().map_or(0, |last| last.index) < index {
-            history.samples.push(Sample { term, index, crc: None });
+        if history.samples.last().map_or(0, |last| last.index) < index.get() {
+            history.samples.push(Sample { term, index: index.get(), crc: None });
         }
         NeedsNewId { cause, history }.into()
     }
 
     fn read_log(&self, applied: LogId) -> Result<raftlog::Inspection, raftlog::Error> {
-        raftlog::Inspection::read(Arc::clone(&self.disk), Some(self.member_id), in_the_log(applied))
+        raftlog::Inspection::read(Arc::clone(&self.disk), Some(self.member_id), raftformat::log_id(applied))
     }
 }
 
@@ -276,14 +274,12 @@ pub fn inspect_state(
 /// A database of etcd that will replace the state.
 fn waiting(places: &Places, applied: LogId) -> anyhow::Result<Option<Waiting>> {
     let dir = places.mixed_dir();
-    Waiting::find(&dir, applied.index).with_context(|| format!("etcd's snapshot in {}", dir.display()))
+    Waiting::find(&dir, applied.index.get()).with_context(|| format!("etcd's snapshot in {}", dir.display()))
 }
 
 fn position(waiting: &Waiting) -> LogId {
-    LogId { term: waiting.applied.term.saturating_sub(FOUNDING_TERM), index: waiting.applied.index }
-}
-
-/// The id of an applied entry, as the log counts.
-fn in_the_log(applied: LogId) -> Option<raftlog::LogId> {
-    log_index(applied.index).map(|index| raftlog::LogId { term: applied.term, index })
+    LogId {
+        term: EtcdTerm::new(waiting.applied.term).to_consensus(),
+        index: LogIndex::new(waiting.applied.index),
+    }
 }

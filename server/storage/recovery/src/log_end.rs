@@ -10,6 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use datadir::{Format, LOG_END_FILE};
+use numbering::LogPosition;
 use prost::Message;
 use raftlog::{LogId, State, Synced};
 
@@ -32,7 +33,7 @@ struct Stored {
     owner: u64,
     #[prost(bytes = "bytes", optional, tag = "2")]
     vote: Option<Bytes>,
-    /// A term and an index, or nothing.
+    /// A term and a position, or nothing.
     #[prost(uint64, repeated, tag = "3")]
     purged: Vec<u64>,
     #[prost(uint64, repeated, tag = "4")]
@@ -54,7 +55,11 @@ impl LogEnd {
             tracing::warn!(path = %path.display(), "the record of the log's end is damaged: this start cannot notice a lost end");
             return None;
         };
-        let id = |numbers: &[u64]| numbers.first_chunk().map(|&[term, index]| LogId { term, index });
+        let id = |numbers: &[u64]| {
+            numbers
+                .first_chunk()
+                .map(|&[term, position]| LogId { term, position: LogPosition::new(position) })
+        };
         let state = State { purged: id(&stored.purged), last: id(&stored.last) };
         let end = Self { synced: Synced { vote: stored.vote, state }, is_closed: stored.is_closed };
         [0, stored.owner].contains(&owner).then_some(end)
@@ -66,7 +71,7 @@ impl LogEnd {
     /// When the disk fails.
     pub fn write(&self, member: &Path, owner: u64) -> io::Result<()> {
         let Self { synced: Synced { vote, state }, is_closed } = self.clone();
-        let numbers = |id: Option<LogId>| id.iter().flat_map(|id| [id.term, id.index]).collect();
+        let numbers = |id: Option<LogId>| id.iter().flat_map(|id| [id.term, id.position.get()]).collect();
         let stored =
             Stored { owner, vote, purged: numbers(state.purged), last: numbers(state.last), is_closed };
         let mut bytes = stored.encode_length_delimited_to_vec();
@@ -99,7 +104,7 @@ mod tests {
     #[test]
     fn a_record_reads_back_unless_a_byte_is_wrong_or_it_is_of_another_member() {
         let dir = tempfile::tempdir().expect("a folder");
-        let id = Some(LogId { term: u64::MAX, index: u64::MAX });
+        let id = Some(LogId { term: u64::MAX, position: LogPosition::MAX });
         let synced = Synced { vote: Some(vec![7; 40].into()), state: State { purged: id, last: id } };
         let end = LogEnd { synced, is_closed: true };
         end.write(dir.path(), u64::MAX).expect("written");

@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use datadir::mixed::DATABASE;
 use datadir::{Format, Places};
 use mutants::Rule;
-use raftformat::state_index;
+use numbering::{LogIndex, LogPosition};
 use raftlog::{Inspection, RealDisk};
 use snapshot::bbolt::{Database, Source};
 use snapshot::directory::{Syncing, write_database};
@@ -22,7 +22,7 @@ use state::snapshot::salvage::{Remains, Salvaged};
 use state::snapshot::{ExportError, Sent};
 use state::{LogId, Options, State};
 
-use crate::{LogEnd, in_the_log, judge, position, waiting};
+use crate::{LogEnd, judge, position, waiting};
 
 /// The bytes of log entries in memory.
 const READ_BYTES: usize = 8 << 20;
@@ -69,7 +69,7 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
             "any writes after revision {before}: the state has lost its position, so the log cannot follow it"
         )),
     }
-    if state.applied().index == 0 {
+    if state.applied().index == LogIndex::NONE {
         let cause = losses.first().map(|loss| format!("; lost: {loss}"));
         bail!("nothing is left{}", cause.as_deref().unwrap_or(": the directory has no data"));
     }
@@ -136,7 +136,8 @@ fn begin(
     if let Some(whole) = remains.take_if(|remains| remains.is_whole()) {
         return Ok((options(&whole.close().0), applied));
     }
-    let has_only_the_log = applied.is_some_and(|applied| applied.index == 0) || is_complete(LogId::default());
+    let has_only_the_log =
+        applied.is_some_and(|applied| applied.index == LogIndex::NONE) || is_complete(LogId::default());
     let Some(remains) = remains.filter(|_| !has_only_the_log) else {
         return Ok((new, Some(LogId::default())));
     };
@@ -154,21 +155,21 @@ fn replay(places: &Places, state: &mut State, end: Option<&LogEnd>, applied: Log
     let mut log = read_log(places, applied)?;
     let lack = judge(&mut log, end, applied).err();
     loop {
-        let next = state.applied().index;
-        let entries = log.entries(next..u64::MAX, READ_BYTES)?;
+        let next = state.applied().index.next_position();
+        let entries = log.entries(next..LogPosition::MAX, READ_BYTES)?;
         // A received state can be ahead of old entries that were never committed.
         if entries.first().is_none_or(|first| first.log_id.term < state.applied().term) {
             break;
         }
         for entry in entries {
-            let index = state_index(entry.log_id.index);
+            let index = entry.log_id.position.log_index();
             let entry =
                 raftformat::to_state(entry).with_context(|| format!("entry {index} has an unknown kind"))?;
             state.apply_some(&mut std::iter::once(entry), usize::MAX, &|_| false)?;
         }
     }
     let has_all =
-        end.is_some_and(|end| end.is_closed && end.synced.state.last == in_the_log(state.applied()));
+        end.is_some_and(|end| end.is_closed && end.synced.state.last == raftformat::log_id(state.applied()));
     if let Some(lack) = lack.filter(|_| !has_all) {
         return Err(lack.into());
     }
@@ -185,7 +186,11 @@ fn replay(places: &Places, state: &mut State, end: Option<&LogEnd>, applied: Log
 }
 
 fn read_log(places: &Places, applied: LogId) -> Result<Inspection, raftlog::Error> {
-    Inspection::read(Arc::new(RealDisk::for_inspection(&places.wal, false)), None, in_the_log(applied))
+    Inspection::read(
+        Arc::new(RealDisk::for_inspection(&places.wal, false)),
+        None,
+        raftformat::log_id(applied),
+    )
 }
 
 fn write(rows: &impl Source<Error = ExportError>, path: &Path, syncing: Syncing) -> anyhow::Result<()> {

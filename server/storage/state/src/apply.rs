@@ -17,6 +17,7 @@ mod etcd_entry;
 
 use bytes::Bytes;
 use mutants::Mutant;
+use numbering::{LeaseId, LogIndex};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::command::{AuthChange, Caller, Command, Limited, command::Op, limited::Write};
@@ -83,7 +84,7 @@ pub struct Applied {
     pub token_changes: Vec<TokenChange>,
     /// Indexes and fingerprints, in ascending order: the last entry, and all entries whose index is a multiple of
     /// [`FINGERPRINT_INTERVAL`]. Members group entries differently, so they need common indexes to compare.
-    pub fingerprints: Vec<(u64, Fingerprint)>,
+    pub fingerprints: Vec<(LogIndex, Fingerprint)>,
 }
 
 /// The changes of leases and tokens that an entry makes.
@@ -213,7 +214,7 @@ impl State {
                 false => self.entry_hash.with(digest, &reply),
             };
             self.row_sum = self.row_sum.with(log_id.index, self.mvcc.take_row_hashes());
-            if log_id.index.is_multiple_of(FINGERPRINT_INTERVAL) {
+            if log_id.index.get().is_multiple_of(FINGERPRINT_INTERVAL) {
                 done.fingerprints.push((log_id.index, self.fingerprint()));
             }
             done.replies.push(reply);
@@ -309,7 +310,7 @@ impl State {
                     txn::Checks { whole_answer: checks_whole_answer, limits, drops_records: !is_awaited };
                 self.alarms.check(&op)?;
                 self.check_caller(&caller.unwrap_or_default(), &op)?;
-                self.command(log_id.index, op, lease_granted_at, &checks, changes)
+                self.command(log_id.index, op, LogIndex::new(lease_granted_at), &checks, changes)
             }
         }
     }
@@ -335,9 +336,9 @@ impl State {
 
     fn command(
         &mut self,
-        index: u64,
+        index: LogIndex,
         op: Op,
-        lease_granted_at: u64,
+        lease_granted_at: LogIndex,
         checks: &txn::Checks,
         changes: &mut Changes<'_>,
     ) -> Result<Response, Stop> {
@@ -351,14 +352,18 @@ impl State {
                 Response::Compaction
             }
             Op::LeaseGrant(pb::LeaseGrantRequest { id, ttl }) => {
+                let id = LeaseId::new(id);
                 self.leases.grant(mvcc.batch(), id, ttl, index, self.at_etcd_entry)?;
                 changes.leases.push(LeaseChange::Granted { id, ttl, granted_at: index });
-                Response::LeaseGrant(pb::LeaseGrantResponse { id, ttl, ..Default::default() })
+                Response::LeaseGrant(pb::LeaseGrantResponse { id: id.get(), ttl, ..Default::default() })
             }
-            Op::LeaseRevoke(request) => self.revoke(request.id, lease_granted_at, changes.leases)?,
+            Op::LeaseRevoke(request) => {
+                self.revoke(LeaseId::new(request.id), lease_granted_at, changes.leases)?
+            }
             Op::LeaseCheckpoint(request) => {
                 self.at_marker = request.checkpoints.is_empty();
                 for pb::LeaseCheckpoint { id, remaining_ttl: remaining } in request.checkpoints {
+                    let id = LeaseId::new(id);
                     if self.leases.checkpoint(mvcc.batch(), id, remaining) {
                         changes.leases.push(LeaseChange::Checkpointed { id, remaining });
                     }
@@ -407,11 +412,17 @@ impl State {
     }
 
     /// Revokes a lease: deletes its keys in order, all in one revision, and the lease.
-    fn revoke(&mut self, id: i64, granted_at: u64, changes: &mut Vec<LeaseChange>) -> Result<Response, Stop> {
+    fn revoke(
+        &mut self,
+        id: LeaseId,
+        granted_at: LogIndex,
+        changes: &mut Vec<LeaseChange>,
+    ) -> Result<Response, Stop> {
         let lease = self.leases.lookup(id).ok_or(Refusal::LeaseNotFound)?;
         // A lease that expired may have been revoked by a client, and its id granted again. On a member where an older
         // release applied the grant, the log index is unknown: it must accept the command as the others do.
-        if granted_at != 0 && lease.granted_at != 0 && granted_at != lease.granted_at {
+        let are_known = granted_at != LogIndex::NONE && lease.granted_at != LogIndex::NONE;
+        if are_known && granted_at != lease.granted_at {
             return Err(Refusal::LeaseNotFound.into());
         }
         // Keys that earlier commands attached or detached may only be staged. The scan reads committed rows.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use mutants::Mutant;
+use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::authpb;
 use proto::command::auth_change::Change;
@@ -107,7 +108,7 @@ pub enum TokenChange {
         /// The SHA-256 of the token's secret part.
         secret_sha256: [u8; SHA256_LEN],
         /// The log index of the login, which is the second part of the token.
-        index: u64,
+        index: LogIndex,
     },
     /// All tokens of this user have ended.
     Ended {
@@ -144,11 +145,11 @@ pub(crate) struct Store {
 }
 
 /// Finds the first key that is attached to a lease and not less than another key.
-pub(crate) type FirstLeaseKey<'a> = &'a mut dyn FnMut(i64, &[u8]) -> Result<Option<Bytes>, Fault>;
+pub(crate) type FirstLeaseKey<'a> = &'a mut dyn FnMut(LeaseId, &[u8]) -> Result<Option<Bytes>, Fault>;
 
 impl Store {
     /// Reads users and roles. `applied`: the log index of the last applied entry.
-    pub(crate) fn load(storage: &Storage, applied: u64) -> Result<Self, Fault> {
+    pub(crate) fn load(storage: &Storage, applied: LogIndex) -> Result<Self, Fault> {
         let corrupt = |e: prost::DecodeError| Fault::Corrupt { what: "user or role", detail: e.to_string() };
         let mut roles = Vec::new();
         let mut users = Vec::new();
@@ -174,7 +175,7 @@ impl Store {
     }
 
     /// Gives a token to a user. The member that received the request has checked the password.
-    pub(crate) fn login(&self, login: Login, index: u64) -> Result<TokenChange, AuthError> {
+    pub(crate) fn login(&self, login: Login, index: LogIndex) -> Result<TokenChange, AuthError> {
         if !self.current.enabled {
             return Err(AuthError::Disabled);
         }
@@ -188,7 +189,7 @@ impl Store {
         &mut self,
         batch: &mut Batch,
         change: Change,
-        index: u64,
+        index: LogIndex,
         regrant: Regrant,
     ) -> Result<Option<TokenChange>, AuthError> {
         let mut next = Users { changed_at: index, ..Users::clone(&self.current) };
@@ -490,7 +491,7 @@ impl Rights<'_> {
             return Ok(());
         }
         let first_key = &mut self.first_key;
-        Ok(self.users.check_lease(self.caller, Access::Write, |from| first_key(id, from))??)
+        Ok(self.users.check_lease(self.caller, Access::Write, |from| first_key(LeaseId::new(id), from))??)
     }
 }
 

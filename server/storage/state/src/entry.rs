@@ -1,14 +1,15 @@
 //! The log entries that the state machine applies.
 
 use bytes::Bytes;
+use numbering::LogIndex;
 
 /// The position of an entry in the Raft log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
-    /// The term of the leader that proposed the entry.
+    /// The term of the leader that proposed the entry, as openraft counts it.
     pub term: u64,
     /// The index of the entry.
-    pub index: u64,
+    pub index: LogIndex,
 }
 
 /// One committed entry.

@@ -4,6 +4,8 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use numbering::LogIndex;
+
 use crate::auth::AuthError;
 
 /// The operating system's text for `EIO`. RocksDB reports it as corruption too, if it happens while a database opens.
@@ -106,7 +108,7 @@ pub enum Fault {
     #[error("cannot follow etcd at entry {index}, after revision {revision}: {reason}")]
     EtcdEntry {
         /// The entry's index.
-        index: u64,
+        index: LogIndex,
         /// The revision before the entry.
         revision: i64,
         /// The cause, and the next step.

@@ -31,9 +31,6 @@ pub use permissions::depends_on_release;
 use crate::Reader;
 use crate::auth::names;
 
-/// The term of the entries that create a cluster of etcd. The terms in the state and the log are lower by this number.
-pub const FOUNDING_TERM: u64 = 1;
-
 /// The cost for the hash of a password that etcd 3.4 has logged as plain text: etcd's default.
 const BCRYPT_COST: u32 = 10;
 /// The most messages inside each other that any thread can decode: enough for the default of `--max-txn-ops`. A level of
@@ -100,7 +97,7 @@ pub fn alignment(reader: &Reader, corrections: &Corrections, archived: Option<Ar
     let leases = reader
         .leases()
         .into_iter()
-        .map(|crate::Lease { id, ttl, remaining, .. }| alignment::Lease { id, ttl, remaining });
+        .map(|crate::Lease { id, ttl, remaining, .. }| alignment::Lease { id: id.get(), ttl, remaining });
     let archived = archived.map(|progress| progress.encode_to_vec().into()).unwrap_or_default();
     let mut alignment = Alignment { leases: leases.collect(), archived, ..reader.users().alignment() };
     corrections.apply(&mut alignment);

@@ -16,6 +16,8 @@
 //!  2. An entry adds the same number to the row sum of every member, however the member groups entries and whenever it
 //!     started. So two sums that began at different entries keep a constant distance.
 
+use numbering::LogIndex;
+
 use crate::{EntryBody, LogId, Reply};
 
 /// The golden ratio in 64 bits: an odd number, so that the multiplication is a bijection, with its bits well
@@ -45,15 +47,15 @@ impl Fingerprint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowSum {
     /// The index of the last entry before the sum begins.
-    pub since: u64,
+    pub since: LogIndex,
     /// The sum for all entries after `since`. It wraps around.
     pub value: u64,
 }
 
 impl RowSum {
     /// The sum after one more entry. `rows` is the sum of [`row_hash`] for its rows.
-    pub(crate) fn with(self, index: u64, rows: u64) -> Self {
-        Self { value: self.value.wrapping_add(mix(index, rows)), ..self }
+    pub(crate) fn with(self, index: LogIndex, rows: u64) -> Self {
+        Self { value: self.value.wrapping_add(mix(index.get(), rows)), ..self }
     }
 }
 
@@ -69,7 +71,7 @@ pub(crate) fn row_hash(key: &[u8], value: &[u8]) -> u64 {
 pub struct EntryHash {
     /// The index of the last entry before the hash begins. It is 0, unless the state was restored from a snapshot or
     /// comes from a release without fingerprints.
-    pub since: u64,
+    pub since: LogIndex,
     /// The hash of all entries after `since` and of their results. After a restore it begins with a hash of the
     /// snapshot.
     pub value: u64,
@@ -77,7 +79,7 @@ pub struct EntryHash {
 
 impl EntryHash {
     /// A new hash that begins after the entry at `index`.
-    pub(crate) fn starting_after(index: u64) -> Self {
+    pub(crate) fn starting_after(index: LogIndex) -> Self {
         Self { since: index, value: 0 }
     }
 
@@ -92,7 +94,7 @@ impl EntryHash {
         let Digest { log_id, kind, len, crc } = entry;
         let body = (u64::from(kind) << 62) | ((len as u64) << 32) | u64::from(crc);
         let result = ((reply.revision as u64) << 1) | u64::from(reply.result.is_err());
-        let words = [log_id.index, log_id.term, body, result];
+        let words = [log_id.index.get(), log_id.term, body, result];
         Self { value: words.into_iter().fold(self.value, mix), ..self }
     }
 }
@@ -128,7 +130,7 @@ mod tests {
     use super::*;
     use crate::{Refusal, Response};
 
-    const AT: LogId = LogId { term: 3, index: 7 };
+    const AT: LogId = LogId { term: 3, index: LogIndex::new(7) };
 
     fn with(before: EntryHash, log_id: LogId, body: &EntryBody, revision: i64, refused: bool) -> EntryHash {
         let result = if refused { Err(Refusal::NoSpace) } else { Ok(Response::Done) };
@@ -141,25 +143,28 @@ mod tests {
     fn the_formula_does_not_change() {
         let mut fingerprint = EntryHash::default();
         for (index, body) in [EntryBody::Blank, EntryBody::Command("put".into())].iter().enumerate() {
-            fingerprint = with(fingerprint, LogId { term: 1, index: index as u64 + 1 }, body, 5, false);
+            fingerprint =
+                with(fingerprint, LogId { term: 1, index: LogIndex::new(index as u64 + 1) }, body, 5, false);
         }
         assert_eq!(fingerprint.value, 2_462_128_345_192_509_887);
         assert_eq!(
-            RowSum { since: 0, value: 1 }.with(2, row_hash(b"key", b"value")).value,
+            RowSum { since: LogIndex::NONE, value: 1 }
+                .with(LogIndex::new(2), row_hash(b"key", b"value"))
+                .value,
             18_310_248_567_524_708_806
         );
     }
 
     #[test]
     fn every_difference_changes_the_value() {
-        let before = EntryHash { since: 0, value: 42 };
+        let before = EntryHash { since: LogIndex::NONE, value: 42 };
         let command = EntryBody::Command("put".into());
         let opaque = EntryBody::Membership { opaque: "put".into(), nodes: vec![] };
         let all = [
             with(before, AT, &command, 5, false),
-            with(EntryHash { since: 0, value: 43 }, AT, &command, 5, false),
+            with(EntryHash { since: LogIndex::NONE, value: 43 }, AT, &command, 5, false),
             with(before, LogId { term: 4, ..AT }, &command, 5, false),
-            with(before, LogId { index: 8, ..AT }, &command, 5, false),
+            with(before, LogId { index: LogIndex::new(8), ..AT }, &command, 5, false),
             with(before, AT, &EntryBody::Command("pus".into()), 5, false),
             with(before, AT, &EntryBody::Command("put\0".into()), 5, false),
             with(before, AT, &EntryBody::Command("".into()), 5, false),
@@ -171,7 +176,7 @@ mod tests {
         for (at, one) in all.iter().enumerate() {
             assert!(all[..at].iter().all(|other| one.differs(*other)), "{at}");
             assert!(!one.differs(*one));
-            assert!(!one.differs(EntryHash { since: 9, ..all[0] }));
+            assert!(!one.differs(EntryHash { since: LogIndex::new(9), ..all[0] }));
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use mutants::Rule;
+use numbering::LogIndex;
 
 use crate::directories::{self, Directories};
 use crate::manifest::{self, Manifest};
@@ -99,7 +100,7 @@ impl Inspection {
             Repair::Manifest(manifest, fault) => {
                 let path = manifest.path.display();
                 let applied_index = content.applied.index;
-                tracing::warn!(%path, %fault, applied_index, "the state goes on from the valid part of its manifest");
+                tracing::warn!(%path, %fault, applied_index = applied_index.get(), "the state goes on from the valid part of its manifest");
                 manifest.repair()?;
             }
         }
@@ -153,7 +154,7 @@ impl Content {
         let storage = Storage::open_read_only(dir, open_files_max, filters)?;
         storage.check_files()?;
         let applied = mvcc::Progress::read(&storage)?.applied;
-        if applied.index == 0 && storage.scan(Column::Rev, b"", None).next().is_some() {
+        if applied.index == LogIndex::NONE && storage.scan(Column::Rev, b"", None).next().is_some() {
             return Err(Fault::Corrupt {
                 what: "state",
                 detail: "it has records, but no position in the log".to_owned(),

@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use numbering::{LeaseId, LogIndex};
 use parking_lot::RwLock;
 use prost::Message;
 use proto::raftpb::alignment;
@@ -33,14 +34,14 @@ const ATTACHED: u8 = b'k';
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lease {
     /// The id; never 0.
-    pub id: i64,
+    pub id: LeaseId,
     /// The granted time to live, in seconds.
     pub ttl: i64,
     /// The remaining time at the last checkpoint, in seconds. 0: there was no checkpoint.
     pub remaining: i64,
     /// The log index of the grant. It distinguishes the lease from earlier and later ones with the same id. 0: unknown,
     /// because the lease comes from a snapshot or an older release wrote it.
-    pub granted_at: u64,
+    pub granted_at: LogIndex,
 }
 
 /// The effect of an applied command on a lease, for the lessor, which tracks the expiry.
@@ -49,21 +50,21 @@ pub enum LeaseChange {
     /// The lease was granted.
     Granted {
         /// The id.
-        id: i64,
+        id: LeaseId,
         /// The time to live, in seconds.
         ttl: i64,
         /// The log index of the grant.
-        granted_at: u64,
+        granted_at: LogIndex,
     },
     /// The lease and its keys were deleted.
     Revoked {
         /// The id.
-        id: i64,
+        id: LeaseId,
     },
     /// The remaining time was recorded.
     Checkpointed {
         /// The id.
-        id: i64,
+        id: LeaseId,
         /// The remaining time, in seconds; 0 means the full time to live.
         remaining: i64,
     },
@@ -72,14 +73,14 @@ pub enum LeaseChange {
 /// All leases; clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table {
-    leases: Arc<RwLock<HashMap<i64, Terms>>>,
+    leases: Arc<RwLock<HashMap<LeaseId, Terms>>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Terms {
     ttl: i64,
     remaining: i64,
-    granted_at: u64,
+    granted_at: LogIndex,
     is_etcds: bool,
 }
 
@@ -108,7 +109,7 @@ impl Record {
 }
 
 impl Terms {
-    fn of(self, id: i64) -> Lease {
+    fn of(self, id: LeaseId) -> Lease {
         let Self { ttl, remaining, granted_at, .. } = self;
         Lease { id, ttl, remaining, granted_at }
     }
@@ -119,16 +120,17 @@ impl Table {
         let mut leases = HashMap::new();
         for row in rows(storage) {
             let (_, Record { id, ttl, remaining, granted_at, is_etcds }) = row?;
-            leases.insert(id, Terms { ttl, remaining, granted_at, is_etcds });
+            let granted_at = LogIndex::new(granted_at);
+            leases.insert(LeaseId::new(id), Terms { ttl, remaining, granted_at, is_etcds });
         }
         Ok(Self { leases: Arc::new(RwLock::new(leases)) })
     }
 
-    pub(crate) fn contains(&self, id: i64) -> bool {
+    pub(crate) fn contains(&self, id: LeaseId) -> bool {
         self.leases.read().contains_key(&id)
     }
 
-    pub(crate) fn lookup(&self, id: i64) -> Option<Lease> {
+    pub(crate) fn lookup(&self, id: LeaseId) -> Option<Lease> {
         self.leases.read().get(&id).map(|terms| terms.of(id))
     }
 
@@ -143,12 +145,12 @@ impl Table {
     pub(crate) fn grant(
         &self,
         batch: &mut Batch,
-        id: i64,
+        id: LeaseId,
         ttl: i64,
-        granted_at: u64,
+        granted_at: LogIndex,
         is_etcds: bool,
     ) -> Result<(), Refusal> {
-        if id == 0 {
+        if id == LeaseId::NONE {
             return Err(Refusal::LeaseNotFound);
         }
         if ttl > TTL_MAX {
@@ -162,14 +164,14 @@ impl Table {
     }
 
     /// Records the remaining time of a lease. False: the lease does not exist.
-    pub(crate) fn checkpoint(&self, batch: &mut Batch, id: i64, remaining: i64) -> bool {
+    pub(crate) fn checkpoint(&self, batch: &mut Batch, id: LeaseId, remaining: i64) -> bool {
         let Some(terms) = self.leases.read().get(&id).copied() else { return false };
         self.store(batch, id, Terms { remaining, ..terms });
         true
     }
 
     /// Overwrites the times of a lease. Returns the lease if they were different.
-    pub(crate) fn align(&self, batch: &mut Batch, id: i64, ttl: i64, remaining: i64) -> Option<Lease> {
+    pub(crate) fn align(&self, batch: &mut Batch, id: LeaseId, ttl: i64, remaining: i64) -> Option<Lease> {
         let old = self.leases.read().get(&id).copied()?;
         let new = Terms { ttl, remaining, ..old };
         self.store(batch, id, new);
@@ -177,46 +179,50 @@ impl Table {
     }
 
     /// Deletes a lease. The caller must delete its keys in the same batch.
-    pub(crate) fn remove(&self, batch: &mut Batch, id: i64) {
+    pub(crate) fn remove(&self, batch: &mut Batch, id: LeaseId) {
         self.leases.write().remove(&id);
         batch.delete(Column::Lease, &record_key(id));
     }
 
-    fn store(&self, batch: &mut Batch, id: i64, terms: Terms) {
+    fn store(&self, batch: &mut Batch, id: LeaseId, terms: Terms) {
         self.leases.write().insert(id, terms);
         let Terms { ttl, remaining, granted_at, is_etcds } = terms;
-        let record = Record { id, ttl, remaining, granted_at, is_etcds };
+        let record = Record { id: id.get(), ttl, remaining, granted_at: granted_at.get(), is_etcds };
         batch.put_compared_as(Column::Lease, &record_key(id), &record.encode_to_vec(), &record.compared());
     }
 }
 
-/// Moves a key from one lease to another; 0 means no lease.
-pub(crate) fn attach(batch: &mut Batch, key: &[u8], from: i64, to: i64) {
+/// Moves a key from one lease to another.
+pub(crate) fn attach(batch: &mut Batch, key: &[u8], from: LeaseId, to: LeaseId) {
     if from == to {
         return;
     }
-    if from != 0 {
+    if from != LeaseId::NONE {
         batch.delete(Column::Lease, &attached_key(from, key));
     }
-    if to != 0 {
+    if to != LeaseId::NONE {
         batch.put(Column::Lease, &attached_key(to, key), &[]);
     }
 }
 
 /// The keys attached to a lease, in ascending order. Rows that are not committed yet are missing.
-pub(crate) fn attached(storage: &Storage, id: i64) -> Result<Vec<Bytes>, Fault> {
+pub(crate) fn attached(storage: &Storage, id: LeaseId) -> Result<Vec<Bytes>, Fault> {
     attached_from(storage, id, &[]).take_while(|_| is_wanted()).collect()
 }
 
 /// The first key that is attached to a lease and not less than `from`. Rows that are not committed yet are missing.
-pub(crate) fn first_attached(storage: &Storage, id: i64, from: &[u8]) -> Result<Option<Bytes>, Fault> {
+pub(crate) fn first_attached(storage: &Storage, id: LeaseId, from: &[u8]) -> Result<Option<Bytes>, Fault> {
     attached_from(storage, id, from).next().transpose()
 }
 
-fn attached_from(storage: &Storage, id: i64, from: &[u8]) -> impl Iterator<Item = Result<Bytes, Fault>> {
+fn attached_from(storage: &Storage, id: LeaseId, from: &[u8]) -> impl Iterator<Item = Result<Bytes, Fault>> {
     // Without an upper bound, RocksDB would step over the deleted rows of all later leases. The rows of lease -1 are the
     // last ones.
-    let end = if id == -1 { vec![ATTACHED + 1] } else { attached_key(id.wrapping_add(1), &[]) };
+    let end = if id.get() == -1 {
+        vec![ATTACHED + 1]
+    } else {
+        attached_key(LeaseId::new(id.get().wrapping_add(1)), &[])
+    };
     let rows = storage.scan(Column::Lease, &attached_key(id, from), Some(&end));
     rows.map(|row| Ok(row?.0.slice(1 + size_of::<i64>()..)))
 }
@@ -235,7 +241,7 @@ pub(crate) fn records(
 }
 
 /// The encoded lease with this id, with the log index of its grant.
-pub(crate) fn record(from: &impl Read, id: i64) -> Result<Option<Vec<u8>>, Fault> {
+pub(crate) fn record(from: &impl Read, id: LeaseId) -> Result<Option<Vec<u8>>, Fault> {
     Ok(from.get(Column::Lease, &record_key(id))?.map(Vec::from))
 }
 
@@ -256,7 +262,7 @@ fn rows(from: &impl Read) -> impl Iterator<Item = Result<(Bytes, Record), Fault>
 }
 
 /// Writes the row of a lease as it is in a snapshot. Only for a restore, which runs before any [`Table`] is loaded.
-pub(crate) fn put_record(batch: &mut Batch, id: i64, record: &[u8]) {
+pub(crate) fn put_record(batch: &mut Batch, id: LeaseId, record: &[u8]) {
     batch.put(Column::Lease, &record_key(id), record);
 }
 
@@ -283,25 +289,25 @@ pub(crate) fn describe(row: &[u8]) -> Option<String> {
 /// Counts the keys that are attached to leases that do not exist.
 pub(crate) fn count_keys_without_lease(
     storage: &Storage,
-    exists: impl Fn(i64) -> bool,
+    exists: impl Fn(LeaseId) -> bool,
 ) -> Result<u64, Fault> {
     let mut count = 0;
     for row in storage.scan(Column::Lease, &[ATTACHED], Some(&[ATTACHED + 1])) {
         let (row, _) = row?;
-        let id = row[1..].first_chunk().map(|id| i64::from_be_bytes(*id));
+        let id = row[1..].first_chunk().map(|id| LeaseId::new(i64::from_be_bytes(*id)));
         count += u64::from(!id.is_some_and(&exists));
     }
     Ok(count)
 }
 
-fn record_key(id: i64) -> [u8; 9] {
+fn record_key(id: LeaseId) -> [u8; 9] {
     let mut key = [RECORD; 9];
-    key[1..].copy_from_slice(&id.to_be_bytes());
+    key[1..].copy_from_slice(&id.get().to_be_bytes());
     key
 }
 
-fn attached_key(id: i64, key: &[u8]) -> Vec<u8> {
-    [&[ATTACHED][..], &id.to_be_bytes(), key].concat()
+fn attached_key(id: LeaseId, key: &[u8]) -> Vec<u8> {
+    [&[ATTACHED][..], &id.get().to_be_bytes(), key].concat()
 }
 
 #[cfg(test)]
@@ -325,23 +331,32 @@ mod tests {
             let (mut state, reader) = State::open(options.clone()).expect("open");
             let put = pb::PutRequest { key: "k".into(), lease: 7, ..Default::default() };
             let grant = Op::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 60 });
-            state.apply(vec![entry(1, grant, 0), entry(2, Op::Put(put), 0)]).expect("applied");
+            state
+                .apply(vec![entry(LogIndex::new(1), grant, 0), entry(LogIndex::new(2), Op::Put(put), 0)])
+                .expect("applied");
             if older_release {
                 let mut batch = state.storage.batch();
                 let record = leasepb::Lease { id: 7, ttl: 60, remaining_ttl: 0 };
-                put_record(&mut batch, 7, &record.encode_to_vec());
+                put_record(&mut batch, LeaseId::new(7), &record.encode_to_vec());
                 state.storage.write(batch).expect("written");
             }
             state.flush().expect("written");
             drop((state, reader));
 
             let (mut state, reader) = State::open(options).expect("open");
-            let lease = Lease { id: 7, ttl: 60, remaining: 0, granted_at: if older_release { 0 } else { 1 } };
+            let lease = Lease {
+                id: LeaseId::new(7),
+                ttl: 60,
+                remaining: 0,
+                granted_at: if older_release { LogIndex::NONE } else { LogIndex::new(1) },
+            };
             assert_eq!(reader.leases(), [lease]);
             let revoke = Op::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 });
             let checkpoints = vec![pb::LeaseCheckpoint { id: 7, remaining_ttl: 30 }];
             let checkpoint = Op::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
-            state.apply(vec![entry(3, checkpoint, 0), entry(4, revoke, 1)]).expect("applied");
+            state
+                .apply(vec![entry(LogIndex::new(3), checkpoint, 0), entry(LogIndex::new(4), revoke, 1)])
+                .expect("applied");
             assert_eq!((reader.leases().len(), reader.view().keys()), (0, 0));
             // The fingerprint also covers the reply and the rows.
             state.fingerprint()
@@ -357,13 +372,13 @@ mod tests {
         let ids = [1, 2, i64::MAX, i64::MIN, -2, -1];
         let mut batch = state.storage.batch();
         for id in ids {
-            put_record(&mut batch, id, &[]);
-            attach(&mut batch, id.to_string().as_bytes(), 0, id);
+            put_record(&mut batch, LeaseId::new(id), &[]);
+            attach(&mut batch, id.to_string().as_bytes(), LeaseId::NONE, LeaseId::new(id));
         }
         state.storage.write(batch).expect("written");
         for id in ids {
-            assert_eq!(attached(&state.storage, id).expect("read"), [id.to_string()]);
-            assert_eq!(first_attached(&state.storage, id, b"z").expect("read"), None);
+            assert_eq!(attached(&state.storage, LeaseId::new(id)).expect("read"), [id.to_string()]);
+            assert_eq!(first_attached(&state.storage, LeaseId::new(id), b"z").expect("read"), None);
         }
     }
 }

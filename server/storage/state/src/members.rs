@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use numbering::LogIndex;
 use prost::Message;
 use proto::command::MemberAttributes;
 use proto::etcdserverpb as pb;
@@ -223,7 +224,7 @@ fn row_key(prefix: &[u8], id: u64) -> Vec<u8> {
 
 /// A row that begins with the position of an entry.
 fn encode_at(log_id: LogId, rest: &[u8]) -> Vec<u8> {
-    [&log_id.term.to_be_bytes()[..], &log_id.index.to_be_bytes(), rest].concat()
+    [&log_id.term.to_be_bytes()[..], &log_id.index.get().to_be_bytes(), rest].concat()
 }
 
 fn decode_at(row: Bytes) -> Result<(LogId, Bytes), Fault> {
@@ -231,7 +232,7 @@ fn decode_at(row: Bytes) -> Result<(LogId, Bytes), Fault> {
         let bytes = row.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
         bytes.map(u64::from_be_bytes).ok_or_else(|| corrupt("membership", "too short"))
     };
-    let log_id = LogId { term: number(0)?, index: number(8)? };
+    let log_id = LogId { term: number(0)?, index: LogIndex::new(number(8)?) };
     Ok((log_id, row.slice(16..)))
 }
 
@@ -265,7 +266,7 @@ mod tests {
             Op::Compaction(pb::CompactionRequest { revision: 4, physical: false }),
         ];
         let entries = ops.into_iter().zip(1..).map(|(op, index)| Entry {
-            log_id: LogId { term: 1, index },
+            log_id: LogId { term: 1, index: LogIndex::new(index) },
             body: EntryBody::Command(Command::from(op).encode_to_vec().into()),
         });
         let (mut state, reader) = State::open(options.clone()).expect("open");
@@ -293,7 +294,9 @@ mod tests {
             index += 1;
             let nodes = ids.iter().map(|id| node(*id)).collect();
             let body = EntryBody::Membership { opaque: "voters".into(), nodes };
-            state.apply(vec![Entry { log_id: LogId { term: 1, index }, body }]).expect("apply");
+            state
+                .apply(vec![Entry { log_id: LogId { term: 1, index: LogIndex::new(index) }, body }])
+                .expect("apply");
             let members: Vec<_> = reader.members().iter().map(|member| member.id).collect();
             assert_eq!(members, ids);
             [1, 2, 3].map(|id| reader.removed(id))
@@ -308,7 +311,10 @@ mod tests {
         let (_state, reader) = State::open(options).expect("open");
         assert_eq!([1, 2, 3].map(|id| reader.removed(id)), [false, true, true]);
         let forced = |index| Some(Removal { entry: LogId { term: 1, index }, may_be_forced: true });
-        assert_eq!([1, 2, 3].map(|id| reader.removal(id)), [None, forced(5), forced(4)]);
+        assert_eq!(
+            [1, 2, 3].map(|id| reader.removal(id)),
+            [None, forced(LogIndex::new(5)), forced(LogIndex::new(4))]
+        );
     }
 
     /// The storage version differs after a tool changed it, and is missing if an older release wrote the state.
@@ -326,8 +332,8 @@ mod tests {
                 state.apply(vec![Entry { log_id: LogId { term: 1, index }, body }]).expect("apply");
                 reader.storage_version()
             };
-            assert_eq!(apply(1, UNDECIDED), None);
-            assert_eq!(apply(2, "3.7.0"), Some("3.7.0".to_owned()));
+            assert_eq!(apply(LogIndex::new(1), UNDECIDED), None);
+            assert_eq!(apply(LogIndex::new(2), "3.7.0"), Some("3.7.0".to_owned()));
             let mut batch = state.storage.batch();
             match row {
                 Some(version) => batch.put(Column::Meta, STORAGE_VERSION, version.as_bytes()),

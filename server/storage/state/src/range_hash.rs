@@ -15,6 +15,7 @@
 //! Members of different builds compare these hashes. A build that changes them must use another method of the peer port.
 
 use bytes::Bytes;
+use numbering::LogIndex;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::command::command::Op;
@@ -40,7 +41,7 @@ const DIGEST_PIECE_COST: u64 = 16 << 20;
 /// The stored rows after one log entry. The files and write buffers of that time stay as long as it exists.
 pub struct PinnedRows {
     rows: Mutex<OwnedCursors>,
-    applied: u64,
+    applied: LogIndex,
     compacted: i64,
 }
 
@@ -83,7 +84,7 @@ impl PinnedRows {
     }
 
     /// The index of the last entry that it contains.
-    pub fn applied(&self) -> u64 {
+    pub fn applied(&self) -> LogIndex {
         self.applied
     }
 
@@ -283,7 +284,7 @@ mod tests {
             Op::Put(pb::PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..Default::default() });
         let grant = Op::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 60 });
         let entries = (1..).zip([grant].into_iter().chain(vec![put; 70])).map(|(index, op)| Entry {
-            log_id: LogId { term: 1, index },
+            log_id: LogId { term: 1, index: LogIndex::new(index) },
             body: EntryBody::Command(Command::from(op).encode_to_vec().into()),
         });
         state.apply(entries.collect()).expect("applied");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use numbering::{LeaseId, LogIndex};
 use parking_lot::Mutex;
 use proto::command::Archived;
 use proto::command::command::Op;
@@ -102,7 +103,7 @@ impl Reader {
     }
 
     /// One lease.
-    pub fn lease(&self, id: i64) -> Option<Lease> {
+    pub fn lease(&self, id: LeaseId) -> Option<Lease> {
         self.source.load().leases.lookup(id)
     }
 
@@ -110,7 +111,7 @@ impl Reader {
     ///
     /// # Errors
     /// If RocksDB cannot read.
-    pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, Fault> {
+    pub fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Fault> {
         lease::attached(&self.source.load_full().storage, id)
     }
 
@@ -118,7 +119,7 @@ impl Reader {
     ///
     /// # Errors
     /// If RocksDB cannot read.
-    pub fn first_lease_key(&self, id: i64, from: &[u8]) -> Result<Option<Bytes>, Fault> {
+    pub fn first_lease_key(&self, id: LeaseId, from: &[u8]) -> Result<Option<Bytes>, Fault> {
         lease::first_attached(&self.source.load_full().storage, id, from)
     }
 
@@ -278,7 +279,7 @@ impl Reader {
     }
 
     /// Frees the rows of a marker that nobody has taken, if its index is not higher than this one.
-    pub fn drop_marked_until(&self, index: u64) {
+    pub fn drop_marked_until(&self, index: LogIndex) {
         self.source.load().marked.lock().take_if(|moment| moment.applied() <= index);
     }
 

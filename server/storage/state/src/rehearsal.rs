@@ -3,6 +3,7 @@
 //! A logged command must be applied. If it needs a damaged block, a member without peers can apply nothing more. So such a
 //! member refuses the command if these reads fail.
 
+use numbering::LeaseId;
 use proto::command::command::Op;
 use proto::command::{Limited, limited::Write};
 use proto::etcdserverpb::compare::CompareTarget;
@@ -49,7 +50,7 @@ pub fn rehearse(reader: &Reader, op: Op) -> Result<(), Fault> {
         Op::Txn(txn) | Op::Limited(Limited { write: Some(Write::Txn(txn)), .. }) => Request::RequestTxn(txn),
         Op::DeleteRange(delete) => Request::RequestDeleteRange(delete),
         Op::LeaseRevoke(lease) => {
-            let mut keys = reader.lease_keys(lease.id)?.into_iter();
+            let mut keys = reader.lease_keys(LeaseId::new(lease.id))?.into_iter();
             return keys.try_for_each(|key| view.read_index_for_change(&KeyRange::Single(key)));
         }
         _ => return Ok(()),

@@ -1,5 +1,6 @@
 //! The result of a command, for the caller that proposed it.
 
+use numbering::LogIndex;
 use prost::Message;
 use proto::etcdserverpb as pb;
 
@@ -47,7 +48,7 @@ pub enum Response {
     /// For a login: the log index, which is the second part of the token.
     Login {
         /// The log index.
-        index: u64,
+        index: LogIndex,
     },
     /// For entries without a response of their own: blank entries, membership, lease checkpoints, member attributes,
     /// cluster version, downgrade, changes of users and roles.

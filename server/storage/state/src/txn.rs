@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use mutants::Mutant;
+use numbering::LeaseId;
 use prost::Message;
 use proto::command::PrefixLimit;
 use proto::etcdserverpb::{
@@ -246,7 +247,7 @@ fn execute_delete(
 pub(crate) fn delete(mvcc: &mut Mvcc, key: Bytes) -> Result<Option<Record>, Fault> {
     let record = mvcc.delete(key.clone())?;
     if let Some(record) = &record {
-        lease::attach(mvcc.batch(), &key, record.lease, 0);
+        lease::attach(mvcc.batch(), &key, LeaseId::new(record.lease), LeaseId::NONE);
     }
     Ok(record)
 }
@@ -335,7 +336,7 @@ fn check(
 }
 
 fn check_put(mvcc: &mut Mvcc, leases: &lease::Table, request: &pb::PutRequest) -> Result<(), Stop> {
-    if request.lease != 0 && !leases.contains(request.lease) {
+    if request.lease != 0 && !leases.contains(LeaseId::new(request.lease)) {
         return Err(Refusal::LeaseNotFound.into());
     }
     if (request.ignore_value || request.ignore_lease) && mvcc.lookup(&request.key)?.is_none() {
@@ -422,7 +423,7 @@ fn execute_put(mvcc: &mut Mvcc, request: pb::PutRequest) -> Result<pb::PutRespon
     }
     let replaced = mvcc.put(key.clone(), value, lease)?;
     let lease_before = replaced.as_ref().map_or(0, |record| record.lease);
-    lease::attach(mvcc.batch(), &key, lease_before, lease);
+    lease::attach(mvcc.batch(), &key, LeaseId::new(lease_before), LeaseId::new(lease));
     let prev_kv = match replaced {
         Some(record) if prev_kv => Some(row(mvcc, &record)?),
         _ => None,

@@ -50,6 +50,8 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use numbering::LogIndex;
+
     use super::*;
     use crate::log_version::WITH_ZSTD;
     use crate::{Entry, EntryBody, LogId, Reader, State};
@@ -75,7 +77,12 @@ mod tests {
         let value = |at: u32| String::from_iter((at * 200..at * 200 + 200).map(digits));
         let sizes = [false, true, false].map(|zstd| {
             let (mut state, reader) = open(dir.path(), zstd, None).unwrap();
-            state.apply(vec![Entry { log_id: LogId { term: 1, index: 1 }, body: EntryBody::Blank }]).unwrap();
+            state
+                .apply(vec![Entry {
+                    log_id: LogId { term: 1, index: LogIndex::new(1) },
+                    body: EntryBody::Blank,
+                }])
+                .unwrap();
             let storage = &state.storage;
             if storage.get(Column::Rev, &[0; 4]).unwrap().is_none() {
                 let mut batch = storage.batch();

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use numbering::LogIndex;
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::{self as pb, request_op::Request};
@@ -20,7 +21,7 @@ impl Store {
     fn apply(&mut self, op: Op) {
         self.index += 1;
         let body = EntryBody::Command(Command::from(op).encode_to_vec().into());
-        let entry = Entry { log_id: LogId { term: 1, index: self.index }, body };
+        let entry = Entry { log_id: LogId { term: 1, index: LogIndex::new(self.index) }, body };
         let applied = self.state.apply(vec![entry]).expect("apply");
         assert!(applied.replies[0].result.is_ok());
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::PutRequest;
@@ -23,7 +24,7 @@ fn a_wrong_bit_in_a_filter_fails_the_verification() {
     let put = |index: u64| {
         let put = PutRequest { key: index.to_string().into(), ..Default::default() };
         let body = EntryBody::Command(Command::from(Op::Put(put)).encode_to_vec().into());
-        Entry { log_id: LogId { term: 1, index }, body }
+        Entry { log_id: LogId { term: 1, index: LogIndex::new(index) }, body }
     };
     // RocksDB opens only the first file of each column with the database.
     for indexes in [1..1500, 1500..3000, 3000..4500] {
@@ -211,14 +212,14 @@ fn readers_continue_during_installs() {
                 let mut rounds = 0;
                 while !stop.load(Ordering::Relaxed) {
                     let view = reader.view();
-                    assert!(view.applied().index >= last);
-                    last = view.applied().index;
+                    assert!(view.applied().index >= LogIndex::new(last));
+                    last = view.applied().index.get();
                     let query = Query::all(KeyRange::From(vec![0].into()));
                     let mut rows = view.range(&query).expect("read").expect("the newest revision");
                     let len = rows.len();
                     let read = rows.next_chunk(usize::MAX).expect("read").unwrap_or_default();
                     assert_eq!((read.len(), len as u64), (len, view.keys()));
-                    reader.lease_keys(1).expect("read");
+                    reader.lease_keys(LeaseId::new(1)).expect("read");
                     reader.sizes().expect("read");
                     rounds += 1;
                     if rounds % 16 == 0 {

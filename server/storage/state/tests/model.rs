@@ -3,6 +3,7 @@
 
 mod support;
 
+use numbering::{LeaseId, LogIndex};
 use rand::RngExt;
 use support::generate::Generator;
 use support::world::{End, World, check_range};
@@ -108,10 +109,16 @@ fn an_expiry_revokes_only_the_grant_that_it_names() {
     let mut world = World::new(MUCH_MEMORY);
     let mut generator = Generator::new(1);
     world.append(vec![grant(), body(revoke()), grant(), expiry(1)]);
-    assert_eq!(world.reader().lease(7).map(|lease| lease.granted_at), Some(3));
+    assert_eq!(
+        world.reader().lease(LeaseId::new(7)).map(|lease| lease.granted_at),
+        Some(3).map(LogIndex::new)
+    );
     world.reopen(End::Clean, &mut generator);
     world.append(vec![expiry(1)]);
-    assert_eq!(world.reader().lease(7).map(|lease| lease.granted_at), Some(3));
+    assert_eq!(
+        world.reader().lease(LeaseId::new(7)).map(|lease| lease.granted_at),
+        Some(3).map(LogIndex::new)
+    );
     world.append(vec![expiry(3)]);
-    assert_eq!(world.reader().lease(7), None);
+    assert_eq!(world.reader().lease(LeaseId::new(7)), None);
 }

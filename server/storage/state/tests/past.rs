@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use numbering::LogIndex;
 use prost::Message;
 use proto::command::{Caller, Command, command::Op};
 use proto::etcdserverpb::{self as pb, request_op::Request};
@@ -269,7 +270,8 @@ fn a_command_with_too_long_an_answer_is_refused_before_it_writes() {
     assert_eq!(read(2048), Err(Refusal::AnswerTooLong));
     assert!(read(3).is_ok());
     let entry = |index, body| Entry { log_id: LogId { term: 1, index }, body };
-    let entries = vec![entry(index + 1, request(2048)), entry(index + 2, request(3))];
+    let entries =
+        vec![entry(LogIndex::new(index + 1), request(2048)), entry(LogIndex::new(index + 2), request(3))];
     let replies = world.state().apply(entries).expect("apply").replies;
     assert_eq!(replies[0].result, Err(Refusal::AnswerTooLong));
     assert_eq!(replies[0].revision, revision);
@@ -288,7 +290,7 @@ fn long_replies_end_a_call() {
     let mut entries = (1..=5).map(|number| {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
         let body = txn([Request::RequestRange(range), Request::RequestPut(put("other", 1))]);
-        Entry { log_id: LogId { term: 1, index: index + number }, body }
+        Entry { log_id: LogId { term: 1, index: LogIndex::new(index + number) }, body }
     });
     let calls = [(); 4]
         .map(|()| world.state().apply_some(&mut entries, 1500, &|_| true).expect("apply").replies.len());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use numbering::LogIndex;
 use prost::Message;
 use proto::command::{Command, Limited, PrefixLimit, PrefixQuotas, command::Op, limited::Write};
 use proto::etcdserverpb::{self as pb, request_op::Request};
@@ -26,8 +27,8 @@ fn limited(write: Write) -> Op {
 
 /// Applies commands in one group. Returns for each one whether a limit refused it.
 fn apply(state: &mut State, ops: impl IntoIterator<Item = Op>) -> Vec<bool> {
-    let entries = ops.into_iter().zip(state.applied().index + 1..).map(|(op, index)| Entry {
-        log_id: LogId { term: 1, index },
+    let entries = ops.into_iter().zip(state.applied().index.get() + 1..).map(|(op, index)| Entry {
+        log_id: LogId { term: 1, index: LogIndex::new(index) },
         body: EntryBody::Command(Command::from(op).encode_to_vec().into()),
     });
     let replies = state.apply(entries.collect()).expect("no fault").replies;

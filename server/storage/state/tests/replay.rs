@@ -2,6 +2,7 @@
 
 mod support;
 
+use numbering::LogIndex;
 use rand::RngExt;
 use state::apply::FINGERPRINT_INTERVAL;
 use state::{Entry, EntryBody, LogId, Options, RowSum, State};
@@ -82,7 +83,7 @@ fn row_sums_keep_their_distance() {
                 second.reopen(End::Crash, &mut generator);
             }
             let RowSum { since, value } = second.state().fingerprint().rows.expect("a sum");
-            assert_eq!(value, sums[second.log.len()].wrapping_sub(sums[since as usize]));
+            assert_eq!(value, sums[second.log.len()].wrapping_sub(sums[since.get() as usize]));
         }
     });
 }
@@ -148,7 +149,7 @@ fn fingerprints_at_the_interval_do_not_depend_on_the_grouping() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (mut state, _) = State::open(Options::new(dir.path().join("db"))).expect("open");
         let entry = |index| Entry { log_id: LogId { term: 1, index }, body: EntryBody::Blank };
-        let entries: Vec<_> = (1..=5000).map(entry).collect();
+        let entries: Vec<_> = (1..=5000).map(LogIndex::new).map(entry).collect();
         let mut reported = Vec::new();
         for group in entries.chunks(group) {
             let applied = state.apply(group.to_vec()).expect("apply");
@@ -156,11 +157,16 @@ fn fingerprints_at_the_interval_do_not_depend_on_the_grouping() {
             reported.extend(applied.fingerprints);
         }
         assert!(reported.windows(2).all(|pair| pair[0].0 < pair[1].0));
-        reported.retain(|(index, _)| index.is_multiple_of(FINGERPRINT_INTERVAL) || *index == 5000);
+        reported.retain(|(index, _)| {
+            index.get().is_multiple_of(FINGERPRINT_INTERVAL) || *index == LogIndex::new(5000)
+        });
         reported
     };
     let reported = run(5000);
-    assert_eq!(reported.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [1024, 2048, 3072, 4096, 5000]);
+    assert_eq!(
+        reported.iter().map(|(index, _)| index.get()).collect::<Vec<_>>(),
+        [1024, 2048, 3072, 4096, 5000]
+    );
     assert_eq!(run(300), reported);
     assert_eq!(run(1024), reported);
 }

@@ -2,6 +2,7 @@
 
 mod support;
 
+use numbering::LogIndex;
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response as Done};
@@ -43,7 +44,11 @@ fn apply(before: &[Request], request: pb::TxnRequest, checks_whole_answer: bool)
     world.append(vec![first.clone()]);
     let len = len_after(&world.reader().view(), &request).expect("read").expect("current revisions");
     let entry = |(body, index)| Entry { log_id: LogId { term: 1, index }, body };
-    let entries = [first, body(request, checks_whole_answer)].into_iter().zip(1..).map(entry).collect();
+    let entries = [first, body(request, checks_whole_answer)]
+        .into_iter()
+        .zip((1..).map(LogIndex::new))
+        .map(entry)
+        .collect();
     let reply = World::new(8 << 20).state().apply(entries).expect("applied").replies.remove(1);
     (reply, len > BYTES_MAX)
 }
@@ -126,7 +131,8 @@ fn the_forecast_has_the_length_of_the_real_answer() {
             assert!(!may_be_too_long_in(&request, world.reader().bytes_in_use()));
             let forecast = len_after(&view, &request).expect("read");
             let body = body(request, true);
-            let real = world.model.clone().apply(LogId { term: 1, index: step + 1 }, &body).result;
+            let real =
+                world.model.clone().apply(LogId { term: 1, index: LogIndex::new(step + 1) }, &body).result;
             world.append(vec![body]);
             let Ok(Response::Txn(response)) = real else { continue };
             let (records, envelopes) = records_and_envelopes(&response);

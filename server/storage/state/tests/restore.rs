@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use numbering::{LeaseId, LogIndex};
 use proptest::prelude::*;
 use prost::Message;
 use proto::command::{Command, command::Op};
@@ -76,7 +77,7 @@ fn parameters() -> Restore {
     let node =
         |id| Node { id, name: format!("n{id}"), peer_urls: vec![format!("http://{id}:1")], learner: false };
     Restore {
-        applied: LogId { term: 1, index: MEMBERS.len() as u64 },
+        applied: LogId { term: 1, index: LogIndex::new(MEMBERS.len() as u64) },
         membership: "opaque".into(),
         nodes: MEMBERS.map(node).to_vec(),
     }
@@ -116,14 +117,14 @@ fn restored(file: &Path, original: &World, bump: Option<u64>) -> (World, Restore
     };
     model.members = nodes.into_iter().map(|node| (node.id, member(node))).collect();
     model.removed.clear();
-    model.leases.values_mut().for_each(|lease| lease.granted_at = 0);
+    model.leases.values_mut().for_each(|lease| lease.granted_at = LogIndex::NONE);
     model.membership = Some((applied, membership));
     if let Some(bump) = bump {
         model.bump(bump as i64);
     }
     assert_eq!((done.revision, done.compacted), (model.revision, model.compacted));
     let blank = |index| Entry { log_id: LogId { term: 1, index }, body: EntryBody::Blank };
-    let log = (1..=applied.index).map(blank).collect();
+    let log = (1..=applied.index.get()).map(LogIndex::new).map(blank).collect();
     (World::restored(dir, MEMORY, model, log), done)
 }
 
@@ -413,7 +414,7 @@ fn unusual_but_valid_snapshots_are_accepted() {
     image.insert("meta".into(), vec![(b"scheduledCompactRev".to_vec(), revision(9, 0))]);
     let (_state, reader, done) = open(image.clone(), "keys_without_lease", None);
     assert_eq!((done.keys_without_lease, done.revision, done.compacted), (1, 9, 9));
-    assert_eq!(reader.lease_keys(7).expect("read"), ["k"]);
+    assert_eq!(reader.lease_keys(LeaseId::new(7)).expect("read"), ["k"]);
     assert!(!reader.auth_enabled());
     image.insert("auth".into(), vec![(b"authEnabled".to_vec(), vec![1])]);
     let (_state, reader, done) = open(image.clone(), "auth", None);

@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use numbering::LogIndex;
 use snapshot::bbolt::{Database, Plan, Source, Unwritable, Visitor};
 use snapshot::schema::{Bucket, KeyValue, RevisionKey};
 use state::snapshot::{Restore, Restored, restore};
@@ -57,8 +58,11 @@ fn a_restore_continues_after_a_kill() {
         .expect("an image");
     std::fs::write(&file, bytes).expect("written");
     let image = Database::open(&file).expect("an image");
-    let order =
-        Restore { applied: LogId { term: 1, index: 1 }, membership: "opaque".into(), nodes: Vec::new() };
+    let order = Restore {
+        applied: LogId { term: 1, index: LogIndex::new(1) },
+        membership: "opaque".into(),
+        nodes: Vec::new(),
+    };
     let make = |name: &str, steps: usize| -> Restored {
         let mut left = steps;
         restore(Options::new(dir.path().join(name)), &image, &order, &mut |_| {

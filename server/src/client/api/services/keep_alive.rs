@@ -11,6 +11,7 @@ use futures::future::join_all;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt};
 use mutants::Mutant;
+use numbering::{EtcdTerm, LeaseId};
 use proto::etcdserverpb::{LeaseKeepAliveRequest as Request, LeaseKeepAliveResponse as Response};
 use state::auth::Access;
 use tokio::sync::Semaphore;
@@ -169,13 +170,13 @@ impl Renewals {
 
     /// Checks a request, and renews the lease if this member leads in `term` and need not wait. The response is not
     /// confirmed yet. Its time to live is 0 if the lease was not renewed.
-    async fn renew_here(&self, Request { id }: Request, term: Option<u64>) -> Result<Response, Failure> {
+    async fn renew_here(&self, Request { id }: Request, term: Option<EtcdTerm>) -> Result<Response, Failure> {
         let _part = spans::part("lease_renew").number("id", id);
         self.node.check_lease(id, Access::Write).await?;
         // The header is created before the lease is renewed. So the lease still existed at the revision that the client
         // gets.
         let header = Some(self.node.header_now());
-        let ttl = term.and_then(|term| self.node.lessor().renew_now(id, term));
+        let ttl = term.and_then(|term| self.node.lessor().renew_now(LeaseId::new(id), term));
         Ok(Response { header, id, ttl: ttl.unwrap_or(0) })
     }
 
@@ -183,7 +184,8 @@ impl Renewals {
     async fn ask_leader(&self, result: &mut Result<Response, Failure>) {
         let Ok(response) = result else { return };
         if mutants::on(Mutant::KeepAliveHere) && !self.node.is_leader() {
-            response.ttl = self.node.lessor().time_to_live(response.id).map_or(0, |lease| lease.granted);
+            response.ttl =
+                self.node.lessor().time_to_live(LeaseId::new(response.id)).map_or(0, |lease| lease.granted);
             return;
         }
         match calls::lease_keep_alive(&self.node, Request { id: response.id }).await {
@@ -201,6 +203,7 @@ fn is_alive(response: &Result<Response, Failure>) -> bool {
 mod tests {
     use std::time::Duration;
 
+    use numbering::LogIndex;
     use state::LeaseChange;
 
     use super::*;
@@ -211,7 +214,7 @@ mod tests {
     async fn only_a_leader_keeps_a_lease_alive() {
         let member = TestMember::without_leader();
         let lessor = member.node.lessor();
-        lessor.apply(&[LeaseChange::Granted { id: 5, ttl: 60, granted_at: 1 }]);
+        lessor.apply(&[LeaseChange::Granted { id: LeaseId::new(5), ttl: 60, granted_at: LogIndex::new(1) }]);
         // The lessor learns of a lost leadership a moment later than the member.
         lessor.promote(member.node.status().term, Duration::ZERO);
         let renewals = Arc::new(Renewals::new(member.node.clone()));

@@ -1,5 +1,6 @@
 //! Grants, revokes and lists leases. Keep-alives are in [`super::keep_alive`].
 
+use numbering::LeaseId;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use state::Response;
@@ -70,7 +71,7 @@ fn has_many_keys(node: &Node, id: i64) -> Result<bool, Failure> {
     let mut from = Vec::new();
     let mut bytes = 0;
     for _ in 0..FEW_KEYS {
-        let Some(key) = node.reader().first_lease_key(id, &from).map_err(read_failure)? else {
+        let Some(key) = node.reader().first_lease_key(LeaseId::new(id), &from).map_err(read_failure)? else {
             return Ok(bytes > SHORT_BYTES);
         };
         from = [&key[..], &[0]].concat();
@@ -86,10 +87,10 @@ pub async fn leases(
 ) -> Result<pb::LeaseLeasesResponse, Failure> {
     if node.auth_enabled() && node.check(Needs::Root).await.is_err() {
         for lease in node.reader().leases() {
-            node.check_lease(lease.id, Access::Read).await?;
+            node.check_lease(lease.id.get(), Access::Read).await?;
         }
     }
-    let leases = node.lessor().ids().into_iter().map(|id| pb::LeaseStatus { id }).collect();
+    let leases = node.lessor().ids().into_iter().map(|id| pb::LeaseStatus { id: id.get() }).collect();
     Ok(pb::LeaseLeasesResponse { header: Some(node.header_now()), leases })
 }
 

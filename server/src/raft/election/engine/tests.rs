@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use numbering::LogPosition;
+
 use super::facts::Peer;
 use super::*;
 use crate::raft::transport::probes::Answer;
@@ -42,7 +44,7 @@ impl World {
             term: TERM,
             vote: Vote::new_committed(TERM, leader),
             is_storing_vote: false,
-            last_log_id: Some(new_log_id(TERM, 9)),
+            last_log_id: Some(new_log_id(TERM, LogPosition::new(9))),
             heard_at: None,
             longer_logs: 0,
             log_write: Duration::ZERO,

@@ -4,7 +4,15 @@
 //! entries. So the term comes from the message, or from a part of the log that is known to match the leader's.
 
 use proto::raftpb::{Entry, Kind, Message};
-use state::LogId;
+
+/// Names an entry in the numbers of etcd's messages. Index 0 has term 0, and means no entry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EtcdLogId {
+    /// The term of the leader that proposed the entry.
+    pub term: u64,
+    /// The first entry has 1.
+    pub index: u64,
+}
 
 /// This member's log, in etcd's numbers.
 pub struct Log<'a> {
@@ -22,16 +30,16 @@ pub enum Step {
     /// openraft gets these entries, which may be none.
     Append {
         /// The entry before them. The log has it, unless its index is 0.
-        previous: LogId,
+        previous: EtcdLogId,
         /// The new entries.
         entries: Vec<Entry>,
         /// The last committed entry, if it is new.
-        commit: Option<LogId>,
+        commit: Option<EtcdLogId>,
     },
     /// The log lacks the previous entry. It may match the leader's up to this one.
-    Reject(LogId),
+    Reject(EtcdLogId),
     /// The snapshot replaces the state and the log.
-    Install(LogId),
+    Install(EtcdLogId),
 }
 
 /// The reason why a message has no step.
@@ -51,10 +59,10 @@ pub enum Unfit {
 }
 
 /// The last entry that an append or a snapshot covers.
-pub fn end_of(message: &Message) -> LogId {
+pub fn end_of(message: &Message) -> EtcdLogId {
     let position = message.snapshot.as_ref().and_then(|snapshot| snapshot.position.as_ref());
     match position.filter(|_| message.kind() == Kind::Snapshot) {
-        Some(position) => LogId { term: position.term, index: position.index },
+        Some(position) => EtcdLogId { term: position.term, index: position.index },
         None => message.entries.last().map_or(start_of(message), id),
     }
 }
@@ -106,7 +114,7 @@ fn append(message: Message, log: &Log<'_>) -> Result<Step, Unfit> {
     let end = end_of(&message);
     let Message { mut entries, commit, .. } = message;
     let ids = || std::iter::once(start).chain(entries.iter().map(id));
-    let follows = |(one, next): (LogId, LogId)| {
+    let follows = |(one, next): (EtcdLogId, EtcdLogId)| {
         one.index.checked_add(1) == Some(next.index) && one.term.max(1) <= next.term
     };
     if !ids().zip(ids().skip(1)).all(follows) || start.index == 0 && start.term != 0 {
@@ -139,20 +147,20 @@ fn append(message: Message, log: &Log<'_>) -> Result<Step, Unfit> {
 
 /// openraft only learns the leader.
 fn nothing() -> Step {
-    Step::Append { previous: LogId::default(), entries: Vec::new(), commit: None }
+    Step::Append { previous: EtcdLogId::default(), entries: Vec::new(), commit: None }
 }
 
-fn start_of(message: &Message) -> LogId {
-    LogId { term: message.log_term, index: message.index }
+fn start_of(message: &Message) -> EtcdLogId {
+    EtcdLogId { term: message.log_term, index: message.index }
 }
 
-fn id(entry: &Entry) -> LogId {
-    LogId { term: entry.term, index: entry.index }
+fn id(entry: &Entry) -> EtcdLogId {
+    EtcdLogId { term: entry.term, index: entry.index }
 }
 
 impl Log<'_> {
-    fn id_at(&self, index: u64) -> Option<LogId> {
-        Some(LogId { term: if index == 0 { 0 } else { (self.term_at)(index)? }, index })
+    fn id_at(&self, index: u64) -> Option<EtcdLogId> {
+        Some(EtcdLogId { term: if index == 0 { 0 } else { (self.term_at)(index)? }, index })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use adoption::entries;
+use numbering::EtcdTerm;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use prost::Message as _;
@@ -17,9 +18,9 @@ use tracing::warn;
 use crate::base::error::Unavailable;
 use crate::raft::etcd::{Etcd, NUMBER_BITS, Proposal, Release};
 use crate::raft::requests::reply;
-use crate::raft::status::consensus_term;
+use crate::raft::status::Leader;
 use crate::raft::storage::log_store::last_log_id;
-use crate::raft::types::{Command, Origin, ResultSender, Term, Written, state_index};
+use crate::raft::types::{Command, Indexed, Origin, ResultSender, Term, Written};
 
 /// The memory for proposals of other members that are not committed. Further ones are dropped, as Raft allows.
 pub(crate) const BYTES_MAX: usize = 512 << 20;
@@ -44,13 +45,13 @@ impl Etcd {
     pub async fn propose(
         self: &Arc<Self>,
         proposal: Proposal,
-        term: Option<u64>,
+        term: Option<EtcdTerm>,
     ) -> Result<Reply, Unavailable> {
         let (answer, written) = oneshot::channel();
         // No later term proves that the entry is lost.
         let entry = proposal.entry(self.status.forwarded.register(u64::MAX, answer));
         let from = self.peers.member_id();
-        let term = term.map(consensus_term);
+        let term = term.map(EtcdTerm::to_consensus);
         match self.attempt(entry, from, term).await {
             Attempt::Final => reply(written).await,
             Attempt::Refused => Err(Unavailable::NoLeader),
@@ -101,7 +102,7 @@ impl Etcd {
 
     async fn attempt(self: &Arc<Self>, entry: Entry, from: u64, only_in: Option<u64>) -> Attempt {
         let me = self.peers.member_id();
-        let (leader, term) = self.status.leader();
+        let Leader { id: leader, term } = self.status.leader();
         if leader != me {
             let message = Message { entries: vec![entry], ..Message::default() };
             let is_sent = only_in.is_none() && self.outbox.propose(leader, message).await;
@@ -134,7 +135,9 @@ impl Etcd {
         match (committed.filter(|committed| committed.leader_id.term == term), self.changes.first()) {
             (Some(_), _) if mutants::simulated(mutants::Simulated::TwoChanges) => {}
             // etcd drops it too: the proposer has checked it against members that no longer count.
-            (Some(committed), Some(earlier)) if earlier.index > committed.index => return Attempt::Final,
+            (Some(committed), Some(earlier)) if earlier.log_index() > committed.log_index() => {
+                return Attempt::Final;
+            }
             (Some(_), None) if !self.is_finished() => {}
             _ => return Attempt::Refused,
         }
@@ -153,8 +156,7 @@ impl Etcd {
         corrections: &Corrections,
         archived: Option<Archived>,
     ) -> bool {
-        let end =
-            async || self.settle().await.ok().and(last_log_id(&self.log)).map(|last| state_index(last.index));
+        let end = async || self.settle().await.ok().and(last_log_id(&self.log)).map(|last| last.log_index());
         let (Some(before), Some(release)) = (end().await, self.release()) else { return false };
         if timeout(2 * self.peers.timeouts().election, self.status.wait_applied(before)).await.is_err() {
             return false;

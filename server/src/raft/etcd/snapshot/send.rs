@@ -13,7 +13,6 @@ use prost::Message as _;
 use proto::raftpb::{Kind, Message, Snapshot};
 use snapshot::bbolt::Plan;
 use snapshot::directory::Position;
-use state::LogId;
 use state::snapshot::{ExportError, Image};
 use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{mpsc, oneshot};
@@ -22,6 +21,7 @@ use tonic::body::Body;
 
 use crate::base::threads;
 use crate::raft::etcd::Etcd;
+use crate::raft::etcd::follower::plan::EtcdLogId;
 use crate::raft::etcd::follower::term_of;
 use crate::raft::etcd::transport::client::read;
 use crate::raft::etcd::transport::frames::frame;
@@ -49,7 +49,7 @@ impl Etcd {
             kind: Kind::Snapshot.into(),
             to,
             from: self.peers.member_id(),
-            term,
+            term: term.get(),
             ..Message::default()
         };
         let (planned, plan) = oneshot::channel();
@@ -89,11 +89,12 @@ impl Etcd {
 fn export(
     image: &Image<'_>,
     message: Message,
-    planned: oneshot::Sender<(LogId, u64)>,
+    planned: oneshot::Sender<(EtcdLogId, u64)>,
     pieces: &Pieces,
 ) -> Result<(), ExportError> {
     let plan = Plan::of(image)?;
-    let last = image.applied();
+    // An image for etcd has etcd's term already.
+    let last = EtcdLogId { term: image.applied().term, index: image.applied().index.get() };
     planned.send((last, plan.len())).map_err(|_| ExportError::Unwanted)?;
     let snapshot = image.roster().raft_snapshot(Position { term: last.term, index: last.index });
     let snapshot = Some(Snapshot::decode(&snapshot[..]).expect("it was just encoded"));

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
+use numbering::LogIndex;
 use prost::Message as _;
 use proto::etcdserverpb as pb;
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
@@ -52,7 +53,7 @@ impl Etcd {
                 return Err(Unavailable::NoLeader);
             }
             if let Ok(Some(index)) = timeout(self.peers.timeouts().election / 2, answers.recv()).await {
-                return Ok(index);
+                return Ok(LogIndex::new(index));
             }
         }
     }

@@ -23,7 +23,7 @@ impl Etcd {
             return;
         }
         let Some(release) = release.or(self.release()) else { return };
-        let is_later = message.term > term_of(&self.status.vote());
+        let is_later = message.term > term_of(&self.status.vote()).get();
         match message.kind() {
             Kind::Proposal => {
                 message.entries.into_iter().for_each(|entry| self.take_proposal(entry, message.from))
@@ -49,7 +49,7 @@ impl Etcd {
             self.outbox.send(
                 Kind::AppendResponse,
                 message.from,
-                Message { term: term_of(&own), ..Message::default() },
+                Message { term: term_of(&own).get(), ..Message::default() },
             );
             return;
         };
@@ -60,7 +60,7 @@ impl Etcd {
             let response =
                 Message { term: message.term, context: message.context.clone(), ..Message::default() };
             self.outbox.send(Kind::HeartbeatResponse, message.from, response);
-            if vote == own && !was_silent && message.commit <= self.status.status().committed {
+            if vote == own && !was_silent && message.commit <= self.status.status().committed.get() {
                 return;
             }
         }
@@ -76,7 +76,7 @@ impl Etcd {
                 etcd.outbox.send(
                     Kind::ReadIndexResponse,
                     from,
-                    Message { term, index, entries, ..Message::default() },
+                    Message { term: term.get(), index: index.get(), entries, ..Message::default() },
                 );
             }
         });

@@ -17,7 +17,6 @@ use super::{ApplySink, Batch, Position, Waiter, Worker, read_after};
 use crate::base::shutdown::fatal;
 use crate::observe::metrics::METRICS;
 use crate::raft::storage::machine::Machine;
-use crate::raft::types::state_index;
 
 impl<M: Machine, S: ApplySink> Worker<M, S> {
     /// Answers the proposers of entries that are committed, but not applied here.
@@ -106,8 +105,8 @@ fn committed_after(log: &raftlog::Log, applied: LogId, committed: LogId) -> io::
     if applied == committed {
         return Ok(Vec::new());
     }
-    let LogId { term, index } = applied;
-    let is_purged = log.state().purged.is_some_and(|id| (id.term, state_index(id.index)) == (term, index));
+    let index = applied.index;
+    let is_purged = log.state().purged.is_some_and(|id| raftformat::state_id(id) == applied);
     if index > committed.index
         || !is_purged && read_after(log, index.saturating_sub(1), index)?[0].log_id != applied
     {

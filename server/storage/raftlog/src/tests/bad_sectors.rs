@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use numbering::LogPosition;
+
 use super::{filled, small};
 use crate::fake::{FakeDisk, Fault};
 use crate::{Error, Inspection};
@@ -21,7 +23,7 @@ fn each_unreadable_page_costs_nothing_or_is_reported() {
             disk.break_sector(&name, at);
             let log = Inspection::read(Arc::new(disk), None, None).expect("readable");
             let is_reported = log.damage().is_some_and(|damage| damage.lacks_entries || damage.hides_end);
-            let has_all = log.state().last.is_some_and(|last| last.index + 1 == count);
+            let has_all = log.state().last.is_some_and(|last| last.position + 1 == LogPosition::new(count));
             assert!(is_reported || has_all, "{count} entries, {name} at {at}");
         }
     }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use numbering::LogPosition;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
@@ -118,9 +119,13 @@ fn open_and_use(files: &Files, valid_checksums: bool, random: &mut StdRng) -> Op
     };
     let held = Model::of(&log);
     assert!(log.committed() <= held.last);
-    let next = held.last.map_or(0, |last| last.index + 1);
+    let next = held.last.map_or(0, |last| (last.position + 1).get());
     if next < u64::MAX {
-        let entry = Entry { log_id: LogId { term: u64::MAX, index: next }, tag: 1, payload: "more".into() };
+        let entry = Entry {
+            log_id: LogId { term: u64::MAX, position: LogPosition::new(next) },
+            tag: 1,
+            payload: "more".into(),
+        };
         log.append(vec![entry], Box::new(|result| result.expect("the disk works"))).expect("follows on");
         log.run_pending();
     }
@@ -263,10 +268,10 @@ fn mixed_up_files_do_no_harm() {
                     let renamed = match random.random_range(0..5) {
                         0 => segment::name(
                             seq.wrapping_add(random.random_range(0..3)),
-                            random.random_range(0..99),
+                            LogPosition::new(random.random_range(0..99)),
                         ),
-                        1 => segment::name(seq.wrapping_add(1 << 32), 0),
-                        2 => segment::name(u64::MAX, 0),
+                        1 => segment::name(seq.wrapping_add(1 << 32), LogPosition::FIRST),
+                        2 => segment::name(u64::MAX, LogPosition::FIRST),
                         3 => "0000000000000000-0000000000000000.wal".to_owned(),
                         _ => "spare-0000000000000001".to_owned(),
                     };
@@ -417,7 +422,7 @@ fn noise_does_no_harm() {
                     word.copy_from_slice(&value.to_le_bytes());
                 }),
             }
-            files.insert(segment::name(seq, random.random_range(0..9)), file);
+            files.insert(segment::name(seq, LogPosition::new(random.random_range(0..9))), file);
         }
         let held = open_and_use(&files, false, &mut random);
         counts.count(held.is_some());
@@ -435,7 +440,10 @@ fn random_records(random: &mut StdRng) -> Files {
             1..8 => random.random_range(0..40),
             _ => near,
         };
-        LogId { term: if random.random_ratio(1, 8) { random.random() } else { 1 }, index }
+        LogId {
+            term: if random.random_ratio(1, 8) { random.random() } else { 1 },
+            position: LogPosition::new(index),
+        }
     };
     let mut files = Files::new();
     let mut crc = random.random();
@@ -444,8 +452,8 @@ fn random_records(random: &mut StdRng) -> Files {
     let first = if random.random_ratio(1, 20) { (1 << 63) - 2 } else { random.random_range(0..9) };
     for seq in (first..=u64::MAX).take(random.random_range(1..4)) {
         let mut file = Vec::new();
-        let at = LogId { term: 1, index: next.wrapping_sub(1) };
-        let maybe = |random: &mut StdRng| random.random_ratio(3, 4).then(|| id(random, at.index));
+        let at = LogId { term: 1, position: LogPosition::new(next.wrapping_sub(1)) };
+        let maybe = |random: &mut StdRng| random.random_ratio(3, 4).then(|| id(random, at.position.get()));
         let header = Header {
             owner: if random.random_ratio(1, 40) { random.random() } else { OWNER },
             vote: random.random_ratio(1, 2).then(|| Bytes::from_static(b"a vote")),
@@ -472,7 +480,7 @@ fn random_records(random: &mut StdRng) -> Files {
         put(random, &mut file, Kind::Header, LogId::default(), &payload);
         if seq == first {
             let counts = header.last.or(header.purged);
-            next = counts.map_or(next, |last| last.index.wrapping_add(1));
+            next = counts.map_or(next, |last| last.position.get().wrapping_add(1));
         }
         for _ in 0..random.random_range(0..40) {
             let kind = match random.random_range(0..20) {
@@ -485,11 +493,11 @@ fn random_records(random: &mut StdRng) -> Files {
             };
             let mut log_id = id(random, next.wrapping_sub(1));
             if kind == Kind::Entry && !random.random_ratio(1, 60) {
-                log_id.index = next;
+                log_id.position = LogPosition::new(next);
             }
             let payload = vec![7; random.random_range(0..60)];
             let tag = put(random, &mut file, kind, log_id, &payload);
-            let behind = log_id.index.wrapping_add(1);
+            let behind = log_id.position.get().wrapping_add(1);
             next = match kind {
                 Kind::Entry => behind,
                 Kind::Truncate if tag == 1 => next.min(behind),
@@ -499,7 +507,7 @@ fn random_records(random: &mut StdRng) -> Files {
         }
         let padding = random.random_range(0..3000);
         file.resize(file.len() + padding, 0);
-        files.insert(segment::name(seq, 0), file);
+        files.insert(segment::name(seq, LogPosition::FIRST), file);
     }
     files
 }
@@ -547,15 +555,19 @@ fn the_only_segment_is_never_treated_as_unused() {
     log.save_vote(Bytes::from_static(b"a vote"), durable()).expect("accepted");
     for index in 0..2 {
         // The second entry does not fit into the first segment.
-        let entry = Entry { log_id: LogId { term: 1, index }, tag: 0, payload: vec![7; 3000].into() };
+        let entry = Entry {
+            log_id: LogId { term: 1, position: LogPosition::new(index) },
+            tag: 0,
+            payload: vec![7; 3000].into(),
+        };
         log.append(vec![entry], durable()).expect("accepted");
     }
-    log.purge(LogId { term: 1, index: 0 }).expect("accepted");
+    log.purge(LogId { term: 1, position: LogPosition::FIRST }).expect("accepted");
     log.run_pending();
     drop(log);
     let names = disk.files().into_iter().map(|(name, _)| name);
     let segments: Vec<String> = names.filter(|name| name.ends_with(".seg")).collect();
-    assert_eq!(segments, [segment::name(2, 1)]);
+    assert_eq!(segments, [segment::name(2, LogPosition::new(1))]);
 
     let whole = disk.content(&segments[0]);
     let mut changed = whole.clone();
@@ -595,20 +607,23 @@ fn a_length_takes_no_memory_before_it_checks() {
         kind,
         tag: 0,
         synced: 0,
-        log_id: LogId { term: 1, index: 0 },
+        log_id: LogId { term: 1, position: LogPosition::FIRST },
     };
     let header = Header { owner: OWNER, ..Header::default() }.encode();
     let crc = record::encode(&mut file, head(Kind::Header, 0), &header);
     let start = file.len();
     record::encode(&mut file, head(Kind::Entry, crc), &vec![3; 5 << 20]);
     file[start + 4] ^= 1;
-    for (damaged, last) in [(true, None), (false, Some(LogId { term: 1, index: 0 }))] {
+    for (damaged, last) in [(true, None), (false, Some(LogId { term: 1, position: LogPosition::FIRST }))] {
         let disk = FakeDisk::new(1);
-        disk.put(&segment::name(1, 0), file.clone());
+        disk.put(&segment::name(1, LogPosition::FIRST), file.clone());
         let log = open(&disk, &mut StdRng::seed_from_u64(1)).expect("a torn tail at most");
         assert_eq!(log.state().last, last);
         assert!(disk.read_max() <= 1 << 20, "{} bytes at once, damaged: {damaged}", disk.read_max());
-        assert_eq!(log.read(0..9, usize::MAX).expect("reads").len(), usize::from(!damaged));
+        assert_eq!(
+            log.read(LogPosition::FIRST..LogPosition::new(9), usize::MAX).expect("reads").len(),
+            usize::from(!damaged)
+        );
         file[start + 4] ^= 1;
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use numbering::LogPosition;
+
 use super::{entry, filled, small};
 use crate::fake::{End, FakeDisk, Fault};
 use crate::{Log, NoObserver, Options};
@@ -29,7 +31,10 @@ fn a_power_cut_at_any_step_loses_no_entry_and_the_next_start_goes_on() {
         let disk = disk.restart(End::PowerCut);
         let log = Log::open_manual(Arc::new(disk.clone()), small(), Arc::new(NoObserver)).expect("opens");
         let expected: Vec<_> = (0..100).map(|index| entry(1, index)).collect();
-        assert_eq!(log.read(0..100, usize::MAX).expect("readable"), expected);
+        assert_eq!(
+            log.read(LogPosition::FIRST..LogPosition::new(100), usize::MAX).expect("readable"),
+            expected
+        );
         assert_eq!(old_names(&disk), 0);
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use numbering::LogPosition;
 use raftlog::fake::{End, FakeDisk, Fault};
 use raftlog::{Disk, Entry, Log, NoObserver, Options};
 use rand::rngs::StdRng;
@@ -38,32 +39,33 @@ impl Member {
         let done = || Box::new(drop);
         let last = log.state().last;
         let synced = log.synced().expect("it syncs");
-        let next = last.map_or(0, |last| last.index + 1);
-        let entry_at = |index| log.read(index..index + 1, 1).ok().and_then(|mut entries| entries.pop());
+        let next = LogId::index_of(last).get();
+        let applied = self.applied.index.get();
+        let entry_at = |at| log.read(LogPosition::new(at)..LogPosition::new(at + 1), 1).ok()?.pop();
         match random.random_range(0..10) {
             kind if kind == 0 || self.term == 0 => {
                 self.term += 1;
                 let vote = VoteRecord { term: self.term, voted_for: 9, committed: true };
                 log.save_vote(vote.encode_to_vec().into(), done()).ok();
-                if let Some(kept) = entry_at(random.random_range(self.applied.index..=next)) {
+                if let Some(kept) = entry_at(random.random_range(applied..=next)) {
                     log.truncate_after(Some(kept.log_id), done()).ok();
                 }
             }
             1 => {
-                let flushed =
-                    entry_at(random.random_range(self.applied.index..=next)).map(|entry| entry.log_id);
-                self.applied =
-                    flushed.map_or(self.applied, |id| state::LogId { term: id.term, index: id.index + 1 });
+                let flushed = entry_at(random.random_range(applied..=next)).map(|entry| entry.log_id);
+                self.applied = flushed.map_or(self.applied, raftformat::state_id);
                 log.hint_committed(flushed);
             }
             2 => {
-                let purged = entry_at(random.random_range(0..=self.applied.index)).map(|entry| entry.log_id);
-                purged.filter(|id| id.index < self.applied.index).map(|id| log.purge(id).ok());
+                let purged = entry_at(random.random_range(0..=applied)).map(|entry| entry.log_id);
+                purged
+                    .filter(|id| id.position.log_index() <= self.applied.index)
+                    .map(|id| log.purge(id).ok());
             }
             3 => self.end.synced = synced,
             _ => {
                 let entry = |index| Entry {
-                    log_id: LogId { term: self.term, index },
+                    log_id: LogId { term: self.term, position: LogPosition::new(index) },
                     tag: 1,
                     payload: vec![index as u8; 300].into(),
                 };
@@ -75,7 +77,7 @@ impl Member {
 
     fn start(&self, disk: &FakeDisk) -> Result<Log, String> {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        let mut log = Inspection::read(disk.clone(), Some(0), in_the_log(self.applied))
+        let mut log = Inspection::read(disk.clone(), Some(0), raftformat::log_id(self.applied))
             .map_err(|error| error.to_string())?;
         judge(&mut log, Some(&self.end), self.applied).map_err(|lack| lack.to_string())?;
         Ok(Log::open_inspected_manual(log, disk, options(), Arc::new(NoObserver))
@@ -84,7 +86,10 @@ impl Member {
 
     /// The term, and the entries that the state lacks.
     fn needed(&self, log: &Log) -> (u64, Vec<Entry>) {
-        (term_of(log.vote().as_ref()), log.read(self.applied.index..u64::MAX, usize::MAX).expect("read"))
+        (
+            term_of(log.vote().as_ref()),
+            log.read(self.applied.index.next_position()..LogPosition::MAX, usize::MAX).expect("read"),
+        )
     }
 }
 
@@ -114,8 +119,12 @@ fn after_damage_a_start_is_refused_or_has_all_that_was_recorded() {
         let random = &mut StdRng::seed_from_u64(seed);
         (0..random.random_range(2..80)).for_each(|_| member.step(random));
         // A leader's first entry follows its vote at once.
-        let next = member.log.state().last.map_or(0, |last| last.index + 1);
-        let first = Entry { log_id: LogId { term: member.term, index: next }, tag: 0, payload: Bytes::new() };
+        let next = LogId::index_of(member.log.state().last).get();
+        let first = Entry {
+            log_id: LogId { term: member.term, position: LogPosition::new(next) },
+            tag: 0,
+            payload: Bytes::new(),
+        };
         member.log.append(vec![first], Box::new(drop)).expect("accepted");
         member.log.close().expect("closes");
         member.end = LogEnd { synced: member.log.synced().expect("it syncs"), is_closed: random.random() };
@@ -155,11 +164,12 @@ fn after_damage_a_start_is_refused_or_has_all_that_was_recorded() {
 fn a_lost_end_is_reported_in_the_terms_of_the_status() {
     let mut member = Member::new(0);
     member.step(&mut StdRng::seed_from_u64(0));
-    let first = Entry { log_id: LogId { term: 1, index: 0 }, tag: 0, payload: Bytes::new() };
+    let first =
+        Entry { log_id: LogId { term: 1, position: LogPosition::FIRST }, tag: 0, payload: Bytes::new() };
     member.log.append(vec![first], Box::new(drop)).expect("accepted");
     member.log.run_pending();
     member.end.synced = member.log.synced().expect("it syncs");
-    member.end.synced.state.last = Some(LogId { term: 1, index: 4 });
+    member.end.synced.state.last = Some(LogId { term: 1, position: LogPosition::new(4) });
     let refusal = member.start(&member.disk.restart(End::Kill)).map(drop).expect_err("entries are missing");
     assert!(refusal.ends_with("at entry 1 and term 2, but it had reached entry 5 and term 2"), "{refusal}");
 }

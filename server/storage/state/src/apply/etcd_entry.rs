@@ -5,6 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::command::command::Op;
 use proto::command::{Archived, AuthChange, Caller, EtcdEntry};
@@ -27,7 +28,7 @@ impl State {
         changes: &mut Changes<'_>,
     ) -> Result<Response, Stop> {
         self.at_etcd_entry = true;
-        if log_id.index == 1 {
+        if log_id.index == LogIndex::new(1) {
             auth::put_defaults(self.mvcc.batch());
         }
         if entry.kind == EntryKind::MemberChange as i32 {
@@ -57,7 +58,7 @@ impl State {
 
     fn etcd_request(
         &mut self,
-        index: u64,
+        index: LogIndex,
         entry: &EtcdEntry,
         caller: &Caller,
         mut body: Body,
@@ -123,7 +124,7 @@ impl State {
     fn execute_as_etcd(
         &mut self,
         rules: Rules,
-        index: u64,
+        index: LogIndex,
         op: Op,
         changes: &mut Changes<'_>,
     ) -> Result<Response, Stop> {
@@ -137,13 +138,14 @@ impl State {
                 Ok(Response::Alarm(self.alarms.apply_as_3_5(self.mvcc.batch(), &request)))
             }
             // A token of etcd names the entry before its login.
-            Op::Login(_) => self.command(index - 1, op, 0, &Checks::default(), changes),
-            op => self.command(index, op, 0, &Checks::default(), changes),
+            Op::Login(_) => self.command(index - 1, op, LogIndex::NONE, &Checks::default(), changes),
+            op => self.command(index, op, LogIndex::NONE, &Checks::default(), changes),
         }
     }
 
-    fn align(&mut self, index: u64, alignment: Alignment, changes: &mut Changes<'_>) -> Response {
+    fn align(&mut self, index: LogIndex, alignment: Alignment, changes: &mut Changes<'_>) -> Response {
         for &alignment::Lease { id, ttl, remaining } in &alignment.leases {
+            let id = LeaseId::new(id);
             if let Some(lease) = self.leases.align(self.mvcc.batch(), id, ttl, remaining) {
                 let granted = LeaseChange::Granted { id, ttl, granted_at: lease.granted_at };
                 changes.leases.extend([

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use numbering::LogIndex;
 use prost::Message;
 use proto::authpb::{Role, User};
 use proto::raftpb::Alignment;
@@ -30,7 +31,7 @@ impl Users {
 
 impl Store {
     /// Replaces all users and roles. `index`: that of the log entry.
-    pub(crate) fn align(&mut self, batch: &mut Batch, alignment: Alignment, index: u64) {
+    pub(crate) fn align(&mut self, batch: &mut Batch, alignment: Alignment, index: LogIndex) {
         let Alignment { auth_enabled, auth_revision, users, roles, .. } = alignment;
         self.current.users.keys().for_each(|name| rows::delete(batch, Table::Users, name));
         self.current.roles.keys().for_each(|name| rows::delete(batch, Table::Roles, name));

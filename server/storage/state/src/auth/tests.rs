@@ -1,3 +1,4 @@
+use numbering::LogIndex;
 use proto::command::{AuthChange, Command};
 
 use super::*;
@@ -22,7 +23,7 @@ impl Log {
         self.index += 1;
         let command = Command { op: Some(op), caller: Some(caller), ..Default::default() };
         let body = EntryBody::Command(command.encode_to_vec().into());
-        let entry = Entry { log_id: LogId { term: 1, index: self.index }, body };
+        let entry = Entry { log_id: LogId { term: 1, index: LogIndex::new(self.index) }, body };
         self.state.apply(vec![entry]).expect("no fault")
     }
 
@@ -169,9 +170,12 @@ fn users_survive_a_restart_and_tokens_do_not_depend_on_the_log() {
     let mut log = Log::with_alice();
     let login = || Op::Login(Login { name: "alice".into(), secret_sha256: vec![1; SHA256_LEN].into() });
     let mut applied = log.apply(Caller::default(), login());
-    assert_eq!(applied.replies.remove(0).result, Ok(Response::Login { index: log.index }));
-    let issued =
-        TokenChange::Issued { user: "alice".into(), secret_sha256: [1; SHA256_LEN], index: log.index };
+    assert_eq!(applied.replies.remove(0).result, Ok(Response::Login { index: LogIndex::new(log.index) }));
+    let issued = TokenChange::Issued {
+        user: "alice".into(),
+        secret_sha256: [1; SHA256_LEN],
+        index: LogIndex::new(log.index),
+    };
     assert_eq!(applied.token_changes, [issued]);
     let Log { state, reader, index, _dir } = log;
     let revision = reader.users().revision();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use numbering::LogIndex;
 use proto::authpb::{self, permission::Type};
 use proto::command::Caller;
 
@@ -23,7 +24,7 @@ pub struct Users {
     pub(super) enabled: bool,
     pub(super) revision: u64,
     /// The log index of the last change.
-    pub(super) changed_at: u64,
+    pub(super) changed_at: LogIndex,
     pub(super) users: BTreeMap<Bytes, Arc<User>>,
     pub(super) roles: BTreeMap<Bytes, Arc<authpb::Role>>,
 }
@@ -86,7 +87,7 @@ impl Users {
     }
 
     /// The log index of the last change. After this entry is applied, the tokens that it revoked are removed.
-    pub fn changed_at(&self) -> u64 {
+    pub fn changed_at(&self) -> LogIndex {
         self.changed_at
     }
 

@@ -6,6 +6,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
+use numbering::LeaseId;
 use proto::authpb::Permission;
 use proto::command::Caller;
 use proto::command::command::Op;
@@ -39,7 +40,7 @@ pub(crate) fn check(
             return check_with_tree(rules, users, caller, &Op::Txn(checked), first_key);
         }
         Op::LeaseRevoke(lease) if !rules.trusts_old_root() => {
-            if let Some(key) = first_key(lease.id, &[])? {
+            if let Some(key) = first_key(LeaseId::new(lease.id), &[])? {
                 users.check_keys(caller, Access::Write, &KeyRange::Single(key))?;
             }
         }
@@ -55,8 +56,10 @@ pub fn depends_on_release(
     txn: &Op,
     leased: &HashMap<i64, BTreeSet<Bytes>>,
 ) -> bool {
-    let mut first_key = |lease, from: &[u8]| {
-        Ok(leased.get(&lease).and_then(|keys| keys.range(Bytes::copy_from_slice(from)..).next().cloned()))
+    let mut first_key = |lease: LeaseId, from: &[u8]| {
+        Ok(leased
+            .get(&lease.get())
+            .and_then(|keys| keys.range(Bytes::copy_from_slice(from)..).next().cloned()))
     };
     let [oldest, newest] =
         [Rules::OLDEST, Rules::NEWEST].map(|rules| check(rules, users, caller, txn, &mut first_key).is_ok());
@@ -157,7 +160,7 @@ impl Search<'_, '_> {
         let mut from = Vec::new();
         while id != 0
             && self.write.has_backward
-            && let Some(key) = (self.first_key)(id, &from)?
+            && let Some(key) = (self.first_key)(LeaseId::new(id), &from)?
         {
             self.write.find(&key, &[])?;
             from = [&key, &[0][..]].concat();

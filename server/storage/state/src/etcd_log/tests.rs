@@ -1,3 +1,4 @@
+use numbering::LeaseId;
 use proto::authpb::{Permission, UserAddOptions};
 use proto::command::{Command, EtcdEntry};
 use proto::etcdserverpb::{self as pb, request_op::Request as Operation};
@@ -239,7 +240,7 @@ fn a_stored_alignment_is_applied() {
         b"\x08\x01\x10\x07\x1a\x06\x0a\x01u\x1a\x01r\x22\x03\x0a\x01r\x2a\x06\x08\x01\x10\x3c\x18\x05";
     follower.apply_data([field(100, b""), field(100_000, alignment)].concat().into()).unwrap().unwrap();
     let users = follower.reader.users();
-    let lease = follower.reader.lease(1).unwrap();
+    let lease = follower.reader.lease(LeaseId::new(1)).unwrap();
     assert!(users.is_enabled() && users.names() == ["u"] && users.role_names() == ["r"]);
     assert_eq!((users.revision(), lease.ttl, lease.remaining), (7, 60, 5));
 }

@@ -1,6 +1,8 @@
 //! The row that contains the progress of the state: revision and applied log
 //! entry. Every batch writes it.
 
+use numbering::LogIndex;
+
 use crate::storage::{Batch, Column, Read, Storage};
 use crate::{EntryHash, Fault, LogId};
 
@@ -53,9 +55,9 @@ impl StateRow {
             self.revision as u64,
             self.compacted as u64,
             self.applied.term,
-            self.applied.index,
+            self.applied.index.get(),
             self.in_use as u64,
-            self.entry_hash.since,
+            self.entry_hash.since.get(),
             self.entry_hash.value,
         ];
         let mut row = [0; LEN];
@@ -72,9 +74,9 @@ impl StateRow {
         }
         let (numbers, _) = row.as_chunks();
         let number = |at: usize| u64::from_be_bytes(numbers[at]);
-        let applied = LogId { term: number(2), index: number(3) };
+        let applied = LogId { term: number(2), index: LogIndex::new(number(3)) };
         let entry_hash = match row.len() {
-            LEN => EntryHash { since: number(5), value: number(6) },
+            LEN => EntryHash { since: LogIndex::new(number(5)), value: number(6) },
             _ => EntryHash::starting_after(applied.index),
         };
         Ok(Self {
@@ -136,6 +138,7 @@ pub(crate) fn persisted_applied(storage: &Storage) -> Result<LogId, Fault> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::{Entry, EntryBody, Options, State};
 
@@ -145,7 +148,7 @@ mod tests {
         let options = Options::new(dir.path().join("db"));
         let entry = |index| Entry { log_id: LogId { term: 1, index }, body: EntryBody::Blank };
         let (mut state, reader) = State::open(options.clone()).expect("open");
-        state.apply((1..=9).map(entry).collect()).expect("apply");
+        state.apply((1..=9).map(LogIndex::new).map(entry).collect()).expect("apply");
         let row = StateRow::read(&state.storage).expect("read").encode();
         let mut batch = state.storage.batch();
         batch.put(Column::Meta, KEY, &row[..LEN_BEFORE]);
@@ -153,10 +156,10 @@ mod tests {
         state.flush().expect("written");
         drop((state, reader));
         let (mut state, _reader) = State::open(options).expect("open");
-        assert_eq!(state.applied().index, 9);
-        assert_eq!(state.entry_hash(), EntryHash { since: 9, value: 0 });
-        state.apply(vec![entry(10)]).expect("apply");
-        assert_eq!(state.entry_hash().since, 9);
+        assert_eq!(state.applied().index, LogIndex::new(9));
+        assert_eq!(state.entry_hash(), EntryHash { since: LogIndex::new(9), value: 0 });
+        state.apply(vec![entry(LogIndex::new(10))]).expect("apply");
+        assert_eq!(state.entry_hash().since, LogIndex::new(9));
         assert_ne!(state.entry_hash().value, 0);
     }
 
@@ -165,13 +168,13 @@ mod tests {
         let row = StateRow {
             revision: 12,
             compacted: -1,
-            applied: LogId { term: 3, index: 40 },
+            applied: LogId { term: 3, index: LogIndex::new(40) },
             in_use: 99,
-            entry_hash: EntryHash { since: 5, value: 77 },
+            entry_hash: EntryHash { since: LogIndex::new(5), value: 77 },
         };
         let encoded = row.encode();
         assert_eq!(StateRow::decode(&encoded).expect("whole"), row);
-        let old = StateRow { entry_hash: EntryHash { since: 40, value: 0 }, ..row };
+        let old = StateRow { entry_hash: EntryHash { since: LogIndex::new(40), value: 0 }, ..row };
         assert_eq!(StateRow::decode(&encoded[..LEN_BEFORE]).expect("whole"), old);
         assert!(StateRow::decode(&encoded[..48]).is_err());
     }

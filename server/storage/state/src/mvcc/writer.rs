@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicI64;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use mutants::Mutant;
+use numbering::LeaseId;
 use parking_lot::{Condvar, Mutex};
 use prost::Message;
 use proto::mvccpb::KeyValue;
@@ -147,8 +148,8 @@ impl Mvcc {
     }
 
     /// Returns true if a key was attached to this lease or detached from it since the last commit.
-    pub(crate) fn has_staged_keys_of(&self, lease: i64) -> bool {
-        self.staged.as_ref().is_some_and(|staged| staged.leases.contains(&lease))
+    pub(crate) fn has_staged_keys_of(&self, lease: LeaseId) -> bool {
+        self.staged.as_ref().is_some_and(|staged| staged.leases.contains(&lease.get()))
     }
 
     /// The newest live record of a key.

@@ -1,5 +1,6 @@
 //! Exports the state as the rows of etcd's buckets.
 
+use numbering::EtcdTerm;
 use proto::etcdserverpb as pb;
 use snapshot::bbolt::{Source, Visitor};
 use snapshot::directory::Roster;
@@ -69,7 +70,7 @@ impl<'a> Image<'a> {
 
     /// Makes this the database of an etcd that continues the same log. [`Image::applied`] then has etcd's term.
     pub(crate) fn for_etcd(mut self) -> Self {
-        self.progress.applied.term += crate::etcd_log::FOUNDING_TERM;
+        self.progress.applied.term = EtcdTerm::from_consensus(self.progress.applied.term).get();
         // Later releases know a database of etcd 3.5 by its lack of a version.
         self.cluster.storage_version.take_if(|version| version.starts_with("3.5."));
         self
@@ -203,7 +204,7 @@ impl<'a> Image<'a> {
         };
         Meta {
             conf_state: Some(ConfState { voters: ids(false), learners: ids(true), ..ConfState::default() }),
-            consistent_index: Some(applied.index),
+            consistent_index: Some(applied.index.get()),
             // etcd finishes a compaction that was scheduled but not completed.
             finished_compact_rev: Some(finished).filter(|revision| *revision >= 0),
             scheduled_compact_rev: Some(compacted).filter(|revision| *revision >= 0),

@@ -7,6 +7,7 @@ mod records;
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::command::MemberAttributes;
 use snapshot::bbolt::Database;
@@ -162,7 +163,7 @@ fn build(
     let entry_hash = EntryHash { since: applied.index, value: if follows_etcd { 0 } else { value } };
     mvcc.finish_import(ImportedState { revision, compacted, finished, applied, entry_hash })?;
     reader::flush(&storage, applied)?;
-    let keys_without_lease = lease::count_keys_without_lease(&storage, |id| leases.contains(&id))?;
+    let keys_without_lease = lease::count_keys_without_lease(&storage, |id| leases.contains(&id.get()))?;
     let auth_enabled = auth::is_enabled(&storage)?;
     Ok(Restored { taken, already_written, revision, compacted, keys_without_lease, auth_enabled })
 }
@@ -260,7 +261,7 @@ impl Import<'_> {
             ids.insert(id);
             let record = if with_grants { value } else { lease.to_bytes().into() };
             let record = if follows_etcd { lease::marked_as_etcds(&record) } else { record };
-            lease::put_record(import.mvcc.batch(), id, &record);
+            lease::put_record(import.mvcc.batch(), LeaseId::new(id), &record);
             Ok(())
         })?;
         Ok(ids)
@@ -278,7 +279,8 @@ impl Import<'_> {
     /// Sets the members of the file, also the removed ones. Returns the last entry that the file contains.
     fn members_of_file(&mut self, meta: &Meta, sent: Option<Sent>) -> Result<LogId, ImportError> {
         let index = meta.consistent_index.filter(|index| *index > 0);
-        let of_file = index.map(|index| LogId { term: meta.term.unwrap_or_default(), index });
+        let of_file =
+            index.map(|index| LogId { term: meta.term.unwrap_or_default(), index: LogIndex::new(index) });
         let applied = sent.as_ref().map(|sent| sent.applied).or(of_file).ok_or(ImportError::NoPosition)?;
         let mut members = Vec::new();
         let mut removed = Vec::new();

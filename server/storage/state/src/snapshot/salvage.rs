@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use mutants::Rule;
+use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::etcdserverpb::AlarmType;
 use proto::mvccpb::KeyValue;
@@ -173,13 +174,14 @@ impl Remains {
         let mut records = self.storage.cursor_up_to(Column::Rev, None);
         let fits = match records.last() {
             Ok(None) => true,
-            _ if progress.applied.index == 0 => false,
+            _ if progress.applied.index == LogIndex::NONE => false,
             Ok(Some((key, _))) => {
                 Revision::from_key(key).is_ok_and(|(last, _)| last.main <= progress.revision)
             }
             Err(_) => true,
         };
-        (fits || progress.applied.index > 0 && mutants::breaks(Rule::OnePosition)).then_some(progress)
+        (fits || progress.applied.index > LogIndex::NONE && mutants::breaks(Rule::OnePosition))
+            .then_some(progress)
     }
 
     fn lose(&self, loss: Loss) {
@@ -199,7 +201,9 @@ impl Remains {
             }
             let key = |id: i64| Bytes::copy_from_slice(&id.to_be_bytes());
             rows.extend(
-                named.iter().filter_map(|&id| Some((key(id), lease::record(&self.storage, id).ok()??))),
+                named
+                    .iter()
+                    .filter_map(|&id| Some((key(id), lease::record(&self.storage, LeaseId::new(id)).ok()??))),
             );
             for (id, row) in self.spare.iter().flat_map(readable) {
                 rows.entry(id).or_insert(row);
@@ -247,13 +251,13 @@ impl Source for Remains {
         // An import needs a position.
         let unknown = Progress {
             revision: FIRST_REVISION,
-            applied: LogId { term: 1, index: 1 },
+            applied: LogId { term: 1, index: LogIndex::new(1) },
             compacted: -1,
             finished: -1,
         };
         let mut image = Image {
             snapshot: self.storage.snapshot(),
-            progress: self.progress().filter(|it| it.applied.index > 0).unwrap_or(unknown),
+            progress: self.progress().filter(|it| it.applied.index > LogIndex::NONE).unwrap_or(unknown),
             cluster: Cluster::read(&self.storage).unwrap_or_default(),
             wanted: &|| true,
         };

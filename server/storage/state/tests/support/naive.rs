@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::command::{AuthChange, Caller, Command, command::Op};
 use proto::etcdserverpb::{self as pb, compare::TargetUnion, request_op::Request, response_op};
@@ -99,7 +100,7 @@ impl Naive {
                 let Command { op, lease_granted_at, caller, .. } = command;
                 let op = op.expect("a generated command");
                 let caller = caller.unwrap_or_default();
-                self.command(log_id.index, op, lease_granted_at, &caller)
+                self.command(log_id.index.get(), op, lease_granted_at, &caller)
             }
         };
         let events = std::mem::take(&mut self.events);
@@ -156,12 +157,19 @@ impl Naive {
                 if self.leases.contains_key(&id) {
                     return Err(Refusal::LeaseExists);
                 }
-                self.leases.insert(id, Lease { id, ttl, remaining: 0, granted_at: index });
-                self.changes.push(LeaseChange::Granted { id, ttl, granted_at: index });
+                self.leases.insert(
+                    id,
+                    Lease { id: LeaseId::new(id), ttl, remaining: 0, granted_at: LogIndex::new(index) },
+                );
+                self.changes.push(LeaseChange::Granted {
+                    id: LeaseId::new(id),
+                    ttl,
+                    granted_at: LogIndex::new(index),
+                });
                 Response::LeaseGrant(pb::LeaseGrantResponse { id, ttl, ..Default::default() })
             }
             Op::LeaseRevoke(pb::LeaseRevokeRequest { id }) => {
-                let granted_at = self.leases.get(&id).map_or(0, |lease| lease.granted_at);
+                let granted_at = self.leases.get(&id).map_or(0, |lease| lease.granted_at.get());
                 if ![0, granted_at].contains(&lease_granted_at) && granted_at != 0 {
                     return Err(Refusal::LeaseNotFound);
                 }
@@ -171,7 +179,10 @@ impl Naive {
                 for pb::LeaseCheckpoint { id, remaining_ttl } in request.checkpoints {
                     if let Some(lease) = self.leases.get_mut(&id) {
                         lease.remaining = remaining_ttl;
-                        self.changes.push(LeaseChange::Checkpointed { id, remaining: remaining_ttl });
+                        self.changes.push(LeaseChange::Checkpointed {
+                            id: LeaseId::new(id),
+                            remaining: remaining_ttl,
+                        });
                     }
                 }
                 Response::Done
@@ -207,7 +218,7 @@ impl Naive {
             Op::Limited(_) => unreachable!("`prefix_quota.rs` has the model of limits"),
             Op::Login(login) => {
                 self.token_changes.push(self.users.login(&login, index)?);
-                Response::Login { index }
+                Response::Login { index: LogIndex::new(index) }
             }
         })
     }
@@ -267,7 +278,7 @@ impl Naive {
         for key in self.lease_keys(id) {
             self.delete(&key);
         }
-        self.changes.push(LeaseChange::Revoked { id });
+        self.changes.push(LeaseChange::Revoked { id: LeaseId::new(id) });
         Ok(Response::LeaseRevoke)
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use numbering::LogIndex;
 use proto::authpb::{Permission, User as UserRecord};
 use proto::command::auth_change::Change;
 use proto::command::command::Op;
@@ -91,7 +92,7 @@ impl Users {
         let has_password = self.users.get(&login.name).is_some_and(|user| user.password.is_some());
         let secret_sha256 = <[u8; 32]>::try_from(&login.secret_sha256[..]).ok().filter(|_| has_password);
         let secret_sha256 = secret_sha256.ok_or(AuthError::LoginFailed)?;
-        Ok(TokenChange::Issued { user: login.name.clone(), secret_sha256, index })
+        Ok(TokenChange::Issued { user: login.name.clone(), secret_sha256, index: LogIndex::new(index) })
     }
 
     /// Changes users or roles. Returns the effect on tokens.

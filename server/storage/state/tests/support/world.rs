@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
@@ -127,7 +128,7 @@ impl World {
         self.model = other.model.clone();
         self.log = other.log.clone();
         self.outcomes = other.outcomes.clone();
-        self.flushed = checkpoint.applied.index;
+        self.flushed = checkpoint.applied.index.get();
         self.fingerprints = other.fingerprints.clone();
     }
 
@@ -157,7 +158,7 @@ impl World {
         let from = self.log.len();
         for body in bodies {
             let index = self.log.len() as u64 + 1;
-            let log_id = LogId { term: 1 + index / 50, index };
+            let log_id = LogId { term: 1 + index / 50, index: LogIndex::new(index) };
             self.outcomes.push(self.model.apply(log_id, &body));
             self.log.push(Entry { log_id, body });
         }
@@ -169,7 +170,7 @@ impl World {
         let entries = self.log[from..to].to_vec();
         let applied = self.state().apply(entries.clone()).expect("apply");
         for (index, Fingerprint { entries, .. }) in applied.fingerprints {
-            assert_eq!(*self.fingerprints.entry(index).or_insert(entries), entries, "entry {index}");
+            assert_eq!(*self.fingerprints.entry(index.get()).or_insert(entries), entries, "entry {index}");
         }
         let outcomes = &self.outcomes[from..to];
         assert_eq!(applied.replies.len(), entries.len());
@@ -194,7 +195,7 @@ impl World {
         let flushed = self.state().flush().expect("flush");
         assert_eq!(flushed, applied);
         assert_eq!(self.reader().persisted_applied().expect("read"), applied);
-        self.flushed = applied.index;
+        self.flushed = applied.index.get();
     }
 
     /// Ends the state, opens it again, and applies the missing entries of the log in groups of random size.
@@ -214,10 +215,14 @@ impl World {
         }
         self.open = Some(open(self.dir.path(), self.memory, self.compaction_pause));
         let applied = self.state().applied();
-        assert!(applied.index >= self.flushed, "{applied:?} after {end:?}, but {} was flushed", self.flushed);
+        assert!(
+            applied.index >= LogIndex::new(self.flushed),
+            "{applied:?} after {end:?}, but {} was flushed",
+            self.flushed
+        );
         assert_eq!(self.reader().view().applied(), applied);
         assert_eq!(self.reader().view().entry_hash(), self.state().entry_hash());
-        let mut from = applied.index as usize;
+        let mut from = applied.index.get() as usize;
         if from > 0 {
             assert_eq!(applied, self.log[from - 1].log_id);
         }
@@ -253,8 +258,8 @@ impl World {
 
         assert_eq!(self.reader().leases(), model.leases.values().copied().collect::<Vec<_>>());
         for id in model.leases.keys() {
-            assert_eq!(self.reader().lease_keys(*id).expect("read"), model.lease_keys(*id));
-            assert_eq!(self.reader().lease(*id), model.leases.get(id).copied());
+            assert_eq!(self.reader().lease_keys(LeaseId::new(*id)).expect("read"), model.lease_keys(*id));
+            assert_eq!(self.reader().lease(LeaseId::new(*id)), model.leases.get(id).copied());
         }
         let alarms = self.reader().alarms().into_iter().map(|a| (a.alarm, a.member_id));
         assert_eq!(alarms.collect::<Vec<_>>(), model.alarms.iter().copied().collect::<Vec<_>>());
@@ -287,7 +292,7 @@ impl World {
             let expected = model.users.check_keys(&caller, &[(access, key.clone(), end.clone())]);
             assert_eq!(users.check_keys(&caller, access, &keys), expected, "{caller:?} {access:?} {keys:?}");
             for lease in model.leases.keys() {
-                let first_key = |from: &[u8]| self.reader().first_lease_key(*lease, from);
+                let first_key = |from: &[u8]| self.reader().first_lease_key(LeaseId::new(*lease), from);
                 let found = users.check_lease(&caller, access, first_key).expect("read");
                 let attached = model.lease_keys(*lease).into_iter().map(|key| (access, key, Bytes::new()));
                 let expected = match model.users.check_root(&caller) {

@@ -56,7 +56,7 @@ fn only_the_leaders_entries_are_acknowledged_and_committed() {
                                 own.push(term);
                             }
                         }
-                        if let Some(LogId { term, index }) = commit {
+                        if let Some(EtcdLogId { term, index }) = commit {
                             committed = index as usize;
                             assert!(committed <= chosen && leader[committed - 1] == term);
                         }

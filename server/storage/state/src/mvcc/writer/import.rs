@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use numbering::{LeaseId, LogIndex};
 use proto::mvccpb::KeyValue;
 
 use super::{Entry, Mvcc};
@@ -14,7 +15,7 @@ use crate::storage::Batch;
 use crate::{EntryHash, Fault, LogId, Revision};
 
 /// The applied entry of an incomplete import. 0 would promise that the index has all stored rows, and some releases rely on that.
-pub(crate) const IMPORTING: LogId = LogId { term: u64::MAX, index: 0 };
+pub(crate) const IMPORTING: LogId = LogId { term: u64::MAX, index: LogIndex::NONE };
 
 /// The records in one batch. A larger batch outgrows the processor's cache.
 const BATCH_RECORDS: usize = 1024;
@@ -82,7 +83,7 @@ impl Mvcc {
     pub(crate) fn import_run(
         &mut self,
         run: Run,
-        attach: impl Fn(&mut Batch, &[u8], i64, i64),
+        attach: impl Fn(&mut Batch, &[u8], LeaseId, LeaseId),
     ) -> Result<(), Fault> {
         let keys = Bytes::from(run.keys);
         let mut records = run.records;
@@ -100,7 +101,12 @@ impl Mvcc {
             let indexed = self.stage().entries[position].committed.as_ref();
             // The interruption can lie within a run.
             if indexed.is_none_or(|indexed| indexed.modified < entry.modified) {
-                attach(self.batch(), &key, previous.map_or(0, |record| record.lease), entry.lease);
+                attach(
+                    self.batch(),
+                    &key,
+                    previous.map_or(LeaseId::NONE, |record| LeaseId::new(record.lease)),
+                    LeaseId::new(entry.lease),
+                );
                 self.stage().add(&key, position, entry, row_len);
             }
         }
