@@ -27,7 +27,7 @@ mod replicas;
 mod rolling;
 mod slow_links;
 mod votes;
-mod watcher;
+pub mod watcher;
 
 use std::future::Future;
 use std::time::Duration;

@@ -5,6 +5,7 @@ mod admission;
 mod adoption;
 mod advisories;
 mod archive;
+mod assertions;
 mod auth;
 mod bad_input;
 mod basics;

@@ -169,6 +169,7 @@ impl Shared {
     }
 
     pub fn set_leader(&self, leader: Leader) {
+        debug_assert!(leader.term >= self.leader().term, "the term never falls");
         self.leader.store(leader.id, Ordering::Release);
         self.term.store(EtcdTerm::from_consensus(leader.term).get(), Ordering::Release);
         let status = self.status();
@@ -293,6 +294,7 @@ impl Shared {
 
     /// Called when readers see the entry. Wakes the callers that wait for it.
     pub fn set_applied(&self, index: LogIndex) {
+        debug_assert!(index >= self.applied(), "readers never see an older state");
         self.applied.store(index.get(), Ordering::SeqCst);
         if self.waiting.load(Ordering::SeqCst) == 0 {
             return;

@@ -51,6 +51,11 @@ impl Hub {
 
     /// Takes applied changes in revision order, after views of the store show them. Never waits for a watcher.
     pub fn publish(&self, blocks: Vec<Block>) {
+        debug_assert!(blocks.iter().all(|block| !block.events.is_empty()), "each revision has an event");
+        debug_assert!(
+            blocks.is_sorted_by(|one, next| one.revision < next.revision),
+            "revisions come in order"
+        );
         direct::publish(&self.shared, blocks);
     }
 

@@ -178,8 +178,7 @@ impl Queue {
         let mut positions = BTreeMap::new();
         for item in std::mem::take(&mut inner.items) {
             let dropped = match &item {
-                Item::Events { id, first, .. } | Item::History { id, first, .. } => Some((*id, *first)),
-                Item::Postponed { id, response, .. } => response.unread().map(|first| (*id, first)),
+                Item::Events { .. } | Item::History { .. } | Item::Postponed { .. } => item.first_event(),
                 Item::Progress { .. } => None,
                 Item::Canceled { id, .. } | Item::Compacted { id, .. } => {
                     positions.remove(id);
@@ -230,12 +229,22 @@ impl Queue {
         METRICS.storage.pending_events.add(item.events());
         inner.items.push_back(item);
         let more = mutate(&mut inner.items);
+        debug_assert!(ends_in_order(&inner.items), "a watch gets each revision once, whole and in order");
         inner.bytes += more;
         self.budget.add(more);
     }
 
     fn take_waker(&self) -> Option<Waker> {
         self.inner.lock().waker.take()
+    }
+}
+
+/// False if the last two items have events of one watch, and the later one does not begin at a later revision.
+fn ends_in_order(items: &VecDeque<Item>) -> bool {
+    let mut newest_first = items.iter().rev().map(Item::first_event);
+    match (newest_first.next().flatten(), newest_first.next().flatten()) {
+        (Some((id, later)), Some((other_id, earlier))) => id != other_id || earlier < later,
+        _ => true,
     }
 }
 

@@ -116,6 +116,7 @@ impl Table {
         if reported == counts {
             return;
         }
+        debug_assert!(counts.slow <= counts.watchers, "each slow watcher exists");
         let differ = |now: usize, before: usize| now as i64 - before as i64;
         let metrics = &METRICS.storage;
         metrics.watch_streams.add(differ(counts.streams, reported.streams));
@@ -151,6 +152,10 @@ impl Table {
             self.remove(stream, id);
         }
         if last {
+            debug_assert_eq!(
+                self.streams[stream].unsynced, 0,
+                "a stream counts each watcher that is not synced"
+            );
             self.streams.remove(stream);
         }
         self.update_metrics();
@@ -351,6 +356,7 @@ impl Table {
         let watcher = &mut self.watchers[key];
         debug_assert!(watcher.next > self.dispatched, "a synced watcher needs no history");
         debug_assert!(!watcher.counted, "only the floor of a synced watcher is counted");
+        debug_assert!(!matches!(watcher.state, State::Synced(_)), "a watcher is in the matcher only once");
         let open = &mut self.streams[watcher.stream];
         watcher.live_from.get_or_insert(watcher.next);
         watcher.state = State::Synced(self.synced.join(&watcher.range, key));

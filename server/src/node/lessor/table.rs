@@ -147,6 +147,10 @@ impl Table {
                 now,
                 if times.revoking { Duration::ZERO } else { times.left() + extension + delay },
             );
+            debug_assert!(
+                times.revoking || deadline >= now + times.left(),
+                "a new leader ends no lease early"
+            );
             enqueue(&mut self.queue, times, id, deadline);
         }
     }
@@ -185,6 +189,8 @@ impl Table {
         if times.deadline.is_some_and(|deadline| deadline <= now) {
             return Renewed::Expired;
         }
+        debug_assert!(times.deadline.is_some(), "on the leader, each lease has a deadline");
+        debug_assert!(!times.revoking, "a lease whose revocation is proposed is not kept alive");
         set_deadline(times, now, seconds(times.ttl));
         // `remaining` changes only when the log resets the checkpoint.
         Renewed::Done { ttl: times.ttl, checkpointed: times.remaining > 0 }
@@ -199,6 +205,10 @@ impl Table {
         retry: Duration,
     ) -> Vec<(LeaseId, LogIndex)> {
         let mut expired = Vec::new();
+        debug_assert!(
+            self.primary || self.queue.is_empty(),
+            "no lease expires on a member that does not lead"
+        );
         while expired.len() < limit
             && let Some(&Reverse((at, id))) = self.queue.peek()
             && at <= now

@@ -48,6 +48,18 @@ pub(super) enum Action {
     StepDown { term: u64, campaigns: bool },
 }
 
+impl Action {
+    fn is_possible(self, facts: &Facts) -> bool {
+        match self {
+            Self::Campaign(_) => !facts.leads() && !facts.disk_hangs,
+            Self::HandOver(heir, _) => {
+                facts.leads() && heir != facts.me && facts.members.voter_ids().any(|id| id == heir)
+            }
+            Self::StepDown { term, .. } => facts.leads() && term > facts.term,
+        }
+    }
+}
+
 /// The reason why a leader hands over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Reason {
@@ -127,6 +139,15 @@ impl Engine {
             true => self.lead(facts),
             false => self.follow(facts, has_turn),
         };
+        debug_assert!(
+            !self.is_quiet || facts.leads() && self.leader.is_none(),
+            "a quiet leader serves no client"
+        );
+        debug_assert!(self.leader.is_none() || self.leader == facts.leader, "only openraft elects a leader");
+        debug_assert!(
+            action.is_none_or(|action| action.is_possible(facts)),
+            "{action:?} does not fit the facts"
+        );
         Output { leader: self.leader, is_quiet: self.is_quiet, action, pause: self.timer.pause }
     }
 

@@ -109,6 +109,7 @@ async fn check_log(consensus: &Consensus, raft: &Openraft) {
     let flushes = consensus.retention.is_too_long(covered) && flush_helps;
     let flushed = if flushes { raft.trigger().snapshot().await } else { Ok(()) };
     let purgeable = consensus.retention.purgeable(covered, consensus.status.archived());
+    debug_assert!(purgeable <= covered, "the log keeps each entry whose effects are not on disk");
     let purged = match purgeable.position() {
         Some(last) if purgeable > purged => raft.trigger().purge_log(last.get()).await,
         _ => Ok(()),

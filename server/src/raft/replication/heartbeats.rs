@@ -106,6 +106,10 @@ impl Heartbeats {
     pub async fn confirm(&self, transports: &Transports, vote: &Vote, membership: &Membership) {
         let me = self.peers.member_id();
         let term = vote.leader_id().term;
+        debug_assert!(
+            vote.is_committed() && vote.leader_id.voted_for == me,
+            "only an elected leader confirms a read"
+        );
         let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
         let is_new = |sent: &Sent| sent.term == term && sent.round >= round;
         let linger = self.peers.timeouts().linger();

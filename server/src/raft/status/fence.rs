@@ -139,6 +139,10 @@ impl Fence {
         if cause > Cause::Damage && !is_alone {
             self.set_closed(true);
         }
+        debug_assert!(
+            self.finding().is_some_and(|known| known.cause == cause),
+            "only one finding changes at a time"
+        );
         if let Some(Err(error)) = self.shared.file.as_ref().map(|file| file.set_fence(&finding, is_alone)) {
             warn!(error = format!("{error:#}"), "cannot store the fence: a restart forgets it");
         }
@@ -153,6 +157,14 @@ impl Fence {
         let cause = cause.map(|cause| if is_alone && cause.is_damage() { Cause::Damage } else { cause });
         let is_closed = must_close(cause, is_disputed, others_serve)
             || self.shared.is_kept_closed.load(Ordering::Relaxed);
+        debug_assert!(
+            is_closed || !is_disputed && cause <= Some(Cause::Damage),
+            "a member with other data serves no client"
+        );
+        debug_assert!(
+            is_closed || cause.is_none() || !others_serve,
+            "a damaged member serves only if no other one does"
+        );
         match (self.set_closed(is_closed), is_closed, cause) {
             (false, ..) => {}
             (true, true, _) => warn!("this member is fenced: it refuses clients, but still votes"),

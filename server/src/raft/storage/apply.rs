@@ -362,6 +362,11 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let changes_members =
             |entry: &state::Entry| matches!(entry.body, state::EntryBody::Membership { .. });
         let membership = entries.as_slice().iter().any(changes_members);
+        debug_assert!(self.skipped.is_none(), "a stuck member applies nothing");
+        debug_assert!(ids.is_sorted(), "terms and indexes never fall within the log");
+        // Also in a release build: after a gap, this member would store other data than the others.
+        let next = self.machine.applied().index + 1;
+        assert!(ids[0].index <= next, "entry {} arrives before entry {next} is applied", ids[0].index);
         let began = Instant::now();
         let awaited = |at: usize| match &waiters.as_slice()[at] {
             Some(Waiter::Forwarded(number)) => self.status.forwarded.waits_for(*number),
@@ -373,6 +378,11 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         self.timing.record(&applied.replies, took);
         self.status.applies.add(took);
         let last = self.machine.applied();
+        debug_assert_eq!(
+            applied.replies.len() + entries.len(),
+            ids.len(),
+            "each applied entry has one reply"
+        );
         self.status.fingerprints.applied(&applied.fingerprints);
         if !applied.token_changes.is_empty() {
             self.sink.tokens_changed(applied.token_changes);
@@ -385,6 +395,10 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let mut term = 0;
         // `waiters` must come last: so `zip` takes no waiter of an entry that has no reply yet.
         for ((&log_id, reply), waiter) in ids.iter().zip(applied.replies).zip(waiters) {
+            debug_assert!(
+                log_id.index <= self.status.status().applied,
+                "readers see an entry before its reply is sent"
+            );
             if log_id.term != term {
                 term = log_id.term;
                 self.status.forwarded.term_begins(term);
@@ -438,6 +452,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             send_result(done, position);
             return Ok(());
         }
+        debug_assert!(persisted.index <= position.applied.index, "the disk has only applied entries");
         let far =
             persisted.index == LogIndex::NONE || position.applied.index.since(persisted.index) > behind_max;
         // Only the current membership is known. So the state on disk must include it.

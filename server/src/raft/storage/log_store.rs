@@ -21,7 +21,8 @@ use crate::raft::storage::codec;
 use crate::raft::transport::peers::Peers;
 use crate::raft::transport::roster::Fact;
 use crate::raft::types::{
-    Command, Indexed, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, peer_urls, position_of,
+    Command, Indexed, NOBODY, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, peer_urls,
+    position_of,
 };
 
 /// Bytes of entries in one read: for one message to a follower, or for the state machine.
@@ -177,6 +178,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let last = self.status.vote().leader_id;
+        debug_assert!(vote.leader_id.term >= last.term, "the term of the vote never falls");
+        // A vote for the winner only records the result of the election.
+        debug_assert!(
+            vote.leader_id.term > last.term
+                || vote.is_committed()
+                || [NOBODY, vote.leader_id.voted_for].contains(&last.voted_for),
+            "a member has one vote in each term"
+        );
         self.status.set_vote(*vote, true);
         self.store_vote(vote).await?;
         self.status.set_vote(*vote, false);
@@ -223,6 +233,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<OpenraftLogId>) -> io::Result<()> {
         let (done, receiver) = waiter();
         let kept = last.log_index();
+        debug_assert!(
+            kept >= self.status.status().applied.min(last_log_id(&self.log).log_index()),
+            "an applied entry is never truncated"
+        );
         self.feed.iter().for_each(|feed| feed.truncated(kept));
         self.tell_peers(Fact::Truncated(kept));
         self.log.truncate_after(last.as_ref().map(to_raftlog), done).map_err(raftlog::Error::into_io)?;

@@ -57,7 +57,8 @@ impl Budget {
     }
 
     pub fn remove(&self, bytes: usize) {
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
+        let used = self.used.fetch_sub(bytes, Ordering::Relaxed);
+        debug_assert!(used >= bytes, "only memory that was counted is given back");
     }
 
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Reserved {

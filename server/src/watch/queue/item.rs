@@ -103,6 +103,15 @@ impl Item {
         }
     }
 
+    /// The id of the watch, and the revision of the item's first event. `None`: it has no events.
+    pub(super) fn first_event(&self) -> Option<(i64, i64)> {
+        match self {
+            Self::Events { id, first, .. } | Self::History { id, first, .. } => Some((*id, *first)),
+            Self::Postponed { id, response, .. } => Some((*id, response.unread()?)),
+            _ => None,
+        }
+    }
+
     /// The bytes that count for the limit of the item's queue.
     pub(super) fn bytes(&self) -> usize {
         self.own_bytes()

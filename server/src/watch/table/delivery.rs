@@ -162,6 +162,7 @@ impl Table {
             let Some(Body { events, count, first, last, more, .. }) = body else {
                 return Ok(Outcome::Served);
             };
+            debug_assert!(first >= watcher.next, "a watcher gets no change below its position");
             let revision = if delivery.is_last_step() && !more { delivery.view.revision() } else { last };
             let id = watcher.id;
             let fragment = watcher.fragment;
@@ -201,6 +202,10 @@ impl Table {
         revision: i64,
     ) {
         let count = positions.events();
+        debug_assert!(
+            positions.first().is_none_or(|first| first >= self.watchers[key].next),
+            "a watcher gets no change below its position"
+        );
         let division = self.watchers[key].division(count);
         self.unsync(key, State::Sending);
         let watcher = &mut self.watchers[key];

@@ -112,6 +112,10 @@ impl Table {
 /// Queues the progress of one watch, if all its events up to `dispatched` are queued.
 fn report(watcher: &mut Watcher, queue: &Queue, dispatched: i64) {
     if matches!(watcher.state, State::Synced(_)) && watcher.floor <= dispatched && queue.has_space() {
+        debug_assert!(
+            watcher.listening.as_ref().is_none_or(|listening| listening.told <= dispatched),
+            "progress never goes back"
+        );
         queue.push(Item::Progress { id: watcher.id, revision: dispatched });
         watcher.mark_told(dispatched);
     }

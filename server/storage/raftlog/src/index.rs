@@ -121,6 +121,10 @@ impl Index {
         }
         self.last = after;
         self.begin = self.begin.min(keep);
+        debug_assert!(
+            self.ring.back().is_none_or(|entry| Some(entry.log_id.position) == after.map(|id| id.position)),
+            "the ring ends with the log"
+        );
         self.truncations_pending += 1;
         after
     }
@@ -141,7 +145,7 @@ impl Index {
         if segment.offsets.is_empty() {
             segment.first = position;
         }
-        debug_assert_eq!(segment.next(), position);
+        debug_assert_eq!(segment.next(), position, "the entries of a segment follow each other");
         segment.offsets.push(offset);
         self.next_on_disk = position + 1;
     }

@@ -225,7 +225,11 @@ impl Log {
                     Err(error) => return Err(error),
                 },
             };
-            debug_assert!(!found.is_empty());
+            debug_assert_eq!(
+                found.first().map(|entry| entry.log_id.position),
+                Some(start),
+                "a read has no gap"
+            );
             bytes += found.iter().map(Entry::weight).sum::<usize>();
             start += found.len() as u64;
             if entries.is_empty() {

@@ -88,6 +88,10 @@ impl Writer {
         let mut result = self.failed.clone().map_or(Ok(()), Err);
         if result.is_ok() && !ops.is_empty() {
             result = self.write_all(ops, &mut waiting);
+            debug_assert!(
+                result.is_err() || !self.options.fsync || self.current.synced == self.current.written,
+                "a callback gets `Ok` only after the sync"
+            );
         }
         for op in ops.drain(..) {
             match op {
@@ -110,6 +114,7 @@ impl Writer {
     }
 
     fn write_all(&mut self, ops: &mut Vec<Op>, waiting: &mut Vec<Callback>) -> Result<(), Error> {
+        debug_assert!(self.failed.is_none(), "nothing is written after a failure");
         self.observer.flushing();
         self.changes.clear();
         self.write_time = Duration::ZERO;
@@ -120,6 +125,10 @@ impl Writer {
                 Op::Append { entries, done } => {
                     waiting.push(done);
                     for entry in entries {
+                        debug_assert!(
+                            self.summary.last.is_none_or(|last| entry.log_id.position == last.position + 1),
+                            "the files have no gap"
+                        );
                         bytes += entry.payload.len();
                         let offset = self.record(Kind::Entry, entry.tag, entry.log_id, &entry.payload)?;
                         self.summary.last = Some(entry.log_id);
@@ -364,6 +373,10 @@ impl Writer {
                 }
             }
         }
+        debug_assert!(
+            next_of(self.summary.purged) <= next_of(self.summary.last),
+            "a log ends at or after its purged entries"
+        );
         index.shrink_ring();
         if self.options.fsync {
             let Header { vote, purged, last, .. } = self.summary.clone();

@@ -186,6 +186,12 @@ impl State {
                 done.replies.push(Reply { revision: self.mvcc.revision(), result: Ok(Response::Done) });
                 continue;
             }
+            debug_assert!(
+                log_id.index > self.applied.index,
+                "entry {} is applied a second time",
+                log_id.index
+            );
+            let revision_before = self.mvcc.revision();
             staged += 1;
             let digest = Digest::of(log_id, &body);
             if let EntryBody::Command(command) = &mut body {
@@ -207,6 +213,12 @@ impl State {
             };
             done.blocks.extend(self.mvcc.end_command());
             let reply = Reply { revision: self.mvcc.revision(), result };
+            debug_assert!(reply.revision <= revision_before + 1, "an entry takes at most one revision");
+            debug_assert!(
+                reply.revision == revision_before
+                    || matches!(reply.result, Ok(_) | Err(Refusal::ResponseLost)),
+                "a refused command changes no key"
+            );
             reply_bytes += reply.bytes();
             self.applied = log_id;
             self.entry_hash = match std::mem::take(&mut self.at_etcd_entry) {
@@ -430,10 +442,18 @@ impl State {
             self.mvcc.commit(self.applied, self.entry_hash)?;
         }
         for key in lease::attached(&self.storage, id)? {
-            if mutants::on(Mutant::LeaseLeavesKeys) {
-                break;
+            if cfg!(debug_assertions) {
+                let record = self.mvcc.lookup(&key)?;
+                assert_eq!(
+                    record.map(|record| record.lease),
+                    Some(id.get()),
+                    "an attached key is live, and has this lease"
+                );
             }
-            txn::delete(&mut self.mvcc, key)?;
+            if !mutants::on(Mutant::LeaseLeavesKeys) {
+                txn::delete(&mut self.mvcc, key.clone())?;
+            }
+            debug_assert!(!matches!(self.mvcc.lookup(&key), Ok(Some(_))), "no key outlives its lease");
         }
         self.leases.remove(self.mvcc.batch(), id);
         changes.push(LeaseChange::Revoked { id });

@@ -17,6 +17,7 @@ use super::{ApplySink, Batch, Position, Waiter, Worker, read_after};
 use crate::base::shutdown::fatal;
 use crate::observe::metrics::METRICS;
 use crate::raft::storage::machine::Machine;
+use crate::raft::types::Indexed;
 
 impl<M: Machine, S: ApplySink> Worker<M, S> {
     /// Answers the proposers of entries that are committed, but not applied here.
@@ -79,6 +80,10 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
     /// Publishes a new state. `finding` is the fault of the old one, and `kept` the folder of its files.
     fn replaced(&mut self, finding: Option<datadir::Fence>, kept: Option<PathBuf>) -> Position {
         let position = self.position();
+        debug_assert!(
+            position.applied.index >= self.log.state().purged.log_index(),
+            "the log continues the new state"
+        );
         self.sink.replaced(position.applied);
         self.status.fingerprints.replaced();
         self.skipped = None;
@@ -94,6 +99,11 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                 old_files, "this member has repaired itself: it got its data from the others; check its disk"
             );
         }
+        debug_assert_eq!(
+            self.status.status().applied,
+            position.applied.index,
+            "readers see the new state before the fence is lifted"
+        );
         self.status.fence.lift();
         self.status.check_again.notify_one();
         position

@@ -36,6 +36,10 @@ impl Core {
         mut batch: Batch,
         changes: &[Change<'_>],
     ) -> Result<(), Fault> {
+        debug_assert!(
+            changes.is_sorted_by(|one, next| one.key < next.key),
+            "each key changes once, in key order"
+        );
         shared.index.put_page_rows(&mut batch, &self.table, changes);
         StateRow {
             revision: self.revision,

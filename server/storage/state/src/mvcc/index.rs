@@ -286,6 +286,10 @@ impl Index {
         let mut reshape = Vec::new();
         for change in changes {
             let slot = table.page(change.place).slot;
+            debug_assert!(
+                *slot.first <= *change.key && slot.end.as_deref().is_none_or(|end| change.key < end),
+                "a key lies within the bounds of its page"
+            );
             slot.newest.fetch_max(change.main, Ordering::AcqRel);
             slot.keys.store(slot.keys().saturating_add_signed(change.keys() as i32), Ordering::Relaxed);
             let mut full = slot.keys() as usize > KEYS_MAX;
@@ -299,6 +303,11 @@ impl Index {
                         Some(entry) => page.set(change.key, entry),
                         None => page.remove(change.key),
                     };
+                    debug_assert_eq!(
+                        page.get(change.key),
+                        change.entry,
+                        "a page in memory has the row on disk"
+                    );
                     self.budget.bytes.fetch_add(page.bytes(), Ordering::Relaxed);
                     self.budget.bytes.fetch_sub(before, Ordering::Relaxed);
                     full |= page.is_full();

@@ -157,6 +157,7 @@ impl Page {
 
     /// Adds a key that is greater than all others.
     pub(super) fn push(&mut self, key: &[u8], entry: &[u8]) {
+        debug_assert_eq!(self.search(key), Err(self.len()), "the keys of a page are sorted");
         if self.starts.is_empty() {
             self.prefix = key.to_vec();
         } else if !key.starts_with(&self.prefix) {

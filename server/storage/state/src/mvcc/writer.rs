@@ -283,6 +283,7 @@ impl Mvcc {
 
     /// Writes all staged changes and the last applied entry in one batch, and shows them to readers.
     pub fn commit(&mut self, applied: LogId, entry_hash: EntryHash) -> Result<(), Fault> {
+        debug_assert!(self.events.is_empty(), "a batch never has a part of a command");
         let compacts = self.compacted > self.stage().core.compacted;
         if compacts {
             let core = &mut self.stage().core;
@@ -338,6 +339,8 @@ impl Mvcc {
                 live: *live,
             })
             .collect();
+        debug_assert!(self.revision >= core.revision, "the revision never falls");
+        debug_assert!(self.compacted >= core.compacted, "a compaction is never taken back");
         core.revision = self.revision;
         core.compacted = self.compacted;
         core.applied = applied;
@@ -380,6 +383,10 @@ impl Mvcc {
         let delete = newest.tombstone;
         let previous = known.record().map(|record| record.modified);
         let before = known.newest.as_ref().or(known.committed.as_ref());
+        debug_assert!(
+            before.is_none_or(|entry| entry.modified < revision),
+            "a record is newer than the one that it replaces"
+        );
         let previous_len = before.map_or(0, |entry| entry.mark(key.len()).row_len);
         let lease_before = known.record().map_or(0, |record| record.lease);
         if lease_before != newest.lease {
