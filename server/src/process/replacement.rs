@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Invariants
-//!  1. The member may have forgotten a promise, so Raft never runs under the old id.
+//!  1. The damaged log may lack a vote or an acknowledged entry, so Raft never runs under the old id.
 //!  2. The files stay as they are until a majority has committed the removal. Such a majority has each committed entry.
 //!  3. The member joins only the cluster that has removed it. It never founds one.
 
@@ -28,10 +28,12 @@ use crate::config::Config;
 use crate::net::dial::Dialer;
 use crate::observe::repeats::Repeats;
 
-/// Ends a member whose start was refused, once the cluster has removed it. The caller opens the directory again.
+/// Gives up the id of a member whose start was refused: asks the leader to remove the id until that succeeds, and then
+/// marks the directory as replaced. The caller opens the directory again, which moves the old files aside.
 ///
 /// # Errors
-/// The refusal, if a new id does not end it, or is not allowed.
+/// Returns `refusal` if a new id would not cure its cause, or if `allow` forbids a new id. Also fails if the mark cannot
+/// be written.
 pub(super) async fn retire(
     config: &Config,
     dir: DataDir,
@@ -76,7 +78,7 @@ pub(super) async fn rejoin(config: &Config, dir: &DataDir, rejoin: &Rejoin, dial
     loop {
         let joiner = Joiner {
             urls: rejoin.own_urls.clone(),
-            // With the flag, a learner asks for its vote.
+            // With `--auto-membership`, a former voter also joins as a learner, and later asks for its own promotion.
             is_learner: rejoin.is_learner || config.flags.auto_membership,
             was_removed: true,
         };
@@ -109,6 +111,7 @@ fn as_stored(config: &Config, founding: &Founding, covered: Option<&Covered>, re
     Rejoin { cluster_id, is_learner: own.is_some_and(|own| own.learner), own_urls, peer_urls, reason }
 }
 
+/// Checks that this member may get a new id. The error names the obstacle.
 fn allow(
     config: &Config,
     founding: &Founding,
@@ -128,7 +131,7 @@ fn allow(
     repairs.allow(Cause::LostLog).map_err(|forbidden| anyhow!("{forbidden}; {command}"))
 }
 
-/// Asks the leader to remove this member. Takes its role and the URLs from the cluster's own list.
+/// Asks the leader to remove this member. First updates the role and the URLs in `rejoin` from the cluster's member list.
 async fn remove(
     config: &Config,
     dir: &DataDir,
@@ -153,7 +156,8 @@ async fn remove(
     leader.call(Method::MemberRetire, request.clone()).await.context("the others do not remove it")
 }
 
-/// The stored cluster, as the member with the latest log lists it.
+/// Asks all known peers for their member lists. Among the peers with the cluster id of `rejoin`, the one whose log ends
+/// latest decides.
 async fn find(rejoin: &Rejoin, dialer: &Dialer) -> anyhow::Result<RunningCluster> {
     let answers = join_all(rejoin.peer_urls.iter().map(|url| ask(url, dialer))).await.into_iter().flatten();
     match answers.max_by_key(|cluster| (cluster.cluster_id == rejoin.cluster_id, cluster.log_end)) {

@@ -41,6 +41,7 @@ impl Fetch<'_> {
         if progress.files > 0 || progress.bytes > 0 {
             info!(peer = link.name(), "continuing the transfer of a state, for a repair");
         }
+        // The first request tells the lender where to continue. The empty requests after it are keepalives.
         let first = pb::FetchRequest { name: name.clone(), progress: Some(progress) };
         let requests = stream::iter([first]).chain(pulses().map(|_| pb::FetchRequest::default()));
         let chunks = timeout(STALL_MAX, client.fetch_state(link.request(requests))).await;

@@ -17,7 +17,8 @@ impl Service {
     /// The member `from` asks for a checkpoint.
     ///
     /// # Errors
-    /// When this member cannot trust its state, lacks entries of the other one, or has different ones.
+    /// When `may_lend` refuses, when this member does not apply the entry `at_least` in time, or when the two logs
+    /// differ. Also when the checkpoint cannot be made, is damaged, or needs a newer release than the caller has.
     pub async fn on_lend_state(&self, from: u64, request: pb::LendRequest) -> Result<pb::LentState, Status> {
         let Consensus { status, peers, .. } = &*self.consensus;
         self.may_lend(from)?;
@@ -47,7 +48,7 @@ impl Service {
     /// The member `from` fetches the files of its checkpoint.
     ///
     /// # Errors
-    /// When the checkpoint is gone, or another member is fetching one.
+    /// When `may_lend` refuses, or the checkpoint is gone.
     pub async fn on_fetch_state(
         &self,
         from: u64,
@@ -57,15 +58,19 @@ impl Service {
         self.may_lend(from)?;
         let stored = self.lent.stored(from).filter(|stored| stored.manifest.name == name);
         let stored = stored.ok_or_else(|| Status::aborted("its checkpoint is gone"))?;
+        // The stream of chunks owns this `Arc`. So `may_lend` refuses other members until the stream is dropped.
         let borrower = Arc::new(from);
         *self.borrower.lock() = Arc::downgrade(&borrower);
         let lent = Arc::clone(&self.lent);
         let chunks = chunks(stored, progress.unwrap_or_default()).inspect(move |_| {
             lent.progressed(*borrower, STALL_MAX);
         });
+        // All further requests are keepalives. The transfer stops when their stream ends.
         Ok(chunks.take_until(requests.for_each(|_| future::ready(()))))
     }
 
+    /// Refuses if this member is fenced or damaged, does not know the member `to`, or is sending its state to another
+    /// borrower.
     fn may_lend(&self, to: u64) -> Result<(), Status> {
         let Consensus { status, peers, .. } = &*self.consensus;
         let refusal = if status.is_fenced() || status.fence.finding().is_some() {

@@ -32,14 +32,14 @@ use crate::raft::transport::link::Link;
 
 /// The same obstacle is logged at most once in this time.
 const REPEAT: Duration = Duration::from_secs(60);
-/// Each useless checkpoint doubles the pause before the next one, up to this time.
+/// The longest pause between two attempts. The pause doubles with each attempt that wastes a checkpoint of a lender.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// The parts that a repair uses.
 pub(super) struct Repair {
     pub consensus: Arc<Consensus>,
     pub applier: Applier,
-    /// Its files are separate from those of a state that the leader sends.
+    /// Receives the files of the lender. They are kept apart from those of a Raft snapshot that the leader sends.
     pub receive: Arc<ReceiveState>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Repair {
 struct Attempts {
     /// The members whose files were damaged on arrival.
     suspects: BTreeSet<u64>,
-    /// The number of checkpoints that a disk has made useless.
+    /// The number of transfers that a full or failing disk has ended, or that were complete but led to no repair.
     wasted: u32,
     /// The transfer that a broken link has interrupted.
     interrupted: Option<Transfer>,
@@ -57,7 +57,8 @@ struct Attempts {
 /// A transfer from one member.
 struct Transfer {
     lender: u64,
-    /// No purge has passed this entry, and none will.
+    /// The commit index of this member when the transfer began. The lent state must reach this entry. `_hold` stops
+    /// purges, so the log keeps the later entries, which the new state must apply.
     at_least: LogIndex,
     _hold: Arc<()>,
     /// When its last bytes arrived.
@@ -73,7 +74,8 @@ impl Repair {
             self.clear().await;
             if status.fence.finding().is_none() {
                 status.fence.until(true).await;
-                // It was meant for an earlier fault.
+                // An operator's request (`etcdutl repair`) that exists now is older than this finding. Remove it, so that
+                // it does not allow the repair of a fault that the operator has not seen.
                 let repairs = repairs.clone();
                 blocking(move || repairs.forget_request()).await.ok();
             }
@@ -89,7 +91,7 @@ impl Repair {
         let Consensus { status, peers, .. } = &*self.consensus;
         let logged = Repeats::every(REPEAT);
         let mut attempts = Attempts::default();
-        // A member that has just started knows no peer yet.
+        // The first obstacle is not logged: a member that has just started knows no peer yet, so its first attempt fails.
         let mut is_first = true;
         loop {
             let wasted = attempts.wasted;
@@ -116,13 +118,15 @@ impl Repair {
         }
         let cause = status.fence.finding().map_or(Cause::Damage, |finding| finding.cause);
         let rules = repairs.clone();
+        // A fingerprint that differs from the leader's counts as outvoted, so the repair needs the operator's request.
         let cause = if status.fingerprints.diverged() { Cause::Outvoted } else { cause };
         if let Ok(Err(forbidden)) = blocking(move || rules.allow(cause)).await {
             return Err(format!("{forbidden}; `{}` allows one repair", places.repair_command()));
         }
         let mut links = peers.links();
         let interrupted = attempts.interrupted.as_ref().map(|transfer| transfer.lender);
-        // The leader has the most work.
+        // The lender of an interrupted transfer comes first, and suspects come last. Within each group, the leader comes
+        // last, because it has the most work.
         let leader = status.status().leader;
         links.sort_by_key(|link| {
             (Some(link.id) != interrupted, attempts.suspects.contains(&link.id), link.id == leader)
@@ -136,7 +140,9 @@ impl Repair {
                 }
                 Err(refusal) => refusals.push(format!("{}: {}", link.name(), refusal.message())),
             }
-            // Another member would begin anew. A broken link needs one request's time to be noticed, and one to connect again.
+            // A transfer from another lender would start from the first byte. So, after recent progress, end this
+            // attempt: the next one asks the same lender first. Recent means two request timeouts: one to notice the
+            // broken link, and one to connect again.
             let progressed_at = attempts.interrupted.as_ref().and_then(|transfer| transfer.progressed_at);
             if progressed_at.is_some_and(|at| at.elapsed() < 2 * peers.timeouts().request()) {
                 return Err(format!(
@@ -150,7 +156,7 @@ impl Repair {
 
     async fn repair_from(&self, link: &Link, attempts: &mut Attempts) -> Result<(), Status> {
         let Consensus { status, peers, retention, .. } = &*self.consensus;
-        // The probe has a short time limit, unlike the making of a checkpoint.
+        // Probe first, to skip an unreachable member quickly. The request for a checkpoint has a much longer time limit.
         self.consensus.transport().probe(link).await?;
         let interrupted = attempts.interrupted.take().filter(|transfer| transfer.lender == link.id);
         let mut transfer = interrupted.unwrap_or_else(|| Transfer {
@@ -168,6 +174,7 @@ impl Repair {
         };
         let fetched =
             Fetch { peers, link, receive: &self.receive, request }.run(&mut transfer.progressed_at).await;
+        // A complete transfer counts too: the count is used only if the repair then fails.
         attempts.wasted += u32::from(fetched.as_ref().err().is_none_or(is_of_a_disk));
         let (files, last) = match fetched {
             Ok(fetched) => fetched,
@@ -187,6 +194,8 @@ impl Repair {
             let verified = blocking(move || receive.verified(files)).await.map_err(std::io::Error::other)?;
             verified.inspect_err(|_| _ = attempts.suspects.insert(link.id))?;
         }
+        // The lender may be ahead of this member. Wait until this member's own log has committed the last entry of the
+        // new state: the apply thread refuses the state before that.
         while self.applier.given().await?.index < LogIndex::new(last) {
             status
                 .fence

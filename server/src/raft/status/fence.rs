@@ -38,17 +38,18 @@ struct Shared {
     /// The reason why the member has not repaired itself.
     obstacle: Mutex<String>,
     is_alone: AtomicBool,
-    /// Whether the cause of `finding` is [`Cause::Stuck`], for the path of requests.
+    /// True if the cause of `finding` is [`Cause::Stuck`]. Each request can read this copy without a lock.
     is_stuck: AtomicBool,
     /// See [`Fence::keep_closed`].
     is_kept_closed: AtomicBool,
-    /// The value of `closed`, for the path of requests.
+    /// A copy of the value in `closed`, which each request can read without a lock.
     is_closed: AtomicBool,
     closed: watch::Sender<bool>,
 }
 
 impl Fence {
-    /// The fence of a member that starts with this finding. Without one, it lifts the fence in the file.
+    /// Creates the fence at the start. With a `finding`, the member refuses clients until the first `check` decides.
+    /// Without a finding, this removes any fence that is stored in `file`.
     ///
     /// # Errors
     /// When the file cannot be written.
@@ -71,9 +72,9 @@ impl Fence {
         self.shared.finding.borrow().clone()
     }
 
-    /// Returns when there is a finding, or when there is none.
+    /// Waits until a finding exists (`is_raised` is true), or until none exists (`is_raised` is false).
     pub async fn until(&self, is_raised: bool) {
-        // `self` has the sender.
+        // The wait fails only if the sender is dropped, and `self` owns the sender.
         self.shared.finding.subscribe().wait_for(|finding| finding.is_some() == is_raised).await.ok();
     }
 
@@ -121,7 +122,8 @@ impl Fence {
         self.shared.closed.subscribe()
     }
 
-    /// Records a finding durably, unless there is one as serious. This waits for the disk.
+    /// Records a finding in memory and on disk, unless the current finding is at least as serious. This waits for the
+    /// disk.
     pub fn raise(&self, cause: Cause, reason: &dyn Display) {
         let finding = datadir::Fence { cause, reason: reason.to_string() };
         let _changing = self.shared.changing.lock();
@@ -136,6 +138,8 @@ impl Fence {
         }
         self.shared.is_stuck.store(cause == Cause::Stuck, Ordering::Release);
         let is_alone = self.is_alone() && cause.is_damage();
+        // Wrong or outdated data closes the fence at once. For plain damage, and for a stuck lone member, `check`
+        // decides.
         if cause > Cause::Damage && !is_alone {
             self.set_closed(true);
         }
@@ -153,7 +157,8 @@ impl Fence {
     pub(crate) fn check(&self, is_alone: bool, is_disputed: bool, others_serve: bool) {
         self.shared.is_alone.store(is_alone, Ordering::Relaxed);
         let cause = self.finding().map(|finding| finding.cause);
-        // The node refuses the requests that a stuck member cannot serve.
+        // A stuck lone member is treated as merely damaged, so that it stays open for serializable reads. The layer
+        // `node` refuses the requests that a stuck member cannot serve.
         let cause = cause.map(|cause| if is_alone && cause.is_damage() { Cause::Damage } else { cause });
         let is_closed = must_close(cause, is_disputed, others_serve)
             || self.shared.is_kept_closed.load(Ordering::Relaxed);
@@ -187,7 +192,8 @@ impl Fence {
         ))
     }
 
-    /// Forgets the finding, because the state was replaced. This waits for the disk.
+    /// Forgets the finding, because the state was replaced. A finding of a lost log stays: a new state does not restore
+    /// the log. This waits for the disk.
     pub(crate) fn lift(&self) {
         let _changing = self.shared.changing.lock();
         let lift =
@@ -205,6 +211,7 @@ impl Fence {
         }
     }
 
+    /// Returns true if the value has changed.
     fn set_closed(&self, is_closed: bool) -> bool {
         self.shared.closed.send_if_modified(|known| {
             self.shared.is_closed.store(is_closed, Ordering::Release);

@@ -50,7 +50,8 @@ pub enum Forbidden {
     /// The flag's limit is reached.
     #[error("its disk is probably faulty: it has needed {0} repairs within a day (--max-repairs-per-day)")]
     TooOften(usize),
-    /// Its rows can be read.
+    /// The member's data is readable, but differs from that of other members. The operator must decide which side is
+    /// right.
     #[error("its data is readable, so the majority may be the wrong side")]
     Readable,
 }
@@ -106,9 +107,10 @@ impl Repairs {
     /// Decides whether a fault with this cause may be repaired now.
     ///
     /// # Errors
-    /// If it needs a request.
+    /// If the rules forbid the repair, and the operator has not requested one with `etcdutl repair`.
     pub fn allow(&self, cause: Cause) -> Result<(), Forbidden> {
-        // The clock may have been set back.
+        // `abs_diff`: if the clock was set back, a repair lies in the future. It counts only while it is less than a day
+        // away.
         let is_recent = |repair: &&Repair| now().abs_diff(repair.unix_seconds) < DAY_SECONDS;
         let recent = self.list().iter().filter(is_recent).count();
         match cause {
@@ -120,7 +122,8 @@ impl Repairs {
         }
     }
 
-    /// Adds a repair to the list, and removes the request. A failure costs only the limit on repeats.
+    /// Adds a repair to the list, and removes the request. If the list cannot be written, that is only logged: after a
+    /// restart, this repair then does not count towards `--max-repairs-per-day`.
     pub fn record(&self, has_new_id: bool, reason: &str) {
         let mut done = self.done();
         let number = done.last().map_or(1, |last| last.number + 1);
@@ -197,7 +200,7 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
 }
 
-/// A file with an unreadable sector cannot be copied.
+/// Copies and syncs a file. If that fails, for example at an unreadable sector, this makes a hard link instead.
 fn copy_or_link(from: &Path, to: &Path) -> io::Result<()> {
     let copied = fs::copy(from, to).and_then(|_| fs::File::open(to)?.sync_all());
     copied.or_else(|error| fs::remove_file(to).and_then(|()| fs::hard_link(from, to)).map_err(|_| error))
@@ -217,7 +220,7 @@ fn link_all(from: &Path, to: &Path, is_chosen: &dyn Fn(&str) -> bool) -> io::Res
             true => fs::create_dir(&to).and_then(|()| link_all(&from, &to, &|_| true)),
             false => copy_or_link(&from, &to),
         };
-        // RocksDB deletes the files that it no longer needs.
+        // The database may still be open, so RocksDB may have deleted this file since the folder was listed.
         copied.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     }
     fs::File::open(to)?.sync_all()

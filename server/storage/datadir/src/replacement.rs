@@ -1,4 +1,5 @@
-//! The directory of a member that gets a new id, because its log is damaged. A start continues at each step.
+//! The directory of a member that gets a new id, because its log is damaged. After a crash at any of these steps, the
+//! next start continues the replacement.
 //!
 //! ```text
 //!   member/rejoin          the cluster has removed the old id
@@ -81,16 +82,21 @@ impl DataDir {
         self.replaced().exists().then(read).transpose().with_context(|| format!("read {}", path.display()))
     }
 
-    /// Records the repair, and takes the old files in. The member must have its new id. Returns their folder.
+    /// Records the repair, and moves the old files from `member.replaced` to `member/damaged`. Returns that folder. The
+    /// member must already have its new id.
     ///
     /// # Errors
     /// If the disk fails. The next call continues.
     pub fn finish_replacement(&self, rejoin: &Rejoin, repairs: &Repairs) -> anyhow::Result<PathBuf> {
         let old = self.replaced();
         let kept = self.member.join(DAMAGED);
+        // Start from the list of the old member each time, so that a call that is repeated after a crash counts the
+        // repair once.
         repairs.continue_list(&old);
         repairs.record(true, &rejoin.reason);
         let take_in = || {
+            // Drop the files of an earlier repair. Move outvoted states out of the old files: `member/damaged` is deleted
+            // after the data check, but only the operator may delete an outvoted state.
             steps::clear(&old.join(DAMAGED))?;
             for entry in fs::read_dir(&old)? {
                 let name = entry?.file_name();

@@ -17,7 +17,7 @@ use crate::{Entry, Fault, LogId, State, directories};
 /// A replay drops its replies once they have this many bytes.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
-/// Returns some of the entries after this one, or none at the end.
+/// A source of log entries. It gets the last applied entry, and returns the next entries, or an empty list at the end.
 pub type Later<'a> = &'a mut dyn FnMut(LogId) -> Result<Vec<Entry>, Fault>;
 
 impl State {
@@ -65,12 +65,14 @@ impl State {
             next.retire();
             return Ok(());
         }
+        // After this step, a restart opens the new state. Existing readers then switch to it, and keep their handle.
         self.directories.make_current(&dir)?;
         self.reader.switch_to(&next.reader);
         next.reader = self.reader.clone();
         let old = std::mem::replace(self, next);
         let stood_in = old.storage.dir() == self.directories.stand_in();
         old.retire();
+        // The old state was only an empty stand-in, so `retire` has not removed the damaged database.
         if stood_in {
             self.directories.remove_others(&dir)?;
         }

@@ -1,7 +1,8 @@
 //! The apply thread's steps after an entry has met a damaged block.
 //!
 //! A member with peers ends, and is repaired after its restart. A lone member would meet the same block at each start. So it
-//! stays up, and applies all entries before that one. It never skips an entry: its write may be acknowledged, or archived.
+//! stays up, and applies all entries before that one. It applies no later entry: that would leave out a write which may
+//! already be acknowledged, or archived.
 
 use std::vec;
 
@@ -12,7 +13,8 @@ use super::{ApplySink, Waiter, Worker, count_members, read_after, record_if_stuc
 use crate::base::shutdown::{fatal, stop_following};
 use crate::raft::storage::machine::Machine;
 
-/// Returns true if the member goes on after the fault. Its state is then back at the last entry that readers have seen.
+/// Returns true if the process can continue after the fault: the fault is a damaged block, the member has no peers, and
+/// its state could be reloaded. The reload drops the half-applied changes, but none that readers have seen.
 pub(super) fn goes_on(machine: &mut impl Machine, sink: &mut impl ApplySink, fault: &Fault) -> bool {
     let goes_on = fault.is_bad_block() && count_members(machine) == Some(1) && machine.reload();
     if goes_on {
@@ -22,7 +24,9 @@ pub(super) fn goes_on(machine: &mut impl Machine, sink: &mut impl ApplySink, fau
 }
 
 impl<M: Machine, S: ApplySink> Worker<M, S> {
-    /// Handles a fault in the entries with these ids.
+    /// Handles a fault in a batch of entries with these ids. A lone member reloads its state, and applies the entries one
+    /// by one, to find the entry that needs the damaged block. It skips that entry and all later ones: they stay in the
+    /// log, unapplied. If the member cannot continue (see `goes_on`), the process ends.
     pub(super) fn after_fault(
         &mut self,
         fault: &Fault,
@@ -38,7 +42,9 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         }
     }
 
-    /// If only the response needs the block, the entry is applied without one.
+    /// Applies one entry: first with its response, and after a fault without it, because only the response may need the
+    /// damaged block. The proposer then gets `ResponseLost`, as it does if the failed batch had already applied the
+    /// entry. If the second try fails too, the member is stuck.
     fn apply_singly(&mut self, id: LogId, waiter: Option<Waiter>) {
         let mut waiters = vec![waiter].into_iter();
         if id > self.machine.applied() && self.try_apply(id, &mut waiters).is_ok() {

@@ -1,4 +1,8 @@
 //! Keeps the [record of a covered entry](recovery::Covered) at or after the beginning of the log.
+//!
+//! The record names an applied entry, and the members at that entry. If the state does not open, a start gives openraft
+//! this position instead, so the log must continue from it. Each Raft snapshot and each change of the members updates the
+//! record.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +29,8 @@ impl Record {
         Self { dir, member_id, written: Arc::default() }
     }
 
-    /// Stores a position, unless the record has a later one. After a failure, a start can notice that the record is too old.
+    /// Stores a position, unless the record has a later one, or the members still come from the entries of etcd. A failed
+    /// write is only logged: the old record stays, and a start can notice that it is too old.
     pub fn store(&self, Position { applied, membership, is_native }: Position) {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
         let mut written = self.written.lock();

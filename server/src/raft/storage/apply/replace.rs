@@ -1,4 +1,4 @@
-//! The apply thread's steps without a usable state, and with another member's state.
+//! The apply thread skips entries while the state is stuck, and replaces the state by that of another member.
 //!
 //! Invariants
 //!  1. Readers never see an older state than before, and the state on disk never ends before the log begins.
@@ -20,7 +20,8 @@ use crate::raft::storage::machine::Machine;
 use crate::raft::types::Indexed;
 
 impl<M: Machine, S: ApplySink> Worker<M, S> {
-    /// Answers the proposers of entries that are committed, but not applied here.
+    /// Skips committed entries that the stuck state cannot apply. Their proposers get `Refusal::Corrupt`. A change of the
+    /// membership still updates the list of peers.
     pub(super) fn skip(&mut self, batch: Batch) {
         for (entry, waiter) in batch {
             self.skipped = self.skipped.max(Some(entry.log_id));
@@ -33,6 +34,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         }
     }
 
+    /// The last committed entry that this thread has applied or skipped.
     pub(super) fn given(&self) -> LogId {
         self.skipped.unwrap_or_else(|| self.machine.applied())
     }
@@ -51,9 +53,10 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         position
     }
 
-    /// Installs the state of any member, after it has applied the entries up to the given one.
+    /// Installs a state that another member has lent. Before readers see it, the new state applies the later entries of
+    /// this member's log, up to `given()`.
     pub(super) fn repair(&mut self, files: &Path) -> anyhow::Result<()> {
-        // The leader may have sent its state meanwhile.
+        // A Raft snapshot from the leader may have replaced the state and lifted the fence during the transfer.
         let Some(finding) = self.status.fence.finding() else { return Ok(()) };
         let kept = self.keep_state(finding.cause)?;
         let log = &self.log;
@@ -116,6 +119,7 @@ fn committed_after(log: &raftlog::Log, applied: LogId, committed: LogId) -> io::
         return Ok(Vec::new());
     }
     let index = applied.index;
+    // The log still knows the id of the last purged entry, although it cannot read that entry.
     let is_purged = log.state().purged.is_some_and(|id| raftformat::state_id(id) == applied);
     if index > committed.index
         || !is_purged && read_after(log, index.saturating_sub(1), index)?[0].log_id != applied
