@@ -49,7 +49,9 @@ pub struct Connector {
 /// Why an attempt to connect failed, with a text for the user.
 #[derive(Debug)]
 pub enum ConnectError {
-    /// The server did not answer.
+    /// No process listens at the address, or its host is down.
+    Absent(String),
+    /// The server did not answer for another reason, or the address is invalid.
     Unreachable(String),
     /// The server speaks another protocol. Often only one side uses TLS.
     WrongProtocol(String),
@@ -58,10 +60,19 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// Converts the error of a direct attempt to connect. An error of a proxy says nothing about the server.
+    fn from_dial(error: io::Error) -> Self {
+        let reason = gotext::io_error(&error);
+        if crate::system::is_absent(&error) { Self::Absent(reason) } else { Self::Unreachable(reason) }
+    }
+
     /// The text for the user.
     pub fn reason(self) -> String {
         match self {
-            Self::Unreachable(reason) | Self::WrongProtocol(reason) | Self::TlsFailed(reason) => reason,
+            Self::Absent(reason)
+            | Self::Unreachable(reason)
+            | Self::WrongProtocol(reason)
+            | Self::TlsFailed(reason) => reason,
         }
     }
 }
@@ -133,7 +144,9 @@ impl Connector {
         let connector = Self { tls: Some(tls::config(&self.settings).ok()?), ..self.clone() };
         let url = other.url();
         match connector.connect(&other).await {
-            Err(ConnectError::Unreachable(_) | ConnectError::WrongProtocol(_)) => None,
+            Err(ConnectError::Absent(_) | ConnectError::Unreachable(_) | ConnectError::WrongProtocol(_)) => {
+                None
+            }
             _ if endpoint.encrypted => Some(format!("the server does not speak TLS: use {url}")),
             _ if self.settings.cacert.is_some() || self.settings.skip_verify => {
                 Some(format!("the server speaks TLS: use {url}"))
@@ -187,14 +200,15 @@ impl Connector {
     }
 
     async fn dial_plain(&self, endpoint: &Endpoint) -> Result<Box<dyn Stream>, ConnectError> {
-        let failed = |error: io::Error| ConnectError::Unreachable(gotext::io_error(&error));
         Ok(match &endpoint.address {
-            Address::Unix(path) => Box::new(crate::system::connect_socket(path).await.map_err(failed)?),
+            Address::Unix(path) => {
+                Box::new(crate::system::connect_socket(path).await.map_err(ConnectError::from_dial)?)
+            }
             Address::Tcp(address) => {
                 let (host, port) = host_and_port(address).map_err(ConnectError::Unreachable)?;
                 match self.proxy.as_ref().filter(|proxy| proxy.serves(host, port)) {
                     Some(proxy) => Box::new(proxy.connect(address).await.map_err(ConnectError::Unreachable)?),
-                    None => Box::new(dns::connect(host, port, None).await.map_err(failed)?),
+                    None => Box::new(dns::connect(host, port, None).await.map_err(ConnectError::from_dial)?),
                 }
             }
         })
@@ -330,5 +344,27 @@ impl AsyncWrite for FirstReadReporter {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn the_error_number_decides_whether_a_server_is_absent() {
+        let of_system = |errno: Errno| io::Error::from_raw_os_error(errno.raw_os_error());
+        let is_absent = |error| matches!(ConnectError::from_dial(error), ConnectError::Absent(_));
+        for errno in [Errno::CONNREFUSED, Errno::NOENT, Errno::HOSTUNREACH, Errno::HOSTDOWN, Errno::TIMEDOUT]
+        {
+            assert!(is_absent(of_system(errno)), "{errno:?}");
+        }
+        for errno in [Errno::NETUNREACH, Errno::ACCESS, Errno::CONNRESET] {
+            assert!(!is_absent(of_system(errno)), "{errno:?}");
+        }
+        assert!(!is_absent(io::Error::other("connection refused")));
+        assert_eq!(ConnectError::from_dial(of_system(Errno::CONNREFUSED)).reason(), "connection refused");
     }
 }

@@ -146,7 +146,7 @@ async fn connect(connector: &Connector, endpoint: &Endpoint, failed: impl Fn(Str
             Err(_) => ConnectError::Unreachable(NO_ANSWER.to_owned()),
         };
         failed(match why {
-            ConnectError::Unreachable(reason) => reason,
+            ConnectError::Absent(reason) | ConnectError::Unreachable(reason) => reason,
             ConnectError::TlsFailed(reason) => known.insert(reason).clone(),
             ConnectError::WrongProtocol(reason) => {
                 if known.is_none() {

@@ -16,15 +16,6 @@ use crate::globals::Settings;
 /// The timeout for a connection if `--dial-timeout` is 0.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The errors of the system which mean that no process, or no host, has this address.
-const ABSENT: [&str; 5] = [
-    "connection refused",
-    "no such file or directory",
-    "no route to host",
-    "host is down",
-    "connection timed out",
-];
-
 /// The way in which a connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreached {
@@ -66,9 +57,7 @@ pub async fn reach(
             let advice = timeout(limit, connector.advice(&endpoint)).await;
             (Unreached::Settings, advice.ok().flatten().unwrap_or(reason))
         }
-        Ok(Err(ConnectError::Unreachable(reason))) if ABSENT.contains(&reason.as_str()) => {
-            (Unreached::Absent, reason)
-        }
+        Ok(Err(ConnectError::Absent(reason))) => (Unreached::Absent, reason),
         Ok(Err(why)) => (Unreached::Settings, why.reason()),
         Err(_elapsed) if connector.was_accepted() => (Unreached::Accepted, silence()),
         Err(_elapsed) => (Unreached::Silent, silence()),

@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
+use rustix::io::Errno;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use signal_hook::{SigId, consts};
 use tokio::net::UnixStream;
@@ -96,6 +97,13 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 /// Connects to a Unix socket.
 pub async fn connect_socket(path: impl AsRef<Path>) -> io::Result<UnixStream> {
     UnixStream::connect(path).await
+}
+
+/// Whether an attempt to connect failed because no process, or no host, has the address. A timeout counts only on Linux.
+pub fn is_absent(error: &io::Error) -> bool {
+    let is = |errno: Errno| error.raw_os_error() == Some(errno.raw_os_error());
+    let is_timeout = cfg!(target_os = "linux") && is(Errno::TIMEDOUT);
+    is_timeout || [Errno::CONNREFUSED, Errno::NOENT, Errno::HOSTUNREACH, Errno::HOSTDOWN].into_iter().any(is)
 }
 
 /// Go's text for the signal that ended a program, if one did.

@@ -97,6 +97,11 @@ pub async fn connect_socket(_: impl AsRef<Path>) -> io::Result<TcpStream> {
     Err(io::Error::other("Unix sockets are not supported on Windows: name a host and a port"))
 }
 
+/// No error of Windows counts as proof that a server is absent.
+pub fn is_absent(_: &io::Error) -> bool {
+    false
+}
+
 /// No signal ends a program on Windows.
 pub fn fatal_signal(_: ExitStatus) -> Option<String> {
     None
