@@ -72,9 +72,23 @@ impl Value for bool {
     }
 }
 
+/// Why a text is not an integer of the wanted type. The messages are those of Go's `flag` package.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum IntegerError {
+    #[error("parse error")]
+    Syntax,
+    #[error("value out of range")]
+    Range,
+}
+
+impl From<IntegerError> for String {
+    fn from(error: IntegerError) -> String {
+        error.to_string()
+    }
+}
+
 /// Parses an integer like Go with base 0: it may have a sign, a base prefix, and underscores between digits.
-pub(super) fn parse_integer(text: &str) -> Result<i128, String> {
-    let parse_error = || "parse error".to_owned();
+pub(super) fn parse_integer(text: &str) -> Result<i128, IntegerError> {
     let (negative, digits) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -98,24 +112,27 @@ pub(super) fn parse_integer(text: &str) -> Result<i128, String> {
         || digits.contains("__")
         || (!prefixed && digits.starts_with('_'))
     {
-        return Err(parse_error());
+        return Err(IntegerError::Syntax);
     }
     let digits = digits.replace('_', "");
     if !digits.chars().all(|c| c.is_digit(radix)) {
-        return Err(parse_error());
+        return Err(IntegerError::Syntax);
     }
-    let value = i128::from_str_radix(&digits, radix).map_err(|_| "value out of range".to_owned())?;
+    let value = i128::from_str_radix(&digits, radix).map_err(|_| IntegerError::Range)?;
     Ok(if negative { -value } else { value })
+}
+
+/// Like [`parse_integer`], but refuses a sign.
+fn parse_unsigned(text: &str) -> Result<i128, IntegerError> {
+    if text.starts_with(['-', '+']) { Err(IntegerError::Syntax) } else { parse_integer(text) }
 }
 
 macro_rules! integer {
     ($($kind:ty),*) => {$(
         impl Value for $kind {
             fn parse(text: &str) -> Result<$kind, String> {
-                if <$kind>::MIN == 0 && text.starts_with(['-', '+']) {
-                    return Err("parse error".to_owned());
-                }
-                <$kind>::try_from(parse_integer(text)?).map_err(|_| "value out of range".to_owned())
+                let number = if <$kind>::MIN == 0 { parse_unsigned(text)? } else { parse_integer(text)? };
+                <$kind>::try_from(number).map_err(|_| IntegerError::Range.to_string())
             }
 
             fn from_yaml(value: &Yaml) -> Result<Option<$kind>, String> {
@@ -133,10 +150,13 @@ integer!(u64, i64);
 /// etcd parses its only flag of this type with `strconv` directly, which gives longer error messages.
 impl Value for u32 {
     fn parse(text: &str) -> Result<u32, String> {
-        u64::parse(text)
-            .and_then(|number| u32::try_from(number).map_err(|_| "value out of range".to_owned()))
-            .map_err(|reason| {
-                let reason = if reason == "parse error" { "invalid syntax" } else { &reason };
+        parse_unsigned(text)
+            .and_then(|number| u32::try_from(number).map_err(|_| IntegerError::Range))
+            .map_err(|error| {
+                let reason = match error {
+                    IntegerError::Syntax => "invalid syntax",
+                    IntegerError::Range => "value out of range",
+                };
                 format!("strconv.ParseUint: parsing {text:?}: {reason}")
             })
     }
