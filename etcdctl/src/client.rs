@@ -302,7 +302,7 @@ impl Client {
             connection.maintenance().status(request).await
         };
         let status = self.unary(deadline, Retry::Never, pb::StatusRequest {}, call).await;
-        status.is_err_and(|error| error.says("etcdserver: no leader"))
+        status.is_err_and(|error| error.says(proto::refusal::NO_LEADER))
     }
 
     /// Ends a move from etcd. Only Quorate's server implements this call.
@@ -445,10 +445,10 @@ impl Client {
         let auth = &self.settings.auth;
         let needs_token = match status.message() {
             // Users with a certificate have no token. They get the second error while somebody changes users or roles.
-            "etcdserver: invalid auth token" | "etcdserver: revision of auth store is old" => {
+            proto::refusal::INVALID_TOKEN | proto::refusal::OLD_AUTH_REVISION => {
                 !matches!(auth, Auth::Token(_))
             }
-            "etcdserver: user name is empty" => matches!(auth, Auth::Password { .. }),
+            proto::refusal::NO_USER => matches!(auth, Auth::Password { .. }),
             _ => false,
         };
         if needs_token {
@@ -456,7 +456,7 @@ impl Client {
             return Ok(true);
         }
         match status.message() {
-            "etcdserver: rpc not supported for learner" => Ok(self.pool.len() > 1),
+            proto::refusal::NOT_FOR_LEARNER => Ok(self.pool.len() > 1),
             _ => {
                 let unavailable = status.code() == Code::Unavailable || is_connection_error(status);
                 Ok(retry == Retry::WhileUnavailable && unavailable)
@@ -478,7 +478,7 @@ impl Client {
         }
         let token = match reply {
             Ok(reply) => Some(reply.token),
-            Err(error) if error.says("etcdserver: authentication is not enabled") => None,
+            Err(error) if error.says(proto::refusal::AUTH_DISABLED) => None,
             Err(error) => return Err(error),
         };
         self.set_token(token.as_deref())
@@ -539,7 +539,7 @@ impl Client {
                 "the member has a leader, but the cluster is slow: check the load and the disks with `etcdctl doctor`"
             }
             // After a login that has timed out, this call has no user.
-            Ok(Err(status)) if status.message() == "etcdserver: user name is empty" => {
+            Ok(Err(status)) if status.message() == proto::refusal::NO_USER => {
                 "the member runs, but has no leader, or the cluster is slow: its log names the cause"
             }
             Ok(Err(status)) => {

@@ -8,6 +8,7 @@
 #![allow(clippy::all, reason = "generated")]
 
 pub mod codec;
+pub mod refusal;
 pub mod schema;
 
 /// Records and events of the revisioned key space.

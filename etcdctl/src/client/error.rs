@@ -23,9 +23,14 @@ impl CallError {
 
     /// True if the server refused the call because of its user, or because it has none.
     pub fn is_about_user(&self) -> bool {
-        ["user name is empty", "user name not found", "permission denied", "invalid auth token"]
-            .iter()
-            .any(|text| self.says(&format!("etcdserver: {text}")))
+        [
+            proto::refusal::NO_USER,
+            proto::refusal::USER_NOT_FOUND,
+            proto::refusal::DENIED,
+            proto::refusal::INVALID_TOKEN,
+        ]
+        .iter()
+        .any(|text| self.says(text))
     }
 
     /// True if the server refused a login because of the name or the password.
@@ -36,12 +41,12 @@ impl CallError {
     /// True if the connection broke, or the member answered that it stops.
     pub fn is_end_of_member(&self) -> bool {
         matches!(self, Self::Status(status) if is_connection_error(status))
-            || self.says("etcdserver: server stopped")
+            || self.says(proto::refusal::STOPPED)
     }
 
     /// True if the server refused the call because it is a learner.
     pub fn is_from_learner(&self) -> bool {
-        self.says("etcdserver: rpc not supported for learner")
+        self.says(proto::refusal::NOT_FOR_LEARNER)
     }
 }
 
@@ -74,16 +79,14 @@ pub fn describe(status: &Status) -> String {
 /// A hint about the next step for errors whose text, which is etcd's, has none. Empty if there is no hint.
 pub fn advice(refusal: &str) -> &'static str {
     match refusal {
-        "etcdserver: mvcc: database space exceeded" => {
+        proto::refusal::NO_SPACE => {
             "the quota is reached, or a disk is full: `etcdctl doctor` prints the commands that help, such as `etcdctl quota set`"
         }
-        "etcdserver: mvcc: required revision has been compacted" => {
-            "the history up to this revision is deleted: use a later revision"
-        }
-        "etcdserver: rpc not supported for learner" => {
+        proto::refusal::COMPACTED => "the history up to this revision is deleted: use a later revision",
+        proto::refusal::NOT_FOR_LEARNER => {
             "this member is a learner: use the endpoint of a voting member; there, `etcdctl doctor` says whether to promote the learner; a learner of Quorate serves all calls with --serve-as-learner"
         }
-        "etcdserver: too many learner members in cluster" => {
+        proto::refusal::TOO_MANY_LEARNERS => {
             "promote or remove a learner, or restart the voters with a higher --max-learners"
         }
         _ => "",

@@ -43,7 +43,7 @@ pub struct Notice {
 impl Notice {
     /// The reason if this message ends the watch, or else `None`.
     pub fn end(&self) -> Option<&str> {
-        let compacted = "etcdserver: mvcc: required revision has been compacted";
+        let compacted = proto::refusal::COMPACTED;
         self.reply.canceled.then(|| self.error.as_deref().unwrap_or(compacted))
     }
 }
@@ -221,7 +221,7 @@ impl Watches {
         self.stream = None;
         let passing =
             is_connection_error(status) || matches!(status.code(), Code::Unavailable | Code::Internal);
-        if !passing || status.message() == "etcdserver: no leader" {
+        if !passing || status.message() == proto::refusal::NO_LEADER {
             for watch in self.watches.drain(..) {
                 watch.end(describe(status)).await;
             }

@@ -106,7 +106,7 @@ async fn enable(client: &Client) -> Result<(), CallError> {
     loop {
         match client.auth_enable(deadline, pb::AuthEnableRequest {}).await {
             Ok(_) => return Ok(()),
-            Err(error) if error.says("etcdserver: root user does not have root role") => {
+            Err(error) if error.says(proto::refusal::NO_ROOT_ROLE) => {
                 client.role_add(deadline, pb::AuthRoleAddRequest { name: ROOT.to_owned() }).await?;
                 let grant = pb::AuthUserGrantRoleRequest { user: ROOT.to_owned(), role: ROOT.to_owned() };
                 client.user_grant_role(deadline, grant).await?;

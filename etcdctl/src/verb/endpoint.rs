@@ -115,7 +115,7 @@ async fn check_health(settings: &Settings, endpoint: String) -> Result<Health, F
     let error = match read {
         // This error also proves that the member works: the server checks the permission after it has confirmed its
         // leader.
-        Err(error) if !error.says("etcdserver: permission denied") => error.to_string(),
+        Err(error) if !error.says(proto::refusal::DENIED) => error.to_string(),
         _ => match client.alarm(deadline, pb::AlarmRequest::default()).await {
             Err(_) => "Unable to fetch the alarm list".to_owned(),
             Ok(reply) if reply.alarms.is_empty() => String::new(),

@@ -155,15 +155,13 @@ async fn promote_when_caught_up(client: &Client, id: u64) -> Result<pb::MemberPr
         match client.member_promote(client.deadline(), pb::MemberPromoteRequest { id }).await {
             Ok(reply) => return Ok(reply),
             // The response to an earlier request was lost, or another client has promoted the member.
-            Err(error) if error.says("etcdserver: can only promote a learner member") => {
+            Err(error) if error.says(proto::refusal::NOT_LEARNER) => {
                 let list =
                     client.member_list(client.deadline(), pb::MemberListRequest { linearizable: true });
                 let pb::MemberListResponse { header, members } = list.await.map_err(Failure::general)?;
                 return Ok(pb::MemberPromoteResponse { header, members });
             }
-            Err(error)
-                if error
-                    .says("etcdserver: can only promote a learner member which is in sync with leader") => {}
+            Err(error) if error.says(proto::refusal::LEARNER_NOT_READY) => {}
             Err(error) if is_temporary(&error) => {
                 output::eprint_line(format!("The promotion failed, trying again: {error}"))
             }

@@ -9,13 +9,13 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{CallRequest, Method};
+use proto::refusal::NOT_LEADER;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::bootstrap::{self, RunningCluster};
 use crate::config::Config;
 use crate::net::dial::Dialer;
-use crate::node::peers::calls::NOT_LEADER;
 use crate::raft::transport::http::listed;
 use crate::raft::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 

@@ -297,8 +297,7 @@ async fn find_compaction(contacts: &mut [Contact], until: Instant) {
         Some(async move { client.range(Some(until), request).await })
     };
     for (index, read) in call_all(contacts, read).await {
-        contacts[index].member.is_compacted =
-            read.is_err_and(|error| error.says("etcdserver: mvcc: required revision has been compacted"));
+        contacts[index].member.is_compacted = read.is_err_and(|error| error.says(proto::refusal::COMPACTED));
     }
 }
 

@@ -15,7 +15,7 @@ impl Node {
         let sizes = self.quota().sizes();
         let mut errors = Vec::new();
         if status.leader == 0 {
-            errors.push("etcdserver: no leader".to_owned());
+            errors.push(proto::refusal::NO_LEADER.to_owned());
         }
         errors.extend(self.reader().alarms().iter().map(alarm_text));
         pb::StatusResponse {

@@ -19,13 +19,13 @@ use proto::etcdserverpb as pb;
 use proto::insight::STILL_COMPARING;
 use proto::peer::{DigestRequest, DigestResponse, Method};
 use proto::raftpb::Alignment;
+use proto::refusal::NOT_LEADER;
 use state::PinnedRows;
 use state::etcd_log::Corrections;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::adoption::{name, not_ready, refusal, wait_applied};
-use crate::node::peers::calls::NOT_LEADER;
 use crate::node::reads::long_read::blocking;
 use crate::node::{Encoded, Failure, Node};
 

@@ -17,6 +17,7 @@ use prost::Message;
 use proto::data_check::{self, request::Task};
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
+use proto::refusal::NOT_LEADER;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
@@ -26,9 +27,6 @@ use crate::node::mixed::{adoption, comparison};
 use crate::node::reads::long_read::blocking;
 use crate::node::{Failure, Invalid, Node, cluster, read_failure};
 use crate::observe::metrics::METRICS;
-
-/// The answer of a member that does not lead.
-pub const NOT_LEADER: &str = "etcdserver: not leader";
 
 /// Answers a call of another member.
 ///

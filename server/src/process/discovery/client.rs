@@ -32,13 +32,10 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// The API version in the header `client-api-version`.
 const API_VERSION: &str = "3.7";
 /// The error of a login when the cluster has no authentication.
-const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+const NOT_ENABLED: &str = proto::refusal::AUTH_DISABLED;
 /// The errors for a token that is no longer valid.
-const STALE_TOKEN: &[&str] = &[
-    "etcdserver: user name is empty",
-    "etcdserver: invalid auth token",
-    "etcdserver: revision of auth store is old",
-];
+const STALE_TOKEN: &[&str] =
+    &[proto::refusal::NO_USER, proto::refusal::INVALID_TOKEN, proto::refusal::OLD_AUTH_REVISION];
 
 /// The client. It uses one endpoint at a time.
 pub struct Client {

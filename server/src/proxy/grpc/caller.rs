@@ -44,5 +44,5 @@ impl Caller {
 
 /// Whether a member refused the proxy's own request because the proxy is not logged in.
 pub fn is_refused_without_login(status: &Status) -> bool {
-    matches!(status.message(), "etcdserver: permission denied" | "etcdserver: user name is empty")
+    matches!(status.message(), proto::refusal::DENIED | proto::refusal::NO_USER)
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use proto::etcdserverpb as pb;
 use proto::insight::{self, Interval};
+use proto::refusal::CORRUPT;
 
 use crate::histogram::quantile;
 use crate::text::printable;
@@ -11,8 +12,6 @@ use crate::{State, Unchecked};
 
 /// The length of an [`Interval`] in seconds.
 pub const INTERVAL_SECONDS: u64 = 5;
-/// The error of a member that refuses all requests because of wrong data.
-const CORRUPT: &str = "etcdserver: corrupt cluster";
 
 /// A cluster, as one observer sees it.
 #[derive(Clone, Debug, Default)]

@@ -76,7 +76,7 @@ fn of_refusal(refusal: &Refusal) -> (Code, Cow<'static, str>) {
             );
             return (Code::ResourceExhausted, text.into());
         }
-        Refusal::Compacted => (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
+        Refusal::Compacted => (Code::OutOfRange, proto::refusal::COMPACTED),
         Refusal::FutureRevision => {
             (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision")
         }
@@ -89,8 +89,8 @@ fn of_refusal(refusal: &Refusal) -> (Code, Cow<'static, str>) {
         }
         Refusal::ResponseLost => (Code::Unknown, "etcdserver: the write was executed, but its reads failed"),
         Refusal::MemberChange => (Code::FailedPrecondition, "etcdserver: the members have changed meanwhile"),
-        Refusal::NoSpace => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
-        Refusal::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
+        Refusal::NoSpace => (Code::ResourceExhausted, proto::refusal::NO_SPACE),
+        Refusal::Corrupt => (Code::DataLoss, proto::refusal::CORRUPT),
         Refusal::Auth(error) => of_auth(*error),
     })
 }
@@ -98,10 +98,10 @@ fn of_refusal(refusal: &Refusal) -> (Code, Cow<'static, str>) {
 fn of_auth(error: AuthError) -> (Code, &'static str) {
     match error {
         AuthError::NoRootUser => (Code::FailedPrecondition, "etcdserver: root user does not exist"),
-        AuthError::NoRootRole => (Code::FailedPrecondition, "etcdserver: root user does not have root role"),
+        AuthError::NoRootRole => (Code::FailedPrecondition, proto::refusal::NO_ROOT_ROLE),
         AuthError::UserExists => (Code::FailedPrecondition, "etcdserver: user name already exists"),
-        AuthError::NoUser => (Code::InvalidArgument, "etcdserver: user name is empty"),
-        AuthError::UserNotFound => (Code::FailedPrecondition, "etcdserver: user name not found"),
+        AuthError::NoUser => (Code::InvalidArgument, proto::refusal::NO_USER),
+        AuthError::UserNotFound => (Code::FailedPrecondition, proto::refusal::USER_NOT_FOUND),
         AuthError::RoleExists => (Code::FailedPrecondition, "etcdserver: role name already exists"),
         AuthError::RoleNotFound => (Code::FailedPrecondition, "etcdserver: role name not found"),
         AuthError::NoRole => (Code::InvalidArgument, "etcdserver: role name is empty"),
@@ -113,29 +113,29 @@ fn of_auth(error: AuthError) -> (Code, &'static str) {
         AuthError::NoPassword => {
             (Code::Unknown, "auth: authentication failed, password was given for no password user")
         }
-        AuthError::Denied => (Code::PermissionDenied, "etcdserver: permission denied"),
+        AuthError::Denied => (Code::PermissionDenied, proto::refusal::DENIED),
         AuthError::RoleNotGranted => {
             (Code::FailedPrecondition, "etcdserver: role is not granted to the user")
         }
         AuthError::PermissionNotGranted => {
             (Code::FailedPrecondition, "etcdserver: permission is not granted to the role")
         }
-        AuthError::Disabled => (Code::FailedPrecondition, "etcdserver: authentication is not enabled"),
-        AuthError::OldRevision => (Code::InvalidArgument, "etcdserver: revision of auth store is old"),
+        AuthError::Disabled => (Code::FailedPrecondition, proto::refusal::AUTH_DISABLED),
+        AuthError::OldRevision => (Code::InvalidArgument, proto::refusal::OLD_AUTH_REVISION),
         AuthError::InvalidChange => (Code::InvalidArgument, "etcdserver: invalid auth management"),
     }
 }
 
 fn of_unavailable(unavailable: &Unavailable) -> (Code, &'static str) {
     match unavailable {
-        Unavailable::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
-        Unavailable::NotLeader { .. } => (Code::FailedPrecondition, "etcdserver: not leader"),
+        Unavailable::NoLeader => (Code::Unavailable, proto::refusal::NO_LEADER),
+        Unavailable::NotLeader { .. } => (Code::FailedPrecondition, proto::refusal::NOT_LEADER),
         // etcd sends "leader changed" only for reads, so programs take that text for a write that was not applied.
         Unavailable::LeaderChanged => {
             (Code::Unavailable, "etcdserver: request timed out, possibly due to previous leader failure")
         }
         Unavailable::TimedOut => (Code::Unavailable, "etcdserver: request timed out"),
-        Unavailable::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
+        Unavailable::Stopped => (Code::Unavailable, proto::refusal::STOPPED),
         // etcd intends ResourceExhausted, but a bug in its mapping sends Unknown. Clients use the text.
         Unavailable::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
     }
@@ -146,22 +146,15 @@ fn of_reconfiguration(why: Reconfiguration) -> (Code, &'static str) {
         Reconfiguration::BadUrls => (Code::InvalidArgument, "etcdserver: given member URLs are invalid"),
         Reconfiguration::UrlsExist => (Code::FailedPrecondition, "etcdserver: Peer URLs already exists"),
         Reconfiguration::IdExists => (Code::FailedPrecondition, "etcdserver: member ID already exist"),
-        Reconfiguration::TooManyLearners => {
-            (Code::FailedPrecondition, "etcdserver: too many learner members in cluster")
-        }
+        Reconfiguration::TooManyLearners => (Code::FailedPrecondition, proto::refusal::TOO_MANY_LEARNERS),
         // etcd intends FailedPrecondition, but a bug in its mapping sends Unknown. Clients use the text.
         Reconfiguration::NotEnoughStarted => {
             (Code::Unknown, "etcdserver: re-configuration failed due to not enough started members")
         }
         Reconfiguration::Unhealthy => (Code::Unavailable, "etcdserver: unhealthy cluster"),
         Reconfiguration::NotFound => (Code::NotFound, "etcdserver: member not found"),
-        Reconfiguration::NotLearner => {
-            (Code::FailedPrecondition, "etcdserver: can only promote a learner member")
-        }
-        Reconfiguration::LearnerNotReady => (
-            Code::FailedPrecondition,
-            "etcdserver: can only promote a learner member which is in sync with leader",
-        ),
+        Reconfiguration::NotLearner => (Code::FailedPrecondition, proto::refusal::NOT_LEARNER),
+        Reconfiguration::LearnerNotReady => (Code::FailedPrecondition, proto::refusal::LEARNER_NOT_READY),
         Reconfiguration::NeverLeads => (
             Code::FailedPrecondition,
             "etcdserver: bad leader transferee: it runs with --leadership=never; choose another member",
@@ -222,11 +215,11 @@ fn of_invalid(invalid: &Invalid) -> (Code, Cow<'static, str>) {
             (Code::Unimplemented, "RangeStream does not support revision filters".into())
         }
         Invalid::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large".into()),
-        Invalid::Learner => (Code::FailedPrecondition, "etcdserver: rpc not supported for learner".into()),
+        Invalid::Learner => (Code::FailedPrecondition, proto::refusal::NOT_FOR_LEARNER.into()),
         Invalid::ClientApiVersion => (Code::InvalidArgument, "etcdserver: invalid client api version".into()),
         Invalid::NotPrimary => (Code::Unknown, "not a primary lessor".into()),
         Invalid::UnknownHealthService => (Code::NotFound, "unknown service".into()),
-        Invalid::Token => (Code::Unauthenticated, "etcdserver: invalid auth token".into()),
+        Invalid::Token => (Code::Unauthenticated, proto::refusal::INVALID_TOKEN.into()),
         Invalid::CannotSignToken => {
             (Code::Unknown, "auth: token signing attempted with verify-only key".into())
         }

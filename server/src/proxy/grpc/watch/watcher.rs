@@ -131,7 +131,7 @@ impl Watcher {
     /// lost, so then the client must continue itself.
     fn can_continue(&self, status: &Status) -> bool {
         let is_connection_error = std::error::Error::source(status).is_some();
-        let is_passing = status.code() == Code::Unavailable && status.message() != "etcdserver: no leader";
+        let is_passing = status.code() == Code::Unavailable && status.message() != proto::refusal::NO_LEADER;
         (is_connection_error || is_passing) && !self.request.fragment
     }
 
