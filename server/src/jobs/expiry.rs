@@ -86,7 +86,8 @@ async fn expire(node: &Node, term: EtcdTerm) {
         if node.status().is_fenced {
             continue;
         }
-        // The next round starts at once if all revocations succeeded. Failed ones wait.
+        // If a full round of revocations succeeded, more leases may have expired, so the next round starts at once. After a
+        // smaller round, or a failure, it waits for the next tick.
         if revoke_expired(node, term).await >= REVOKES_PER_ROUND {
             ticks.reset_immediately();
         }
@@ -100,7 +101,8 @@ async fn expire(node: &Node, term: EtcdTerm) {
 async fn revoke_expired(node: &Node, term: EtcdTerm) -> usize {
     let retry = node.settings().request_timeout();
     let expired = node.lessor().expired(REVOKES_PER_ROUND, retry);
-    // This member must still be the leader. If not, it does not know the latest keep-alives.
+    // A quorum must confirm that this member still leads; the linearizable read does that. A replaced leader does not know
+    // the keep-alives that its successor has answered, so a lease that looks expired here may be alive.
     let leads = !expired.is_empty() && node.linearizable_view().await.is_ok() && node.is_leader();
     if !leads && (expired.is_empty() || !mutants::on(Mutant::OldLeaderRevokes)) {
         return 0;

@@ -29,7 +29,7 @@ use engine::{Action, Engine, Output};
 pub(crate) struct Elections {
     consensus: Arc<Consensus>,
     engine: Mutex<Engine>,
-    /// The last transfer that the engine has begun.
+    /// The task that runs the engine's most recent leadership transfer.
     handing_over: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -48,8 +48,8 @@ impl Elections {
         Self { consensus, engine: Mutex::new(engine), handing_over: Mutex::default() }
     }
 
-    /// Takes one step of the engine, and returns the longest time until the next one. `campaign` runs the last campaign,
-    /// which may wait for the disk.
+    /// Takes one step of the engine, and returns the longest time until the next one. A campaign or a step-down may wait
+    /// for the disk, so it runs as a task in `campaign`. A new task replaces and aborts the previous one.
     pub fn step(self: &Arc<Self>, campaign: &mut JoinSet<()>) -> Duration {
         let Consensus { status, heartbeats, .. } = &*self.consensus;
         let is_handing_over = self.handing_over.lock().as_ref().is_some_and(|task| !task.is_finished());
@@ -132,7 +132,7 @@ impl Elections {
         VoteResponse::new(self.consensus.status.vote(), last_log_id(&self.consensus.log), granted)
     }
 
-    /// For the other members: this member's preference, and whether it would be a bad leader now.
+    /// The values for the answer to a peer's probe: this member's preference, and whether it would be a bad leader now.
     pub fn standing(&self) -> (Preference, bool) {
         self.ask(|engine, facts| (engine.preference(facts), engine.is_unfit(facts)))
     }
@@ -190,7 +190,8 @@ fn facts(consensus: &Consensus) -> Facts {
         },
         pre_vote: config.pre_vote || !transport.supports(Feature::VoteRefusals),
         members: Arc::clone(&metrics.membership_config),
-        // While a new vote is being written, the leader is newer than the term.
+        // While a new vote is being written, `current_leader` can belong to a later term than `metrics.vote`. The filter
+        // drops such a leader, so that `leader` and `term` always belong together.
         leader: metrics
             .current_leader
             .filter(|id| metrics.vote.is_committed() && metrics.vote.leader_id.voted_for == *id),

@@ -1,7 +1,8 @@
 //! Raft messages that no member has sent. Each one makes openraft take a step for which it has no call.
 //!
-//! openraft has one timeout for a request for a vote and for the lease of a leader. Slow disks need a long one: seven
-//! seconds with the default flags. These messages keep that lease from delaying a failover. No read relies on it.
+//! openraft uses one setting both as the timeout of a vote request and as the leader lease: the time after a leader's
+//! message in which a follower refuses candidates. Slow disks need a long timeout: seven seconds with the default flags.
+//! These messages keep the equally long lease from delaying a failover. No read relies on the lease.
 //!
 //! Each test in `raft/tests/forged.rs` also shows that openraft does not take the step without the message. If that part fails, the message
 //! can go.
@@ -14,13 +15,15 @@ use crate::raft::types::{NOBODY, OpenraftLogId, TypeConfig, Vote};
 
 type Answer = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
 
-/// A transfer to nobody ends the lease of the leader that this member follows. Until then, openraft asks for no pre-votes.
+/// Ends the lease of the leader that this member follows, with a forged transfer to `NOBODY`. While the lease lasts,
+/// openraft asks for no pre-votes.
 pub(crate) async fn end_lease(core: &Openraft, own: Vote) -> Result<(), Fatal<TypeConfig>> {
     core.handle_transfer_leader(TransferLeaderRequest::new(own, NOBODY, None)).await.map(drop)
 }
 
-/// A candidate gets a vote despite the lease, if its request looks like a transfer from this member's leader. The caller
-/// applies its own rule instead.
+/// Passes a vote request to openraft, marked as a transfer from this member's leader, so that openraft ignores the leader
+/// lease. openraft still checks the term and the log. For a real candidate, the caller checks `Elections::is_loyal` in
+/// place of the lease.
 pub(crate) async fn vote_despite_lease(
     core: &Openraft,
     own: Vote,

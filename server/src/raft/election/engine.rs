@@ -6,8 +6,9 @@
 //!   Facts, Candidate ──► Engine::is_loyal, Engine::would_vote ──► refuse a vote
 //! ```
 //!
-//! The rules serve progress alone. No read, renewal or commit relies on them, so they may use the time. A preference only
-//! orders elections and starts transfers: a member with `never` may be the only survivor with all entries.
+//! The rules affect only liveness. The safety of reads, lease renewals and commits does not depend on them, so they may use
+//! timeouts. A preference only orders the candidates and starts transfers. It never forbids a campaign: a member with
+//! `--leadership=never` may be the only survivor that has all entries.
 
 mod check_quorum;
 pub(super) mod facts;
@@ -28,7 +29,8 @@ use timer::{First, Timer};
 /// The decisions of one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Output {
-    /// The leader that this member can use.
+    /// The leader that the rest of the server sees. `None` if openraft names no leader, or one that cannot serve this
+    /// member's requests now.
     pub leader: Option<u64>,
     /// True: this leader sends no heartbeats, so that the others can elect a leader.
     pub is_quiet: bool,
@@ -42,9 +44,10 @@ pub(super) struct Output {
 pub(super) enum Action {
     /// Start an election. With a term, first move on to that one.
     Campaign(Option<u64>),
-    /// Transfer the leadership to this voter.
+    /// Transfer the leadership to this voter, the heir.
     HandOver(u64, Reason),
-    /// End a failed transfer by moving on to this term. openraft would accept no proposal until another member wins.
+    /// End a failed transfer by becoming a follower in `term`. Otherwise openraft would accept no proposal until another
+    /// member wins an election. If `campaigns` is true, this member then starts an election itself.
     StepDown { term: u64, campaigns: bool },
 }
 
@@ -72,7 +75,7 @@ pub(super) enum Reason {
     Fenced,
     #[error("this member stops")]
     Stopping,
-    /// Followers forward writes and reads with calls of their own.
+    /// No quorum can connect to this leader. Followers must be able to call the leader, to forward writes and reads.
     #[error("most members cannot connect to this member's peer URL")]
     Unreachable,
     #[error("--leadership prefers another member")]
@@ -94,7 +97,8 @@ pub(super) struct Engine {
     is_quiet: bool,
     /// The term in which this member leads, and since when.
     led_since: Option<(u64, Instant)>,
-    /// The last transfer to a better leader, until its heir leads.
+    /// The last attempt to hand over to a better leader. It delays the next attempt, and is cleared when its heir leads or
+    /// the transfer is cancelled.
     attempt: Option<Attempt>,
     /// The term in which openraft has begun a transfer, and until when that may succeed.
     transfer: Option<(u64, Instant)>,
@@ -111,7 +115,7 @@ pub(super) struct Engine {
 struct Attempt {
     heir: u64,
     began: Instant,
-    /// The time until the next one.
+    /// The shortest time from `began` until the next attempt. A fenced leader waits at most `Timeouts::steady`.
     pause: Duration,
 }
 
@@ -156,20 +160,23 @@ impl Engine {
         self.led_since = None;
         self.is_quiet = false;
         self.attempt.take_if(|attempt| facts.leader == Some(attempt.heir));
-        // Without a leader, clients turn to other members. That helps them only if the disks of those work.
+        // If this member's disk hangs, it reports no leader, so that its clients turn to other members. That helps the
+        // clients only if a quorum of the other members answers and has working disks.
         let hangs_alone = facts.disk_hangs
             && is_quorum(facts.members.membership(), |id| facts.condition(id, silence) == Condition::Good);
         let is_usable =
             |leader: &u64| facts.peers.get(leader).is_none_or(|peer| peer.has_stream || !peer.is_undialable);
         self.leader =
             facts.leader.filter(|_| facts.has_heard_within(silence) && !hangs_alone).filter(is_usable);
-        // openraft ignores the term of a candidate with a shorter log. Without a pre-vote, this member would run for a term in
-        // which that candidate has voted already.
+        // When openraft refuses a candidate with a shorter log, it does not adopt that candidate's term. This member could
+        // then campaign in a term in which the candidate has already voted for itself, and would not get its vote. So, if
+        // pre-votes are off, this member first moves on to the highest term in which it was asked.
         let term = Some(self.term_asked).filter(|term| *term > facts.vote.leader_id.term && !facts.pre_vote);
         (has_turn && self.should_campaign(facts)).then_some(Action::Campaign(term))
     }
 
-    /// False if this member would be a bad leader. A refusal costs it one turn.
+    /// Whether this member uses its turn to campaign. It skips the turn if its disk hangs, if it reaches no quorum, or if a
+    /// voter with a longer log has refused it since the last call.
     fn should_campaign(&mut self, facts: &Facts) -> bool {
         // Without pre-votes, a member with a short log would raise the term again and again.
         let was_refused = std::mem::replace(&mut self.longer_logs, facts.longer_logs) != facts.longer_logs;
@@ -183,9 +190,10 @@ impl Engine {
             self.led_since = None;
         }
         let (_, since) = *self.led_since.get_or_insert((term, now));
+        // Hysteresis: a quiet leader needs more recent answers to resume than an active leader needs to continue.
         let age_max = if self.is_quiet { timeouts.reach() } else { timeouts.silence() };
         let verdict = verdict(me, facts.members.membership(), |id| facts.condition(id, age_max));
-        // A new leader has no answers yet.
+        // A new leader may have no answers from its peers yet, so it does not go quiet during its first `silence`.
         self.is_quiet = verdict == Verdict::BeQuiet && now - since >= timeouts.silence();
         let accepts = |id| {
             id == me
@@ -198,10 +206,12 @@ impl Engine {
         self.leader = Some(me).filter(|_| !self.is_quiet && is_quorum(facts.members.membership(), accepts));
         self.is_quiet &= !mutants::simulated(Simulated::LeadsWithoutQuorum);
 
-        // This leader has given way, and its new vote waits for the disk.
+        // This member has already voted in a later term. openraft still names it as the leader while that vote is being
+        // written.
         if facts.vote.leader_id.term > term {
             return None;
         }
+        // The transfer has timed out. If this member still leads after another election timeout, the step-down is repeated.
         if self.transfer.is_some_and(|(began_in, until)| began_in == term && now >= until) {
             self.transfer = Some((term, now + timeouts.election));
             return Some(Action::StepDown { term: term + 1, campaigns: self.should_campaign(facts) });
@@ -209,7 +219,8 @@ impl Engine {
         let reason = match verdict {
             _ if facts.is_handing_over => return None,
             Verdict::HandOver => Reason::DiskHangs,
-            // The successor may be importing too.
+            // The successor may be importing too. Each such leader first leads for an election timeout, so that the
+            // leadership does not bounce between them without a pause.
             _ if facts.is_importing && now - since >= timeouts.election => Reason::Importing,
             _ => return self.leader.and_then(|_| self.attempt(facts, since)),
         };
@@ -220,7 +231,7 @@ impl Engine {
     /// grows with each failure.
     fn attempt(&mut self, facts: &Facts, since: Instant) -> Option<Action> {
         let steady = facts.timeouts.steady();
-        // A fenced leader expires no leases.
+        // No lease expires while the leader is fenced, so a fenced leader retries without the growing pause.
         let pause_max = if facts.is_fenced { steady } else { Duration::MAX };
         let is_due = self.attempt.is_none_or(|last| facts.now - last.began >= last.pause.min(pause_max));
         let (heir, reason) = is_due.then(|| self.better_leader(facts, since))??;
@@ -229,10 +240,12 @@ impl Engine {
         Some(Action::HandOver(heir, reason))
     }
 
-    /// The member that should take over from this working leader, which has led since that time.
+    /// The voter that should take over although this leader has a quorum, and the reason. This member has led since
+    /// `since`.
     fn better_leader(&self, facts: &Facts, since: Instant) -> Option<(u64, Reason)> {
         let reason = match self.stopping_since {
-            // A leader that begins to stop hands over as a step of its shutdown.
+            // The shutdown began while this member led, so the shutdown itself hands over. The next arm is for a member
+            // that was elected after its shutdown began.
             Some(stopping) if stopping >= since => return None,
             Some(_) => Reason::Stopping,
             None if facts.is_fenced => Reason::Fenced,
@@ -272,7 +285,9 @@ impl Engine {
     pub fn preference(&self, facts: &Facts) -> Preference {
         match facts.preference {
             _ if facts.is_fenced || self.stopping_since.is_some() => Preference::NEVER,
-            // An operator, or its hanging disk, has moved the leadership away. The reason may last.
+            // This member has begun a transfer, for example at an operator's request or because its disk hung. That reason
+            // may last. So it reports at most the default preference until it is elected again. Otherwise the new leader
+            // would hand the leadership back.
             configured if self.has_given_way => configured.min(Preference::default()),
             configured => configured,
         }
@@ -287,12 +302,12 @@ impl Engine {
         self.timer.first
     }
 
-    /// openraft gets a candidate's request for a vote in this term.
+    /// Records the term of a vote request that is passed on to openraft.
     pub fn asked_in(&mut self, term: u64) {
         self.term_asked = self.term_asked.max(term);
     }
 
-    /// openraft begins a transfer in this term, which may succeed until that time.
+    /// Records that a transfer begins in `term`. If this member still leads in that term at `until`, it steps down.
     pub fn transfer_begins(&mut self, term: u64, until: Instant) {
         self.transfer = Some((term, until));
         self.has_given_way = true;

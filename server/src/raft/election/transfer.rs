@@ -47,7 +47,7 @@ impl Elections {
         }
     }
 
-    /// The longest time for each half of a transfer.
+    /// The time limit for each of the two phases of a transfer: the wait until the heir is ready, and the heir's election.
     pub fn transfer_time(&self) -> Duration {
         facts(&self.consensus).transfer_time()
     }
@@ -59,7 +59,8 @@ impl Elections {
         Some(status.vote()).filter(is_leading).ok_or(Unavailable::NoLeader)
     }
 
-    /// Waits until the member can take over at once, and returns its answer. A new member may first have to get its vote.
+    /// Waits until the heir is a voter, has caught up, and answers a new probe that shows no hanging disk. Returns that
+    /// answer. A newly added member may become a voter only during this wait.
     async fn until_ready(&self, heir: u64) -> Result<Answer, Unavailable> {
         let consensus = &self.consensus;
         let timeouts = self.consensus.config.timeouts;
@@ -103,7 +104,8 @@ impl Elections {
         let timeouts = self.consensus.config.timeouts;
         let mut ask_at = Instant::now();
         while consensus.status.vote() == vote {
-            // If this openraft has ended, another one may follow.
+            // The call fails if this instance of openraft has ended. Another instance may replace it, so the next round
+            // tries again.
             if Instant::now() >= ask_at && consensus.core().trigger().transfer_leader(heir).await.is_ok() {
                 ask_at = Instant::now() + timeouts.election;
             }

@@ -23,7 +23,7 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
     let Consensus { status, peers, .. } = &**consensus;
     let raft = &consensus.core();
     let me = peers.member_id();
-    // openraft's other channels change with each append.
+    // The loop wakes when the vote changes. It does not wait on openraft's other channels, which change with each append.
     let mut votes = raft.watch_vote_progress();
     let metrics = raft.metrics();
     let mut campaign = JoinSet::new();
@@ -36,7 +36,7 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
         if now != configuration {
             tracing::info!("{me:x} switched to configuration {now}");
             configuration = now;
-            // openraft's timer would wake a member that has no peers.
+            // A member without peers needs no heartbeats. openraft's heartbeat timer would only wake it for nothing.
             raft.runtime_config().heartbeat(!is_alone(&members, me));
         }
         let others_serve =
@@ -92,7 +92,8 @@ async fn check_alone(consensus: &Consensus, raft: &Openraft) {
 /// Purges a log that is too long. If necessary, the state is flushed to disk first.
 async fn check_log(consensus: &Consensus, raft: &Openraft) {
     METRICS.own.log_bytes.set(i64::try_from(consensus.retention.log_bytes()).unwrap_or(i64::MAX));
-    // A repair applies the entries after another member's state. The salvage of a damaged state needs those after its own.
+    // Purge nothing while a recovery may need old entries. A repair installs another member's state, and then applies the
+    // entries that follow it. The salvage of a damaged state needs the entries that follow the salvaged state.
     if consensus.retention.is_held() || consensus.status.fence.is_stuck() {
         return;
     }
@@ -101,8 +102,9 @@ async fn check_log(consensus: &Consensus, raft: &Openraft) {
         let metrics = metrics.borrow_watched();
         (metrics.snapshot.log_index(), metrics.purged.log_index())
     };
-    // If the entries that are not applied yet are too long already, a flush helps little. So it is not repeated at
-    // each check.
+    // A flush makes only applied entries purgeable. If the unapplied entries alone exceed the log's size limit, the log is
+    // still too long after a flush, and each check would flush again. In that case, flush only once more than
+    // `snapshot_count` entries have been applied since the last flush.
     let applied = consensus.status.status().applied;
     let flush_helps =
         !consensus.retention.is_too_long(applied) || applied > covered + consensus.config.snapshot_count;

@@ -1,9 +1,11 @@
 //! Changes the membership, on the leader.
 //!
-//! A change takes a [`Turn`]. The turn begins when this member has applied all earlier changes, also those of an earlier leader
-//! or of a client that has given up. So the caller checks its change against the members that the change will meet.
+//! Changes run one at a time: each holds a [`Turn`]. The turn begins when this member has applied all earlier changes,
+//! including those of an earlier leader or of a client that has given up. So the caller validates its change against the
+//! same membership to which the change will be applied.
 //!
-//! Clients see a new voter as one from the first moment, as in etcd. Its vote may come later ([`votes`]).
+//! Clients see a new voter in the member list as a voter at once, as in etcd. In openraft it may stay a learner until the
+//! leader gives it its vote ([`votes`]).
 //!
 //! openraft changes several voters in two steps (joint consensus), and older
 //! releases do so for one voter too. If the leader was lost between the steps,
@@ -38,7 +40,8 @@ pub struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    /// Waits until the state has the last membership of the log. The caller limits the time.
+    /// Takes the lock for membership changes, completes a half-done joint change, and waits until this member has applied
+    /// the last membership entry of its log. This has no timeout: the caller must set one.
     pub(crate) async fn take(consensus: &'a Consensus) -> Result<Self, Unavailable> {
         let lock = consensus.status.membership_turn.lock().await;
         // On openraft's task, because the published membership may be out of date.
@@ -53,7 +56,8 @@ impl<'a> Turn<'a> {
         let (role, term, members) = state.await.map_err(|_| Unavailable::Stopped)?;
         let mut turn = Self { consensus, term, members, _others_wait: lock };
         if !role.is_leader() || !turn.votes().voting.contains(&consensus.config.member_id) {
-            // A removed leader continues for a moment, to inform the others.
+            // The role alone is not enough: a leader that has been removed keeps its role for a moment, to inform the
+            // others.
             return Err(Unavailable::NoLeader);
         }
         if is_joint(&turn.members) {
@@ -87,7 +91,8 @@ impl<'a> Turn<'a> {
                 .await?;
             }
         }
-        // The change holds in any case. The next leader gives the remaining votes.
+        // The change is committed, so a failure here is not reported to the client. `give_votes` gives the remaining votes
+        // later, on this leader or the next.
         if let Err(error) = self.give_due_votes(0).await {
             tracing::debug!(%error, "no votes given");
         }
@@ -117,10 +122,12 @@ impl<'a> Turn<'a> {
         let Some(heir) = heir else {
             return self.edit(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await;
         };
-        // In a joint change, the vote passes on without a moment in which the list promises more than the voters hold.
+        // One joint change removes the voter and gives a waiting member its vote. Between two separate changes, that member
+        // would wait beside an even number of voters, and a majority of the listed voters might not be a quorum.
         votes.voting.insert(heir);
         let passed = self.edit(ChangeMembers::ReplaceAllVoters(votes.voting)).await;
-        // The first of the two steps may be committed.
+        // `NoLeader` tells the caller that no log has the change. Here the first of the two steps may already be committed,
+        // so the error becomes `LeaderChanged`.
         passed
             .map_err(|error| if error == Unavailable::NoLeader { Unavailable::LeaderChanged } else { error })
     }
@@ -134,7 +141,8 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// `coming`: the number of voters that the next edit adds to the list.
+    /// Makes each waiting member whose vote is due a voter in openraft, one at a time. `coming` is the number of voters
+    /// that the caller's next edit adds to the member list.
     async fn give_due_votes(&mut self, coming: usize) -> Result<(), Unavailable> {
         while let Some(id) = self.votes().next(coming, readiness(self.consensus)) {
             self.edit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;

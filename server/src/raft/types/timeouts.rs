@@ -32,14 +32,16 @@ impl Timeouts {
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// A request waits no longer than this for an earlier message that is still without an answer. So a long round trip
-    /// is not paid twice.
+    /// The longest wait for the answer to an earlier message, such as a round for a read index, before the next message is
+    /// sent anyway. Without this limit, a request on a slow link would wait for two round trips. Some loops also poll at
+    /// this interval.
     pub fn linger(self) -> Duration {
         self.heartbeat / 10
     }
 
-    /// A follower refuses its vote for this time after it has heard from the leader. Another follower may have missed that
-    /// heartbeat, and starts its election one interval earlier.
+    /// A follower refuses its vote for this time after it has heard from the leader. This is one heartbeat interval less
+    /// than the election timeout: another follower may have missed the leader's last heartbeat. It then campaigns one
+    /// interval earlier, and must not be refused.
     pub(crate) fn loyalty(self) -> Duration {
         self.election.saturating_sub(self.heartbeat)
     }
@@ -49,8 +51,8 @@ impl Timeouts {
         2 * self.election
     }
 
-    /// A member begins to lead only a quorum that answers within this time. It is shorter than [`Self::silence`], so that a
-    /// link near the limit does not switch the leader on and off.
+    /// A member campaigns, and a quiet leader resumes its heartbeats, only if a quorum answers within this time. It is
+    /// shorter than [`Self::silence`], so that a link near the limit does not switch the leader on and off.
     pub(crate) fn reach(self) -> Duration {
         self.silence() * 3 / 4
     }
@@ -61,8 +63,9 @@ impl Timeouts {
         self.silence().max(Duration::from_secs(2))
     }
 
-    /// A leader hands over to a preferred member only when both have been in their roles for this time. So a member that
-    /// restarts again and again does not lead.
+    /// A leader hands over to a preferred member only when it has led for this time, and that member has answered all
+    /// probes for this time. So a member that restarts again and again does not lead. A leader with `--leadership=never`
+    /// does not wait.
     pub(crate) fn steady(self) -> Duration {
         10 * self.election
     }

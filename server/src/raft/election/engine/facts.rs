@@ -18,7 +18,7 @@ pub(crate) struct Facts {
     pub chance: f64,
     pub me: u64,
     pub timeouts: Timeouts,
-    /// `--leadership`, if the protocol carries it.
+    /// `--leadership`, or the default if the peer protocol cannot tell the other members about preferences.
     pub preference: Preference,
     /// Whether an election begins with a pre-vote.
     pub pre_vote: bool,
@@ -78,12 +78,14 @@ impl Facts {
         self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.answering?.1)))
     }
 
-    /// Whether this member and the peers for which `counts` is true are a quorum. A voter that is no peer yet counts.
+    /// Whether this member and the peers for which `counts` is true are a quorum. A voter that is not in `peers` yet counts
+    /// too.
     pub fn is_quorum_with(&self, counts: impl Fn(&Peer) -> bool) -> bool {
         is_quorum(self.members.membership(), |id| self.peers.get(&id).is_none_or(&counts))
     }
 
-    /// Whether a quorum is near enough for this member to lead it.
+    /// Whether this member and the peers that answer probes within `Timeouts::reach` are a quorum. A peer that answers no
+    /// probes counts if it has opened a stream to this member.
     pub fn reaches_quorum(&self) -> bool {
         let is_near = |(_, answer): (Instant, Answer)| answer.round_trip < self.timeouts.reach();
         self.is_quorum_with(|peer| peer.answering.map_or(peer.has_stream, is_near))
@@ -97,7 +99,8 @@ impl Facts {
         self.is_quorum_with(|peer| !peer.answering.is_some_and(cannot_call))
     }
 
-    /// The condition of a member. A sign of life counts for `age_max`.
+    /// The condition of a member. A peer is `Silent` unless it has answered a probe, or accepted a heartbeat, that was sent
+    /// less than `age_max` ago.
     pub fn condition(&self, id: u64, age_max: Duration) -> Condition {
         if id == self.me {
             return if self.disk_hangs { Condition::Hanging } else { Condition::Good };
@@ -121,8 +124,8 @@ impl Facts {
         })
     }
 
-    /// On the leader: the voter that should lead next. It has the highest preference, and then the most entries. A slow disk
-    /// or a long lag comes last.
+    /// On the leader: the voter that should lead next, among those that answer. The criteria, most important first: its log
+    /// writes take less than an election timeout; it is fit and has caught up; the highest preference; the most entries.
     pub fn successor(&self) -> Option<(u64, Answer)> {
         let best = self.heirs().max_by_key(|(_, peer, _, answer)| {
             let is_ready = !answer.is_unfit && peer.has_caught_up;
@@ -136,7 +139,8 @@ impl Facts {
         let better = self.heirs().filter(|(_, peer, since, answer)| {
             answer.preference > own
                 && !answer.is_unfit
-                // Otherwise some member would lose its leader.
+                // The heir must reach as many peers as this leader does. Otherwise some member would be cut off from the
+                // new leader.
                 && answer.peers_reached as usize >= self.answers().count()
                 && answer.log_write.max(answer.round_trip) < self.timeouts.election / 2
                 && self.now - *since >= steady
@@ -154,7 +158,7 @@ impl Facts {
         times.pop().unwrap_or(self.log_write)
     }
 
-    /// The longest time for each half of a transfer: for the preparation, and for the election.
+    /// The time limit for each of the two phases of a transfer: the wait until the heir is ready, and the heir's election.
     pub fn transfer_time(&self) -> Duration {
         self.timeouts.silence() + 4 * self.voting_time().min(self.timeouts.election)
     }

@@ -16,9 +16,11 @@ use crate::raft::types::Vote;
 use crate::raft::types::preference::Preference;
 use crate::raft::types::timeouts::Timeouts;
 
-/// With this many active peers, the member would hear from an existing leader.
+/// The early first election waits until this many peers answer, or all peers if there are fewer. By then this member would
+/// have heard from an existing leader.
 const PEERS_ENOUGH: usize = 2;
-/// The pause between two turns doubles with each failed election, but only this often.
+/// The margin between two turns begins at one heartbeat interval. It doubles with each failed election, at most this many
+/// times.
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The facts that decide how long a voter waits before it starts an election.
@@ -35,11 +37,14 @@ struct Turn {
 }
 
 impl Turn {
+    /// The time without a leader after which this voter campaigns: an election timeout, and one slot for each earlier
+    /// voter.
     fn patience(self, timeouts: Timeouts) -> Duration {
         let Self { rank, failures, voting, chance } = self;
         // The margin grows, because the measured times may be too low.
         let slot = voting.min(timeouts.silence()) + timeouts.heartbeat * (1 << failures.min(DOUBLINGS_MAX));
-        // An election that is under way gets a slot of its own.
+        // With `failures` above 0, an election may still be under way. Each voter then waits one more slot, so that it can
+        // finish.
         let slots = f64::from(rank + failures.min(1)) + chance / 4.0;
         timeouts.election + slot.mul_f64(slots)
     }
@@ -52,7 +57,8 @@ pub(crate) enum First {
     AwaitsPeers,
     /// It campaigns at this time, unless it has heard a leader or this term has ended.
     Early(Instant, u64),
-    /// Without the flag: the timer begins at this time, so that a distant member does not lead before the intended ones.
+    /// Without the flag, or on a member that is fenced or has `--leadership=never`: the timer begins only at this time, a
+    /// random part of an election timeout after the start. So a distant member does not lead before the intended ones.
     Late(Instant),
     /// Only the usual turns count.
     Over,
@@ -64,9 +70,9 @@ pub(super) struct Timer {
     /// The time until the next step is due.
     pub pause: Duration,
     stepped: Instant,
-    /// The time without a leader, a vote or a campaign.
+    /// The time counted since this member last heard from a leader, changed its vote, or had its turn.
     silence: Duration,
-    /// True if the silence did not count at the last step.
+    /// True if the timer was stopped at the last step: this member led, was storing a vote, or waited for `First::Late`.
     rests: bool,
     failures: u32,
     chance: f64,
@@ -89,7 +95,8 @@ impl Timer {
     /// Counts the time since the last step. Returns true if the turn of a member with this preference has come.
     pub fn step(&mut self, facts: &Facts, preference: Preference) -> bool {
         let Facts { now, timeouts, vote, heard_at, .. } = *facts;
-        // Only the planned time counts. So a process that was suspended first reads the waiting heartbeats.
+        // A step counts for no more than the pause that the last step planned. A process that was suspended would otherwise
+        // find its timeout expired, and campaign before it has read the heartbeats that arrived meanwhile.
         let step = (now - std::mem::replace(&mut self.stepped, now)).min(self.pause);
         let has_voted = std::mem::replace(&mut self.vote, vote) != vote;
         let has_heard = std::mem::replace(&mut self.heard_at, heard_at) != heard_at;
@@ -145,15 +152,16 @@ impl Timer {
         let preferences = of_peers.chain([(facts.me, preference)]).collect();
         let rank = rank(facts.me, facts.members.voter_ids().collect(), &preferences, &self.vote);
         let turn = Turn { rank, failures: self.failures, voting: facts.voting_time(), chance: self.chance };
-        // The others get a second attempt.
+        // A member with `never` waits longer, so that the other voters have time for a second election before it campaigns.
         let second_attempt =
             if preference == Preference::NEVER { facts.timeouts.silence() } else { Duration::ZERO };
         turn.patience(facts.timeouts) + second_attempt
     }
 }
 
-/// The number of voters whose turn comes before that of `me`. A higher preference comes first, and a lost leader last. Without
-/// a leader, the order of equals changes with each term.
+/// The number of voters whose turn comes before that of `me`. A higher preference comes first, and the leader that has
+/// fallen silent comes last. Voters with equal preferences follow in the cyclic order of their ids, beginning after that
+/// leader. If `vote` names no elected leader, the term chooses the beginning, so the order changes with each term.
 fn rank(me: u64, mut voters: Vec<u64>, preferences: &BTreeMap<u64, Preference>, vote: &Vote) -> u32 {
     let leader = vote.leader_id();
     let count = voters.len().max(1) as u64;

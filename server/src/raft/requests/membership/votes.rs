@@ -1,7 +1,9 @@
 //! Decides when a new voter gets its vote. This is a pure function of the leader's knowledge.
 //!
-//! Invariant: each majority of the listed voters contains a majority of those that vote. So one new voter may wait beside an odd
-//! number of votes, where its own would raise the quorum. No other one waits, unless its vote would stop the cluster now.
+//! A new voter is listed to clients at once, but may wait for its vote as a learner of openraft. Invariant: each majority
+//! of the listed voters contains a majority of the members that really vote. This allows one waiting member while the
+//! number of real voters is odd, which is when one more vote would raise the quorum. The invariant has one exception:
+//! further members wait too if, with one more vote, the voters that answer would not be a quorum.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +44,8 @@ impl Votes {
         self.waiting.iter().copied().max_by_key(|id| readiness(*id))
     }
 
-    /// The member that gets its vote now. `coming` further voters are about to be listed.
+    /// The waiting member that gets its vote now, if any. `coming` is the number of voters that are about to be added to
+    /// the member list.
     pub fn next(&self, coming: usize, readiness: impl Fn(u64) -> Readiness) -> Option<u64> {
         let first = self.first_waiting(&readiness)?;
         if readiness(first) == Readiness::CaughtUp || self.has_free_vote() {
