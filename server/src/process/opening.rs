@@ -19,7 +19,7 @@ pub(super) struct Opened {
     pub stored: Stored,
     /// The progress of `--survivor`, if it names this member.
     pub survival: Option<Survival>,
-    /// True if the directory had this id before.
+    /// True if the member id was already stored in the directory. False: the member has just got it.
     pub is_restart: bool,
 }
 
@@ -45,6 +45,8 @@ pub(super) async fn open_member(
         let survival = survivor::progress(config, &dir)?;
         config.flags.force_new_cluster |= survival == Some(Survival::Due);
         describe(config, &founding);
+        // If the stored data is unusable, `retire` either ends the start with an error, or gives up the member id. In the
+        // second case, the next round of the loop joins the cluster under a new id.
         match parts::inspect(config, &founding, repairs.clone()) {
             Ok(stored) => return Ok(Opened { dir, founding, stored, survival, is_restart }),
             Err(refusal) => replacement::retire(config, dir, &repairs, refusal, dialer).await?,

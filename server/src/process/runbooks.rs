@@ -3,7 +3,8 @@
 //!
 //! Invariants
 //!  1. A member whose disks may only be unmounted never starts empty, unless an operator has added it under a new id.
-//!  2. An emptied member has forgotten its votes. So it never takes its old id beside a member that has known it.
+//!  2. An emptied member has forgotten its votes, and could vote twice in a term. So it takes its old id again only if no
+//!     other member has data from its earlier runs.
 
 use anyhow::{Result, bail, ensure};
 use datadir::{DataDir, Emptied, Founding, SnapshotInPlace};
@@ -33,20 +34,22 @@ pub(super) async fn restore_in_place(config: &Config) -> Result<()> {
     snapshot.install()
 }
 
-/// With `--auto-membership`, a member would have its own id removed, although its data may only be out of reach.
+/// With `--auto-membership`, refuses to start an emptied member whose disks may only be unmounted. The member would
+/// otherwise ask the cluster to remove its old id, although its data still exists.
 ///
 /// # Errors
-/// If it may be.
+/// If `snap` or `wal` may be on a disk that is not mounted.
 pub(super) fn check_mounts_for_pods(config: &Config, dir: &DataDir) -> Result<()> {
     dir.emptied()
         .filter(|_| config.flags.auto_membership)
         .map_or(Ok(()), |emptied| check_mounts(dir, emptied))
 }
 
-/// Returns when an emptied member may begin with this record of a first start. Does nothing for other members.
+/// Waits until an emptied member may start with the identity in `new`. To keep its old id, the member needs every other
+/// member to answer that it has no data from earlier runs either. Returns at once if the directory was not emptied.
 ///
 /// # Errors
-/// If it must not.
+/// If a disk may only be unmounted. For the old id, also if another member has such data, or `member/covered` is unusable.
 pub(super) async fn until_safe_to_begin(
     dir: &DataDir,
     new: &Founding,
@@ -56,6 +59,7 @@ pub(super) async fn until_safe_to_begin(
     let Some(emptied) = dir.emptied() else { return Ok(()) };
     let former_id = emptied.former.identity.member_id;
     let has_new_id = new.identity.member_id != former_id;
+    // The member joins a running cluster, in which an operator has added it under a new id (invariant 1).
     if has_new_id && new.founders.is_empty() {
         return Ok(());
     }
@@ -67,6 +71,7 @@ pub(super) async fn until_safe_to_begin(
         bail!("{}, and the record of its cluster's members is missing; {}", finding(dir), steps());
     };
     let others: Vec<state::Node> = covered.nodes().into_iter().filter(|node| node.id != former_id).collect();
+    // Other emptied members wait in the same loop. From now on, this member answers them that it is empty too.
     http.offer_founding(new.identity.cluster_id);
     let logged = Repeats::every(REPEAT);
     loop {
@@ -98,7 +103,9 @@ async fn has_known(other: &state::Node, new: &Founding, dialer: &Dialer) -> Opti
         if dialer.get(url, FOUNDING).await.ok()?.status().is_success() {
             return Some(false);
         }
-        // The others may have founded the cluster a moment ago. A member publishes its client URLs at its first start.
+        // The other member already runs, but it may have bootstrapped the cluster anew just now. A member publishes its
+        // client URLs at its first start. So if the cluster lists this member without client URLs, this member has never
+        // run in it.
         let members = fetch_members_from(url, dialer).await.ok()?.members;
         let own = members.iter().find(|member| member.id == new.identity.member_id);
         Some(own.is_none_or(|own| !own.client_urls.is_empty()))

@@ -36,7 +36,9 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
 
 /// Returns true if a majority has decided. `logged`: the last result in the log.
 async fn settle(node: &Node, divergence: Divergence, logged: &mut Option<(Divergence, Ruling)>) -> bool {
-    // A member with damage keeps its doubt: it could otherwise serve as the last one.
+    // A fenced member leaves its divergence unsettled. A member that is fenced for a failed checksum serves clients again
+    // when no voter without a fence answers. Its data may also be wrong, and the unsettled divergence keeps it from serving
+    // even then (`Shared::is_fenced`).
     if node.raft().is_fenced(node.member_id()) {
         return false;
     }

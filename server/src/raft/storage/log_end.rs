@@ -13,7 +13,8 @@ use tokio::sync::Notify;
 use crate::base::threads;
 use crate::observe::repeats::Repeats;
 
-/// A loss of entries that are younger than this and one sync goes unnoticed.
+/// The delay between a sync of the log and the update of the record. After a crash, the record may lack the entries of this
+/// last period, plus the time of its own write. A loss of those entries goes unnoticed.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Writes the record. Clones share it.
@@ -37,7 +38,7 @@ impl Recorder {
     /// Records each later sync, which `synced` reports.
     pub async fn run(self, synced: &Notify) -> Infallible {
         loop {
-            // The lock is free, because the last write has ended.
+            // This lock does not block the runtime: `record` holds it during disk I/O, but the loop has awaited that call.
             while self.written.lock().as_ref().map(|end| &end.synced) == self.log.synced().as_ref() {
                 synced.notified().await;
             }
@@ -52,7 +53,8 @@ impl Recorder {
         self.record(true);
     }
 
-    /// A failure costs only evidence, so the member goes on.
+    /// Writes the record. A failure is only logged: the log itself is intact, and an outdated record only detects fewer
+    /// losses.
     fn record(&self, is_closed: bool) {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
         let mut written = self.written.lock();

@@ -91,7 +91,8 @@ impl Format {
         let text = self.read()?;
         if !is_newest(&text) {
             let snap = self.member.join("snap");
-            // An unreadable record proves nothing, and neither does an empty one.
+            // Format 6 keeps `log-end` in `snap`, so the file is copied before the format changes. If it cannot be read,
+            // the copy is empty, which `LogEnd::read` treats as missing.
             write(&snap, LOG_END_FILE, fs::read(self.member.join(LOG_END_FILE)).unwrap_or_default())?;
             self.write(&format!("{FORMAT_6}{text}"))?;
             info!(dir = %self.member.display(), "the directory now has format {NEWEST}: earlier releases cannot open it");
@@ -105,13 +106,14 @@ impl Format {
         Ok(())
     }
 
-    /// Calls `use_folder` with the folder of the records that belong to the data. The folder stays the same meanwhile.
+    /// Calls `use_folder` with the folder that contains `log-end`: `member/snap` in format 6, and `member` before. The lock
+    /// keeps `raise_to_newest` from moving the file during the call.
     pub fn with_records<T>(&self, use_folder: impl FnOnce(&Path) -> T) -> T {
         let _changing = changing();
         use_folder(&if self.is_newest() { self.member.join("snap") } else { self.member.clone() })
     }
 
-    /// Changes the format to 4, durably. In a later format, the number of the inner text changes.
+    /// Changes the format to 4, durably. The lines `format 5` and `format 6` stay; only the format line below them changes.
     ///
     /// # Errors
     /// If the disk fails.
@@ -138,13 +140,16 @@ impl Format {
     /// # Errors
     /// If the file cannot be read.
     pub fn fence(&self) -> anyhow::Result<Option<Fence>> {
+        // The cause of a fence that does not parse is unknown, so it counts as the most severe one.
         let damaged =
             |text: &str| Fence { cause: Cause::LostLog, reason: format!("its fence is damaged: {text}") };
         let parse = |text| serde_json::from_str(text).unwrap_or_else(|_| damaged(text));
         Ok(self.read()?.lines().find_map(|line| line.strip_prefix(FENCED)).map(parse))
     }
 
-    /// Stores a fence durably. `is_alone`: the member has no others, so it goes on, with earlier releases too.
+    /// Stores a fence durably, and adds the line `format 5`, which releases without fences refuse. With `is_alone`, that
+    /// line is left out: the only member of a cluster keeps running despite its fence, so an earlier release may run it
+    /// too.
     ///
     /// # Errors
     /// If the disk fails.
@@ -201,7 +206,7 @@ pub(crate) fn is_newest(text: &str) -> bool {
     text.starts_with(FORMAT_6)
 }
 
-/// The text of the file `quorate-format` in a format up to 4.
+/// The text of the file `quorate-format` without the line `format 6` and without a fence, as formats up to 4 have it.
 pub(crate) fn inner(text: &str) -> String {
     without_fence(text.strip_prefix(FORMAT_6).unwrap_or(text))
 }

@@ -18,11 +18,13 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// Reads all segments. The log must belong to `owner`, if there is one. The owner has the effects of all entries up to
-    /// `covered` elsewhere: if some of them are damaged, they all count as purged.
+    /// Reads all segments. The log must belong to the member `owner`, if one is given. The caller does not need the entries
+    /// up to `covered`, usually because its state contains them. If some of those entries are lost, they all count as
+    /// purged.
     ///
     /// # Errors
-    /// When a file cannot be read, or no run of this log can have written it. [`Inspection::damage`] has other damage.
+    /// When a file cannot be read, has another format or owner, or has valid records that contradict each other. Invalid
+    /// records are no error: [`Inspection::damage`] reports them.
     pub fn read(disk: Arc<dyn Disk>, owner: Option<u64>, covered: Option<LogId>) -> Result<Self, Error> {
         Ok(Self { recovered: recovery::recover(&*disk, owner, covered)?, disk, has_new_vote: false })
     }
@@ -37,7 +39,7 @@ impl Inspection {
         self.recovered.summary.owner
     }
 
-    /// The first and the last id of the log.
+    /// The ids of the last purged entry and of the last entry.
     pub fn state(&self) -> State {
         State { purged: self.recovered.summary.purged, last: self.recovered.summary.last }
     }

@@ -1,8 +1,9 @@
 //! Reads the segments after a restart, and changes nothing.
 //!
-//! The records after an invalid one tell whether it is a torn tail or damage: if one of them was written when this place
-//! had already been synced, durable data was lost. The reading then goes on behind the gap. A gap costs no entry if the
-//! owner no longer needs the entries up to it, or if the next entry continues the last one.
+//! An invalid record is either a torn tail (a crash interrupted the last write) or damage. Each record stores how far its
+//! segment was synced when the record was written. If a later valid record shows that the invalid one had been synced,
+//! durable data is lost. Reading then continues after this gap. The gap costs no entry if the log's owner no longer needs
+//! the entries up to it, or if the first entry after the gap continues the last entry before it.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -138,7 +139,8 @@ struct Replay {
     owner: Option<u64>,
     /// The first index whose entry the owner needs.
     needed_from: LogPosition,
-    /// The first index whose entry the segments may still contain.
+    /// The first position from which the segments have the log without a gap. Earlier entries are deleted, or lost in a
+    /// gap.
     kept_from: LogPosition,
 }
 
@@ -171,19 +173,23 @@ impl Replay {
             if self.has_ended() || next.and_then(|next| next.header).is_some_and(is_continued) {
                 return Ok(());
             }
-            // A segment is synced before the next one gets its name. So only the last one can have a torn tail.
+            // `resumed` is the offset of the first valid record after a gap. `None`: the gap extends to the end of this
+            // segment. A segment is synced before the next one gets its name. So only the last segment can have a torn
+            // tail; in an earlier one, the same finding is damage.
             let resumed = match (scan.tail(offset)?, next) {
                 (Tail::Damaged(at), _) | (Tail::Torn(at), Some(_)) => Some(at),
                 (Tail::Torn(at), None) if offset == 0 => Some(at),
+                // The header of the next segment is invalid. Reading that segment records the gap.
                 (Tail::Clean, Some(next)) if offset > 0 && next.header.is_none() => return Ok(()),
                 (Tail::Clean, _) if offset == 0 || next.is_some() => None,
-                // No power cut makes a sector unreadable.
+                // A power cut does not make a sector unreadable, so this is damage and not a torn tail.
                 (Tail::Torn(at), _) if !scan.unreadable.is_empty() => Some(at),
                 (Tail::Clean, _) if scan.hides_record(offset)? => None,
                 (tail, _) => {
                     self.recovered.is_torn = tail != Tail::Clean || scan.begins_record(offset)?;
                     if let Some(page) = scan.unreadable.last() {
-                        // No record is hidden. But the damage makes the log go on in a new segment.
+                        // The bad sector hides no record. It is still reported as damage, so that the log continues in a
+                        // new segment.
                         let error = Error::damaged(&path, *page, UNREADABLE);
                         let harmless =
                             Damage { error, lacks_entries: false, hides_end: false, hides_vote: false };
@@ -248,7 +254,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Takes the summary in a header, if the records before it are gone.
+    /// A segment header summarizes all earlier records. Uses that summary if those records could not all be read: in the
+    /// first segment, and after a gap.
     fn header(&mut self, path: &Path, payload: &[u8]) -> Result<(), Error> {
         let is_first = self.recovered.index.segments.len() == 1;
         let follows_gap = self.recovered.damage.as_ref().is_some_and(|it| it.hides_end || it.hides_vote);
@@ -277,7 +284,8 @@ impl Replay {
 
     fn entry(&mut self, path: &Path, offset: u64, log_id: LogId) -> Result<(), Error> {
         let last = self.recovered.summary.last;
-        // Two entries of the same term with neighbouring indexes belong to the same log.
+        // After a gap, the next index alone is not enough: the gap may hide a truncation that replaced the last entry. Two
+        // neighbouring entries of the same term come from the same leader, so they belong to the same log.
         let continues = log_id.position == next_of(last) && last.is_none_or(|last| last.term == log_id.term);
         if self.hides_end() && !continues {
             self.resume_at(log_id.position);
@@ -312,14 +320,14 @@ impl Replay {
         self.kept_from = self.kept_from.min(next_of(after));
     }
 
-    /// Records that any records may be missing here.
+    /// Notes a gap. Until later records show otherwise, it may have contained the last entries and the last vote.
     fn gap(&mut self, error: Error) {
         self.recovered.damage =
             Some(Damage { error, lacks_entries: false, hides_end: true, hides_vote: true });
     }
 
-    /// Forgets the entries before a gap, behind which the log goes on at this index. Ends the reading instead, if the owner
-    /// needs some of them.
+    /// Continues the log at `position` after a gap, and forgets all entries before the gap. If the owner needs an entry
+    /// before `position`, sets `lacks_entries` instead, which ends the replay.
     fn resume_at(&mut self, position: LogPosition) {
         if position > self.needed_from {
             return self.recovered.damage.iter_mut().for_each(|damage| damage.lacks_entries = true);
@@ -341,6 +349,8 @@ impl Replay {
         let Self { mut recovered, needed_from, kept_from, .. } = self;
         let Recovered { index, summary, damage, .. } = &mut recovered;
         let purged = next_of(summary.purged);
+        // Entries before `kept_from` are missing, although they were never purged. If the owner needs none of them, the log
+        // counts as purged up to `covered`.
         if kept_from > purged {
             let path = disk.path(index.segments.front().map_or("", |segment| &segment.name));
             let error =

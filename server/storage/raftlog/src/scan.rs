@@ -17,7 +17,8 @@ pub(crate) enum Tail {
     Clean,
     /// They contain records of the last group, which never became durable. The first one has this offset.
     Torn(u64),
-    /// They contain a record that was written after this place had been synced. The first valid record has this offset.
+    /// They contain a record that was written after the invalid bytes had been synced, so durable data is lost. The first
+    /// valid record has this offset.
     Damaged(u64),
 }
 
@@ -140,7 +141,8 @@ impl<'a> Scan<'a> {
         Ok(head.and_then(|head| Head::parse(head, epoch)).is_some())
     }
 
-    /// Checks all bytes after the end of the log.
+    /// Searches the rest of the file for valid records of this segment. `end` is the offset after the last record that was
+    /// read.
     pub fn tail(&mut self, end: u64) -> Result<Tail, Error> {
         let epoch = self.epoch.to_le_bytes();
         let mut first = None;

@@ -1,7 +1,8 @@
 //! The file `member/covered`: a committed log entry, and the members at that entry.
 //!
-//! The state has both too. With this record, a member whose state does not open can still vote: the log has all later changes of
-//! the members. That holds only while the log reaches the entry, so a purge follows the record.
+//! The state also stores a committed entry and its membership. This copy lets a member vote when its state does not open:
+//! the log has all later changes of the membership. That holds only if the log has every entry after the recorded one. So
+//! the log must not be purged beyond that entry before the record is updated.
 
 use std::fs;
 use std::path::Path;

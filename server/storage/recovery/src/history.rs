@@ -1,7 +1,8 @@
 //! Compares the committed entries of two members, before one takes the other's data.
 //!
-//! Members on empty disks can found their cluster again, with the same ids and the same terms. Only the commands show that
-//! this is another history. Samples that the other log has purged prove nothing.
+//! Members that have lost their disks can bootstrap their cluster again, with the same ids and the same terms. Terms and
+//! indexes then match the old log, so the samples also have checksums of the commands. For a sample that the other log has
+//! purged, the only check is that its term is not above the last purged term.
 
 use numbering::{LogIndex, LogPosition};
 use prost::Message;
@@ -14,7 +15,7 @@ use state::EntryBody;
 /// The number of samples of a log.
 const SAMPLES: u64 = 32;
 
-/// Reads the entries from this position on. The first one may be a later one.
+/// Reads log entries from this position on. The result may begin at a later position, so the caller checks the index.
 pub type Read<'a> = &'a dyn Fn(LogPosition) -> Vec<Entry>;
 
 /// Samples of a log that is committed up to this index.
@@ -32,7 +33,8 @@ pub fn of(log: State, read: Read<'_>, committed: LogIndex) -> History {
     History { samples }
 }
 
-/// The index of the first sample that a log contradicts. It must have committed all entries that the other member has.
+/// The index of the first sample in `history` that contradicts `log`. `log` must be committed up to the last sample,
+/// because an uncommitted entry may differ within the same history.
 pub fn contradiction(history: &History, log: State, read: Read<'_>) -> Option<LogIndex> {
     let contradicts = |theirs: &&Sample| match (sample(read, LogIndex::new(theirs.index)), log.purged) {
         (Some(own), _) => own.term != theirs.term || own.crc.zip(theirs.crc).is_some_and(|(a, b)| a != b),
@@ -48,7 +50,7 @@ pub fn contradiction(history: &History, log: State, read: Read<'_>) -> Option<Lo
 fn sample(read: Read<'_>, index: LogIndex) -> Option<Sample> {
     let entry = raftformat::to_state(read(index.position()?).into_iter().next()?)?;
     let crc = match &entry.body {
-        // Members store an entry of etcd in different forms.
+        // An entry that came from etcd gets no checksum, because members may store it with different bytes.
         EntryBody::Command(bytes) if !is_of_etcd(bytes) => Some(crc32fast::hash(bytes)),
         _ => None,
     };

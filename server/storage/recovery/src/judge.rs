@@ -56,8 +56,9 @@ impl Lack {
     }
 }
 
-/// Checks that a member with this log and a state up to `applied` has all that it acknowledged. If only the record has the last
-/// vote, the log takes it.
+/// Checks that the log and a state up to `applied` still contain all entries and the vote that the member has acknowledged.
+/// `end` is the content of the file `log-end`. If the log has lost only its last vote and `end` has that vote, this
+/// function restores it in `log`, in memory.
 ///
 /// # Errors
 /// The part that is lost.
@@ -75,12 +76,14 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
     if !log.exists() && end.is_some() || is_blank && applied.index > LogIndex::NONE {
         return Err(Lack::Log);
     }
+    // Without `log-end`, only visible damage at the end of the log can reveal a loss.
     let Some(LogEnd { synced, is_closed }) = end else {
         return damage
             .filter(|it| it.hides_end || it.hides_vote)
             .map_or(Ok(()), |it| Err(Lack::Unknown(it.error)));
     };
-    // After a regular stop, the record knows the very end.
+    // After a clean shutdown, `log-end` names the exact last entry. If the log or the state ends there, no entry is lost,
+    // even if the end of the log is damaged.
     let has_all = *is_closed && last.max(raftformat::log_id(applied)) == synced.state.last;
     let hides_vote = damage.as_ref().is_some_and(|damage| damage.hides_vote);
     let is_newer = |vote: &Bytes| term_of(Some(vote)) > term_of(log.vote().as_ref()) || log.vote().is_none();
@@ -97,6 +100,8 @@ pub fn judge(log: &mut Inspection, end: Option<&LogEnd>, applied: state::LogId) 
         let [term, recorded_term] = [term, recorded_term].map(EtcdTerm::from_consensus);
         return Err(Lack::End { found, term, recorded, recorded_term });
     }
+    // The log has reached `log-end`. But that record lags behind the log, so damage may still hide later entries. It has
+    // also hidden a vote if the last entry has a higher term than the last known vote.
     let is_unknown =
         |it: &raftlog::Damage| it.hides_end || it.hides_vote && last.is_some_and(|last| last.term > term);
     damage.filter(is_unknown).map_or(Ok(()), |damage| Err(Lack::Unknown(damage.error)))
@@ -109,8 +114,10 @@ pub(crate) fn reaches_log(applied: state::LogId, purged: Option<LogId>) -> Resul
     if applied < purged { Err(Lack::State { applied, purged }) } else { Ok(()) }
 }
 
-/// How far a log has come. This never falls, whichever release writes the log: a leader replaces only entries of earlier
-/// terms. Those need no evidence, because a leader counts only the acknowledgements of its own entries.
+/// The progress of a log, as a pair that can be compared: the term of the vote, and the position of the last entry if that
+/// entry has the same term. The last index alone would not do, because a new leader may truncate a healthy log. This pair
+/// never decreases, whichever release writes the log: a leader replaces only entries of earlier terms. Those entries are
+/// left out, because a leader counts only the acknowledgements of entries of its own term.
 fn reach(term: u64, last: Option<LogId>) -> (u64, Option<LogPosition>) {
     (term, last.filter(|last| last.term == term).map(|last| last.position))
 }

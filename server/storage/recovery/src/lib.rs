@@ -42,9 +42,10 @@ pub struct Usable {
     pub state: state::Inspection,
     /// The log.
     pub log: raftlog::Inspection,
-    /// The fence that holds from now on. The directory may still have another one.
+    /// The fence with which the member starts. The inspection writes nothing, so the stored fence may still differ.
     pub fence: Option<Fence>,
-    /// If `state` only stands in for a damaged one: the position at which the log continues.
+    /// `Some` if `state` is an empty stand-in for an unusable state: the committed entry from which the log continues, and
+    /// the membership at that entry.
     pub stands_in: Option<Covered>,
 }
 
@@ -57,16 +58,16 @@ pub enum Accepts {
     Damage,
     /// Also an empty directory of the state or of the log: the operator has asked for a repair.
     MissingFiles,
-    /// The end of the log, for `--force-new-cluster`.
+    /// A lost end of the log, for `--force-new-cluster`. This does not include the losses above.
     LostEnd,
 }
 
-/// A refusal that only a new member id ends.
+/// The member cannot start with its stored data. It can return to its cluster only under a new member id.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause:#}")]
 pub struct NeedsNewId {
     cause: anyhow::Error,
-    /// The committed entries that are still known.
+    /// Samples of the committed entries that the member still knows, for a comparison with the cluster's log.
     pub history: History,
 }
 
@@ -100,6 +101,7 @@ pub fn inspect_on(
     if mutants::breaks(Rule::JudgeFirst) {
         state::State::open(options.clone()).ok();
     }
+    // After a failed checksum, the inspection verifies all blocks of the state. The fence is lifted only if all are valid.
     let was_damaged = fence.as_ref().is_some_and(|fence| fence.cause.is_damage());
     let state = state::Inspection::read(options.clone(), was_damaged);
     let applied = state.as_ref().map(state::Inspection::applied).unwrap_or_default();
@@ -114,12 +116,16 @@ pub fn inspect_on(
             return if is_damage { stored.without_state(options, error) } else { Err(error) };
         }
     };
-    // An entry has needed a damaged block. If there are other members, the member votes without its state until the repair.
+    // The last run could not apply an entry because of a damaged block, and the state is still damaged. If there are other
+    // members, this member starts with an empty stand-in state, so that it can vote until the repair. If that is not
+    // possible, the start continues below with the damaged state.
     if let Some(fault) = state.damage().filter(|_| fence.as_ref().is_some_and(|it| it.cause == Cause::Stuck))
         && let Ok(usable) = stored.without_state(options.clone(), anyhow!("{fault}"))
     {
         return Ok(usable);
     }
+    // In a mixed cluster, a received snapshot of etcd may be waiting to replace the state. The log must then continue that
+    // snapshot.
     let applied = waiting(places, applied)?.map_or(applied, |waiting| position(&waiting));
     let log = match stored.log(applied) {
         Err(error) if matches!(error.downcast_ref(), Some(Lack::State { .. })) => {
@@ -127,6 +133,7 @@ pub fn inspect_on(
         }
         log => log?,
     };
+    // Keeps the stored fence, unless the damage is gone, or `--force-new-cluster` lifts a fence with another cause.
     let fence = fence.filter(|Fence { cause, reason }| match cause {
         Cause::Damage | Cause::Stuck => state.damage().is_some(),
         _ if forces => {
@@ -138,7 +145,8 @@ pub fn inspect_on(
         }
         _ => true,
     });
-    // No repair can help a lone member, so it tries its entries again.
+    // The only member of a cluster, also after `--force-new-cluster`, has no peer from which to get a healthy state. So
+    // `Stuck` becomes `Damage`, and the member tries again to apply its entries.
     let retry = |fence: Fence| {
         if fence.cause == Cause::Stuck { Fence { cause: Cause::Damage, ..fence } } else { fence }
     };
@@ -170,7 +178,8 @@ impl Stored<'_> {
             Err(error) => return refuse(error.into(), false),
         };
         let end = LogEnd::read(&places.member, member_id).filter(|_| !mutants::breaks(Rule::NoticeLoss));
-        // With `snap`, the record of the end may be gone too. The record of the members lies outside, and proves a log.
+        // If both `wal` and `snap` are lost, `snap/log-end` is lost too, and the member looks new. But `member/covered` is
+        // outside both directories, and proves that the member has had a log.
         let has_had_log =
             || Covered::read(&places.member, member_id).is_some() && !mutants::breaks(Rule::NoticeLoss);
         let judged = if !log.exists() && has_had_log() {
@@ -184,6 +193,8 @@ impl Stored<'_> {
                 warn!(%lack, applied_index, "--force-new-cluster accepts a loss: all writes after this entry are gone");
             }
             Err(lack @ Lack::State { .. }) => return refuse(lack.into(), false),
+            // A directory without files may only be unmounted. So the member keeps its id, unless the operator has
+            // requested a repair.
             Err(Lack::Log) if !places.has_files_of_log() && accepts != Accepts::MissingFiles => {
                 let command = places.repair_command();
                 return refuse(
@@ -224,7 +235,8 @@ impl Stored<'_> {
             return Err(anyhow!("{error:#}; it does not repair itself: it is the only member"));
         }
         let log = match self.log(covered.last) {
-            // An earlier release has purged the log since the record was written.
+            // The log begins after the entry in `member/covered`: a release that does not update this file has purged the
+            // log. Changes of the membership may be missing in between, so the member cannot vote with its log alone.
             Err(lack) if matches!(lack.downcast_ref(), Some(Lack::State { .. })) => {
                 return Err(self.needs_new_id(error, covered.last));
             }
@@ -237,7 +249,7 @@ impl Stored<'_> {
     fn needs_new_id(&self, cause: anyhow::Error, applied: LogId) -> anyhow::Error {
         let log = self.read_log(LogId::default()).ok();
         let read = |at| log.iter().flat_map(|log| log.entries(at..at + 1, 1)).flatten().collect();
-        // An old copy of the log may have later entries that a leader has replaced.
+        // Samples only committed entries. A leader may have replaced the later ones, so a difference there proves nothing.
         let committed = raftlog::LogId::index_of(log.as_ref().and_then(raftlog::Inspection::committed));
         let mut history =
             history::of(log.as_ref().map(|log| log.state()).unwrap_or_default(), &read, committed);
@@ -271,7 +283,7 @@ pub fn inspect_state(
     Ok(state)
 }
 
-/// A database of etcd that will replace the state.
+/// A snapshot that this member has received from etcd, and that will replace the state at `applied`.
 fn waiting(places: &Places, applied: LogId) -> anyhow::Result<Option<Waiting>> {
     let dir = places.mixed_dir();
     Waiting::find(&dir, applied.index.get()).with_context(|| format!("etcd's snapshot in {}", dir.display()))

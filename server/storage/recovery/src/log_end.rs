@@ -1,7 +1,8 @@
 //! The file `log-end`: evidence outside the log that the log exists, and how far it was on disk.
 //!
-//! The log cannot know that its own end is lost. This record follows each sync within a second, so no write waits for it. It
-//! is never ahead of the log, so a power cut proves no loss. It fits into one sector, and is overwritten in place.
+//! A log that has lost its last records looks like a valid, shorter log. This file reveals the loss. A background task
+//! updates it within about a second after a sync of the log, so no write waits for it. It names only data that is already
+//! synced, so a power cut cannot look like a loss. It fits into one sector, and is overwritten in place.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,5 +1,6 @@
-//! Reads the stored state, and changes nothing. RocksDB deletes each file that its manifest does not name, so the owner must
-//! first compare the state with its log.
+//! Reads the stored state, and changes nothing. When RocksDB opens a database for writing, it deletes each table file that
+//! the manifest does not name. With a truncated manifest, those files may be the only copy of some writes. So the caller
+//! first checks that the Raft log continues the state, and only then calls `Inspection::open`.
 
 use std::path::{Path, PathBuf};
 
@@ -24,11 +25,12 @@ pub struct Inspection {
 /// The change that the directory needs before RocksDB opens it.
 enum Repair {
     None,
-    /// It has no data.
+    /// The database does not open and has no table files. Its remains are discarded.
     Discard,
-    /// It cannot be used, and stays as it is.
+    /// The database is unusable. Its files stay unchanged, and an empty stand-in state is opened instead.
     StandIn,
-    /// The fault is in this manifest, or in the file that names it.
+    /// The database fails with this fault, but a trial copy opens with the valid part of this manifest. So the manifest or
+    /// the file `CURRENT` needs a repair.
     Manifest(Manifest, Fault),
 }
 
@@ -39,7 +41,8 @@ struct Content {
 }
 
 impl Inspection {
-    /// Reads all that a start needs from the state in `options.dir`. `verifies`: also all other blocks.
+    /// Reads the parts of the state in `options.dir` that a start needs. With `verifies`, also verifies the checksums of
+    /// all other blocks.
     ///
     /// # Errors
     /// If the state would not open.
@@ -54,9 +57,12 @@ impl Inspection {
                 (Content::default(), Repair::Discard)
             }
             Err(fault) if fault.to_string().contains("Permission denied") => return Err(fault),
-            // An outage of the storage may have ended meanwhile, and says nothing about the manifest.
+            // An outage of the storage is no damage. If it ended during the trial below, the trial would succeed, and a
+            // healthy manifest would be repaired.
             Err(fault) if fault.is_outage() => return Err(fault),
             Err(fault) => {
+                // The manifest or `CURRENT` may be damaged. Tries each manifest in a temporary directory, so that the
+                // original files stay unchanged.
                 let trial = directories.trial();
                 let opens = |manifest: Manifest| {
                     Some((manifest.copy_to(&trial).and_then(|()| read(&trial)).ok()?, manifest))
@@ -87,7 +93,8 @@ impl Inspection {
         self.content.damage.as_ref()
     }
 
-    /// Opens the state, or creates an empty one. The files of later entries are then gone.
+    /// Repairs the directory if needed, and opens the state or creates an empty one. This cannot be undone: RocksDB deletes
+    /// the table files that the manifest does not name, which may contain entries after `applied`.
     ///
     /// # Errors
     /// If the disk fails.
@@ -123,6 +130,8 @@ impl Inspection {
 
 impl Content {
     fn read(dir: &Path, open_files_max: i32, verifies: bool) -> Result<Self, Fault> {
+        // A bad block may be only a Bloom filter. If the reads succeed without filters, the state is damaged but can be
+        // opened.
         let (applied, mut damage) = match Self::read_position(dir, open_files_max, Filters::Used) {
             Err(fault) if fault.is_bad_block() => {
                 match Self::read_position(dir, open_files_max, Filters::Ignored) {
