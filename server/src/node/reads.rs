@@ -1,8 +1,7 @@
 //! Read indexes, shared by the requests of one thread.
 //!
-//! Consensus already shares each round among all threads. But every caller
-//! costs two switches between threads. So the requests of a thread wait
-//! together, and make only one call.
+//! A round is one request for a read index. The Raft layer already shares its rounds among all threads, but each call to
+//! it costs two switches between threads. So the requests of a thread wait together, and make only one call.
 //!
 //! A request joins the next round, never the current one: that may have begun
 //! before a write that the request must see. The next round does not wait long for
@@ -25,7 +24,7 @@ type Waiter = oneshot::Sender<Result<(), Unavailable>>;
 /// The event that a request waits for.
 #[derive(Clone, Copy)]
 pub(super) enum Until {
-    /// The leader has shown that it still leads. Without a leader, the request fails at once.
+    /// A quorum has confirmed the leader after the request began. Without a leader, the request fails at once.
     Confirmed,
     /// This member has applied all writes acknowledged before the request. The caller limits the time.
     Applied,
@@ -43,7 +42,7 @@ struct Rounds {
 }
 
 impl Reads {
-    /// Returns after the event.
+    /// Waits for the event `until`, in a round that begins after this call. The only member of a cluster needs no round.
     pub(super) async fn wait(&self, raft: &Raft, until: Until) -> Result<(), Unavailable> {
         if let Some(index) = raft.read_index_alone() {
             return raft.wait_applied(index).await;
@@ -61,6 +60,7 @@ impl Reads {
         answer.await.unwrap_or(Err(Unavailable::TimedOut))
     }
 
+    /// Runs rounds until no request waits. At most one such task runs for each kind of `Until`.
     async fn run(self, raft: Raft, until: Until) {
         let timeouts = raft.timeouts();
         loop {
@@ -76,6 +76,8 @@ impl Reads {
             if mutants::simulated(mutants::Simulated::UncommittedReadIndex) {
                 round.await;
             } else if timeout(timeouts.linger(), &mut round).await.is_err() {
+                // The round is slow. It continues in its own task, so that the next round can begin. If it times out
+                // there, its waiters are dropped, and `wait` returns `TimedOut`.
                 tokio::spawn(timeout(timeouts.request(), round));
             }
         }

@@ -154,7 +154,8 @@ impl Shared {
         LogIndex::new(self.applied.load(Ordering::SeqCst))
     }
 
-    /// See [`Status::is_fenced`]. A divergence counts at once, and closes the fence at the next check.
+    /// See [`Status::is_fenced`]. Also true as soon as the fingerprints show a divergence, although only the next regular
+    /// check closes the fence for it.
     pub fn is_fenced(&self) -> bool {
         self.fence.is_closed() || self.fingerprints.diverged()
     }
@@ -209,8 +210,9 @@ impl Shared {
         self.storing_vote.load(Ordering::Relaxed)
     }
 
-    /// The read index, if this member leads and is the only one. Every acknowledged write was applied here first, so no
-    /// call of consensus is necessary.
+    /// The read index, if this member leads and is the only one. The index covers the writes from before `set_alone`. Each
+    /// later write is applied here before it is acknowledged, so the index need not advance, and a read needs no call to
+    /// openraft.
     pub fn read_index_alone(&self) -> Option<LogIndex> {
         let index = self.read_index_alone.load(Ordering::SeqCst);
         (index != NOT_ALONE && self.leader.load(Ordering::Acquire) == self.member_id)
@@ -237,8 +239,8 @@ impl Shared {
         }
     }
 
-    /// The time of the log's current write so far, or of the last one if that was longer. An old write says nothing: the
-    /// disk may have recovered.
+    /// The duration of the log's current write so far, or of the last finished write if that was longer. A write that
+    /// ended more than `Timeouts::hang` ago is ignored, because the disk may have recovered.
     pub fn log_write_time(&self) -> Duration {
         let last = self.flushed.lock().filter(|(ended, _)| ended.elapsed() < self.timeouts.hang());
         let current = self.flushing.lock().map(|began| began.elapsed());
@@ -313,14 +315,17 @@ impl Shared {
         }
         let receiver = {
             let mut waiters = self.waiters.lock();
-            // Counted before the second check. So either this check sees the entry, or `set_applied` sees the waiter.
+            // `set_applied` stores the index and then reads `waiting`, without the lock. If it ran between the check above
+            // and this line, it saw no waiter, and would not wake this one. So the count is raised first, and the index is
+            // checked again: either this check sees the entry, or `set_applied` sees the count.
             self.waiting.fetch_add(1, Ordering::SeqCst);
             if self.applied() >= index {
                 self.waiting.store(waiters.len(), Ordering::SeqCst);
                 return Ok(());
             }
             let (sender, receiver) = oneshot::channel();
-            // While the apply thread hangs, callers give up and others come.
+            // Removes the waiters that have given up, before the vector grows. Otherwise it would grow without limit while
+            // the apply thread hangs.
             if waiters.len() == waiters.capacity() {
                 waiters.retain(|(_, waiter)| !waiter.is_closed());
             }

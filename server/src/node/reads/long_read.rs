@@ -2,7 +2,7 @@
 //!
 //! Each thread that serves clients has only a few of these threads ([`THREADS`]), and every long list needs one. So:
 //!
-//!  1. A read whose caller has gone ends early (`state::wanted`), or never begins.
+//!  1. A read whose caller has gone ends early (`state::cancel`), or never begins.
 //!  2. Reads of the whole state take turns, and do not occupy a thread while they wait. So do lists ([`Connection`]).
 //!  3. These threads wait only for the disk.
 //!
@@ -25,7 +25,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(600);
 const WHOLE_READS_MAX: usize = 2;
 /// The number of lists that one worker reads at the same time. A single connection gets half of them.
 pub(crate) const LISTS_MAX: usize = 8;
-/// The same for short reads that may wait for the disk.
+/// The number of short reads that one worker runs on threads for blocking work at the same time.
 pub(crate) const SHORT_READS_MAX: usize = 8;
 /// The threads of a worker for reads: for lists, for short reads, and for everything else.
 pub const THREADS: usize = LISTS_MAX + SHORT_READS_MAX + WHOLE_READS_MAX;
@@ -47,7 +47,7 @@ pub async fn blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// Counts a read while it runs.
+/// Counts a read in the gauge `db_open_reads` while it runs.
 struct OpenRead;
 
 impl OpenRead {

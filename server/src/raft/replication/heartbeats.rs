@@ -4,11 +4,12 @@
 //! than the heartbeat interval, and no late answer is lost.
 //!
 //! Invariants
-//!  1. A read or a renewal is confirmed only by answers to heartbeats that were sent after it began. Each confirmation
-//!     begins a round, and each heartbeat belongs to the newest round. No clock is involved.
-//!  2. The protocol tells which heartbeat an answer belongs to.
-//!  3. No read relies on openraft's record of answers: it relates late answers to newer requests. That record decides
-//!     only whether the leader accepts proposals.
+//!  1. A read or a lease keep-alive is confirmed only by answers to heartbeats that were sent after it began. Each call
+//!     of `confirm` raises the round number, and each heartbeat records the number at which it was sent. No clock is involved.
+//!  2. The transport passes each answer to `answered` together with the `Sent` of the heartbeat that it answers.
+//!  3. No read relies on openraft's record of answers. `beat` may return a late answer to an earlier heartbeat, and
+//!     openraft takes it for the answer to the newest one. That record decides only whether the leader accepts
+//!     proposals.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,7 +81,8 @@ impl Heartbeats {
         wait: Duration,
     ) -> Option<AppendResult<TypeConfig>> {
         let term = request.vote.leader_id.term;
-        // The followers of a fenced leader would refuse clients too.
+        // A fenced leader cannot trust its data, so it sends no fingerprints. Otherwise healthy followers would find that
+        // their own fingerprints differ, and would refuse clients too.
         let fingerprints =
             if self.status.is_fenced() { Vec::new() } else { self.status.fingerprints.for_heartbeat() };
         self.send(transports, to, request, fingerprints);
@@ -101,8 +103,8 @@ impl Heartbeats {
         answer
     }
 
-    /// Returns when a quorum has accepted heartbeats with this vote that were sent after this call. So no other member
-    /// had been elected when the call began. The caller limits the time.
+    /// Returns when a quorum has accepted heartbeats with this vote that were sent after this call began. So no leader of
+    /// a later term had been elected when the call began. The caller limits the time.
     pub async fn confirm(&self, transports: &Transports, vote: &Vote, membership: &Membership) {
         let me = self.peers.member_id();
         let term = vote.leader_id().term;
@@ -120,7 +122,9 @@ impl Heartbeats {
                 let confirms = |id| {
                     id == me || followers.get(&id).and_then(|peer| peer.accepted.as_ref()).is_some_and(is_new)
                 };
-                // A follower that still owes an answer gets the next heartbeat with that answer, or a little later.
+                // A follower with an unanswered heartbeat on an open stream gets no further one here, if that heartbeat
+                // already counts for this round. If it is from an earlier round, the next one is sent when the answer
+                // arrives, or once it is older than `linger`.
                 let is_busy = |id| {
                     let last = followers
                         .get(&id)
@@ -177,10 +181,12 @@ impl Heartbeats {
             if mutants::simulated(Simulated::LateAnswerConfirms) {
                 sent = Sent { round: self.round.load(Ordering::Relaxed), at: Instant::now(), ..sent };
             }
+            // A conflict in the log also confirms the leader: the follower has accepted the vote.
             if !matches!(answer, Err(AppendError::HigherVote(_))) {
                 follower.accepted = follower.accepted.max(Some(sent));
             }
-            // openraft would relate a conflict to its newest heartbeat. The stream of log entries reports it too.
+            // openraft does not get a conflict from here: it would take a late conflict for the answer to its newest
+            // heartbeat, which may name another log id. The stream of log entries reports conflicts too.
             if !matches!(answer, Err(AppendError::Conflict { .. })) {
                 follower.unreported = Some((sent.term, answer));
             }
@@ -217,7 +223,8 @@ impl Heartbeats {
         let sending = self.peers.runtime().spawn(async move {
             if let Err(status) = transport.heartbeats(&its_link, receiver).await {
                 peers.failed(&its_link, ConnectionKind::Control, &status);
-                // So reads do not open one stream after the other.
+                // The stream counts as open until this task ends. Without the pause, each read would open a new stream to
+                // a peer that is down.
                 sleep(peers.timeouts().retry_pause() / 2).await;
             }
         });

@@ -1,4 +1,5 @@
-//! Finds read indexes.
+//! Finds read indexes. A read index is a log index that covers all writes acknowledged before the request for it. A read
+//! is linearizable if it takes its view after the member has applied that index.
 //!
 //! All waiting requests share one round. The leader takes its commit index, and asks a quorum whether it still leads
 //! ([`crate::raft::replication::heartbeats`]). Other members ask the leader.
@@ -19,12 +20,13 @@ use crate::raft::requests::{ReadRequest, Requests};
 use crate::raft::status::Leader;
 use crate::raft::types::{Indexed, Read, new_log_id};
 
-/// If at least this many reads shared a round …
+/// The number of reads in a round from which the member may count as busy: see `BUSY_ROUND`.
 const BUSY_READS: usize = 3;
-/// … and the round took at least this long, the processors are busy. Then the next round waits for the same time, but
-/// at most for [`LINGER_MAX`], so that more reads share it.
+/// If a round had at least `BUSY_READS` reads and took at least this long, the CPUs count as busy. The next round is then
+/// delayed by the duration of this one, at most by [`LINGER_MAX`], so that more reads share it.
 const BUSY_ROUND: Duration = Duration::from_micros(400);
-/// The wait only saves CPU time, so it must add little to any round trip.
+/// The longest delay between two rounds. It is fixed and small, because the delay only saves CPU time, and adds to the
+/// latency of the waiting reads.
 const LINGER_MAX: Duration = Duration::from_millis(3);
 
 /// Answers requests for a read index. Requests that arrive during a round share the next one. It begins when the current
@@ -48,6 +50,7 @@ async fn serve_batch(mut waiting: Vec<ReadRequest>, consensus: Arc<Consensus>) {
     let mut changes = consensus.status.watch();
     let Leader { id: leader, term } = consensus.status.leader();
     let leads = leader == consensus.peers.member_id();
+    // A request that another member has forwarded is not forwarded again. That member learns the leader instead.
     if leader != 0 && !leads {
         for read in waiting.extract_if(.., |read| read.from_member) {
             read.answer.send(Err(Unavailable::NotLeader { leader }));
@@ -76,7 +79,8 @@ async fn serve_batch(mut waiting: Vec<ReadRequest>, consensus: Arc<Consensus>) {
 
 /// The read index of this member as the leader of `term`.
 async fn read_index_here(consensus: &Consensus, term: u64) -> Read {
-    // If this openraft ends, the callers ask the next one, or learn that the member stops.
+    // openraft may be restarted or stopped during this call. The call then fails with `NoLeader`, and the callers ask the
+    // new instance, or learn that the member stops.
     let core = consensus.core();
     let state = core.with_raft_state(|state| {
         let membership = Arc::clone(state.membership_state.effective());
@@ -86,8 +90,12 @@ async fn read_index_here(consensus: &Consensus, term: u64) -> Read {
     if role != ServerState::Leader || vote.leader_id().term != term {
         return Err(Unavailable::NoLeader);
     }
+    // Another member may have been elected and have committed writes, without this member knowing it. A quorum that still
+    // accepts this vote proves that this had not happened when the round began.
     consensus.heartbeats.confirm(&consensus.transports, &vote, membership.membership()).await;
-    // Only with an entry of its own term does a leader know all committed entries.
+    // The commit index of a new leader may be behind writes that the previous leader has acknowledged. It covers them once
+    // an entry of the new term is committed. Until then, the read waits below. Log ids compare by term first, so `floor`
+    // is the lowest id in this term.
     let floor = Some(new_log_id(term, LogPosition::FIRST));
     if let Some(committed) = committed.filter(|_| committed >= floor) {
         return Ok(committed.log_index());

@@ -1,6 +1,7 @@
 //! Estimates the memory of a response before it is made. The real size replaces the estimate afterwards.
 //!
-//! The index knows how many rows a range has, and how long they are. So an estimate reads no values.
+//! The index knows how many rows a range has, and how long the newest row of each key is. So an estimate reads rows only
+//! to measure older versions of keys.
 
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request;
@@ -12,18 +13,20 @@ use super::read_thread::{Thread, is_past, is_surely_short};
 use crate::node::admission::Connection;
 use crate::node::{Failure, Node, Permit, read_failure};
 
-/// Responses with up to this many bytes are sent in one piece. Longer ones need no more memory than this.
+/// A response of up to this many bytes is sent in one piece. A larger one is sent in several pieces, and reserves only
+/// this many bytes for them.
 pub const PIECE_MAX: usize = 1 << 20;
 /// The number of rows from which the length of the others is estimated.
 const SAMPLE: i64 = 128;
 /// The memory for a selected row without its value, in bytes.
 pub const ROW_BYTES: usize = 128;
-/// A read remembers this many rows, unless it sorts them.
+/// An unsorted read keeps at most this many selected rows in memory, a sorted one all of them. The value mirrors
+/// `REMEMBERED_MAX` in `mvcc/rows.rs` of the crate `state`.
 const REMEMBERED_MAX: usize = 4096;
 /// Up to this many operations are estimated on the thread that serves connections.
 const INLINE_OPERATIONS: usize = 16;
 
-/// The memory of a range: first an estimate, then the real size.
+/// The memory that a range reserves from admission control: first an estimate, then the real size.
 pub struct RangeMemory {
     estimate: Option<Permit>,
     sort: Sort,
@@ -93,7 +96,7 @@ fn of_response_and_selection(view: &View, query: &Query) -> Result<(usize, usize
     let revision = if sorts_the_past(view, query) { query.revision } else { 0 };
     let sample =
         Query { limit: SAMPLE, keys_only: query.keys_only, revision, ..Query::all(query.range.clone()) };
-    // The read itself reports a compacted revision.
+    // If the revision is compacted, the estimate is 0. The read that follows returns the error to the client.
     let Ok(sample) = view.range(&sample).map_err(read_failure)? else { return Ok((0, 0)) };
     let row_len = sample.encoded_len().div_ceil(sample.len().max(1));
     let rows = if query.count_only { 0 } else { usize::try_from(sample.count).unwrap_or(0) };
@@ -101,7 +104,7 @@ fn of_response_and_selection(view: &View, query: &Query) -> Result<(usize, usize
     // A sort by value keeps a rank for each row, and a few whole values.
     let values =
         if query.sort.target == Target::Value { rows * ROW_BYTES + rows.min(2) * row_len } else { 0 };
-    // Later rows may be much longer than the first ones.
+    // Later rows may be much larger than the sampled ones, so the estimate has a lower bound.
     let response = (rows * row_len).clamp(PIECE_MAX / 8, PIECE_MAX);
     Ok((response, values + of_selected(query.sort, rows)))
 }
@@ -131,8 +134,9 @@ pub async fn of_txn(node: &Node, txn: &pb::TxnRequest) -> Result<usize, Failure>
     Box::pin(node.connection().blocking(move || of_branches(&view, &txn))).await.map_err(read_failure)
 }
 
-/// The most memory for the response to a transaction that returns only single keys, in bytes. `None`: it may return more.
-/// This reads no index, which would cost the transactions of Kubernetes 5 % more processor time.
+/// An upper bound, in bytes, for the memory of the response to a transaction whose operations each return at most one key.
+/// `None`: an operation may return more. The bound assumes the largest request size for each row, because a lookup of the
+/// real sizes in the index would cost the transactions of Kubernetes 5 % more CPU time.
 pub fn of_txn_at_most(node: &Node, txn: &pb::TxnRequest) -> Option<usize> {
     let rows = txn.success.iter().chain(&txn.failure).map(|operation| match Returns::of(operation) {
         Returns::Nothing => Some(0),
@@ -201,7 +205,7 @@ impl<'a> Returns<'a> {
     }
 }
 
-/// The rows are decoded first, and then encoded into the response.
+/// The memory for rows that exist twice, in bytes: once decoded, and once encoded in the response.
 fn decoded(rows: usize, encoded_len: usize) -> usize {
     2 * encoded_len + rows * ROW_BYTES
 }

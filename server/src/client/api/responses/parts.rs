@@ -106,7 +106,7 @@ impl Parts {
         self.kept_bytes
     }
 
-    /// Calls [`Rows::are_cached`] for all rows.
+    /// True if the message can be built without a read from the database: see [`Rows::are_cached`].
     pub fn are_cached(&self) -> bool {
         self.parts.iter().all(|part| !matches!(part, Part::Rows(rows) if !rows.are_cached()))
     }
@@ -116,7 +116,7 @@ impl Parts {
         self.len
     }
 
-    /// The response with this message. It keeps `memory` until the client has received it.
+    /// Returns a response that sends this message in pieces. Its body holds the permit `memory`.
     pub fn respond(self, node: &Node, memory: Option<Permit>) -> Response<Body> {
         let mut prefix = BytesMut::with_capacity(PREFIX_LEN);
         put_prefix(&mut prefix, self.len);
@@ -138,7 +138,8 @@ impl Parts {
         self.take(bytes, usize::MAX)
     }
 
-    /// Moves parts from the beginning to `bytes`, until these are about `len` long.
+    /// Encodes parts from the front of the queue into `bytes`, until `bytes` has at least `len / 2` bytes or no part is
+    /// left. The last part or row may take `bytes` beyond `len`.
     fn take(&mut self, mut bytes: BytesMut, len: usize) -> Result<Bytes, Fault> {
         while bytes.len() < len / 2
             && let Some(part) = self.parts.front_mut()
@@ -177,8 +178,8 @@ async fn next_piece(
     Ok((!piece.is_empty()).then_some((piece, rest)))
 }
 
-/// Holds the unread rows while the client reads the last piece. Rows keep deleted data on disk, so they are dropped
-/// after a time limit.
+/// Holds the unsent parts while the client receives the previous piece. Their rows hold a view, and a view keeps compacted
+/// data on disk. A client that stops reading would keep that data for ever, so a timer drops the parts.
 struct Expiring<T> {
     content: Arc<Mutex<Option<T>>>,
     expiry: AbortHandle,

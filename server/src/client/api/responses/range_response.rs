@@ -29,7 +29,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// The parts for this header and these numbers.
+    /// Encodes the header, which precedes the rows, and the fields `more` and `count`, which follow them.
     pub fn new(header: &pb::ResponseHeader, more: bool, count: i64) -> Self {
         let mut head = BytesMut::with_capacity(64);
         prost::encoding::message::encode(HEADER, header, &mut head);

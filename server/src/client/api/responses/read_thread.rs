@@ -1,9 +1,9 @@
 //! Chooses the thread that reads the rows of a response.
 //!
-//! A read that may touch many rows always uses a thread for blocking work. A short one has the choice.
-//! The thread that serves the connection is the cheapest, even for rows that only the kernel has cached. But while it waits
-//! for the disk, so do all its clients. Nobody can tell beforehand whether a read will wait. So after one has waited, the next
-//! reads that miss the row cache use other threads.
+//! A read that may touch many rows always runs on a thread for blocking work. A short read normally runs on the
+//! connection's thread, which is the cheapest, even for rows that only the kernel has cached. But while that thread waits
+//! for the disk, all its clients wait too, and a read cannot know beforehand whether it will wait. So after one short read
+//! has waited for the disk, the next short reads that miss the row cache run on other threads.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -19,11 +19,12 @@ use crate::node::{Failure, read_failure};
 const SHORT_ROWS_MAX: i64 = 128;
 /// After a read from the disk, this many reads use other threads.
 const MOVED_READS: usize = 64;
-/// After a shorter read, the system call to ask for the reason is not worth its time.
+/// Only a read that takes longer than this calls `getrusage` to learn whether it has used the disk. For a faster read, the
+/// system call would cost too much.
 const QUICK: Duration = Duration::from_micros(100);
 
 thread_local! {
-    /// The number of reads that this thread still gives to others.
+    /// How many more reads that miss the row cache this thread passes to other threads.
     static TO_MOVE: Cell<usize> = const { Cell::new(0) };
     /// The blocks that this thread had read from a disk when it last asked.
     static BLOCKS: Cell<i64> = const { Cell::new(0) };
@@ -104,7 +105,8 @@ pub async fn run<R: Send + 'static, T: Send + 'static>(
     done
 }
 
-/// True if this thread has read from a disk since the last call. A simulation must not depend on that.
+/// True if this thread has read from a disk since the last call. Always false in a simulation, which must be
+/// deterministic.
 fn has_used_disk() -> bool {
     let blocks = getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| usage.block_reads());
     BLOCKS.replace(blocks) != blocks && !cfg!(feature = "simulation")

@@ -37,6 +37,8 @@ pub async fn read(node: &Node, mut query: Query, serializable: bool) -> Answer {
     }
     let header = node.header(mutate(&mut query, serializable, view.revision()));
     let thread = Thread::of(&view, &query)?;
+    // The selection needs memory itself, but only its result shows the size of the response. So the read waits for an
+    // estimated amount first, and `fit` corrects the amount afterwards.
     let memory = RangeMemory::take(connection, thread, &view, &query).await?;
     let part = spans::part("read");
     let rows = select(node, thread, view, query).await?;
@@ -58,14 +60,15 @@ pub async fn first(node: &Node, query: Query) -> Result<(pb::ResponseHeader, Opt
     Ok((header, kv))
 }
 
-/// Counts the read, and returns a view for it: serializable or linearizable.
+/// Counts the read in the metrics, checks the permission for its keys, and returns a view. Unless `serializable` is set,
+/// this first waits until the member has applied all writes that were acknowledged before the call.
 pub async fn view_for(node: &Node, query: &Query, serializable: bool) -> Result<View, Failure> {
     METRICS.storage.ranges.inc();
     INSIGHT.read(query.range.start());
     node.view(serializable, |users, caller| users.check_keys(caller, Access::Read, &query.range)).await
 }
 
-/// Finds the rows of a query in the index. Their values are read later.
+/// Finds the rows of a query in the index. The values for the response are read later, from the returned `Rows`.
 async fn select(node: &Node, thread: Thread, view: View, query: Query) -> Result<Rows, Failure> {
     let timed = READING.start();
     let selected = thread.run(node.connection(), move || view.range(&query)).await;
@@ -78,7 +81,8 @@ fn first_of(mut rows: Rows) -> Result<Option<KeyValue>, Fault> {
     row.map(KeyValue::decode).transpose().map_err(corrupt)
 }
 
-/// A mutant makes some requests read an old revision. Returns the revision for the header.
+/// Returns the revision for the header, which is `now` unless a mutant is on. A mutant is a deliberate bug that the tests
+/// must find: these two make some requests read an old revision.
 fn mutate(query: &mut Query, serializable: bool, now: i64) -> i64 {
     let old = (now - 3).max(1);
     match serializable {

@@ -17,7 +17,8 @@ use crate::client::api::wire::body::reply_with;
 use crate::client::api::wire::status::check_answer_len;
 use crate::node::{Failure, Node, read_failure};
 
-/// The response to a quick transaction is made as a whole if that needs at most this many bytes.
+/// A quick transaction compares only single keys, and all its ranges are surely short. Its response is built in one buffer
+/// if the estimated memory is at most this many bytes. All other transactions go to `run_large`.
 const WHOLE_MAX: usize = 4 * cost::PIECE_MAX;
 
 /// Runs a read-only transaction.
@@ -28,7 +29,8 @@ pub async fn run(node: &Node, request: pb::TxnRequest) -> Answer {
     let is_quick = ranges(&request.success).chain(ranges(&request.failure)).all(|request| {
         range::parse(request).is_ok_and(|query| read_thread::is_surely_short(&query, revision))
     }) && request.compare.iter().all(|compare| compare.range_end.is_empty());
-    // For other transactions, an exact estimate would select all rows twice.
+    // `cost::of_txn` selects the rows to measure them, and the read selects them again. That is cheap only for a quick
+    // transaction. The others go to `run_large`, which estimates from a sample.
     let estimate = if is_quick { cost::of_txn(node, &request).await? } else { usize::MAX };
     if estimate > WHOLE_MAX {
         return Box::pin(run_large(node, view, request)).await;
@@ -39,7 +41,8 @@ pub async fn run(node: &Node, request: pb::TxnRequest) -> Answer {
     Ok(reply_with(message.map_err(read_failure)?, memory))
 }
 
-/// Reads on threads that may wait for the disk.
+/// Runs a transaction that may read many rows, on threads for blocking work. A response above `cost::PIECE_MAX` is sent in
+/// pieces.
 async fn run_large(node: &Node, view: View, request: pb::TxnRequest) -> Answer {
     let header = node.header(view.revision());
     let connection = node.connection();

@@ -21,8 +21,9 @@ pub(super) struct Epoch {
 }
 
 impl Epoch {
-    /// Reads with `now`, or with `before` if rows may have been deleted. The result of `now` only counts if no snapshot
-    /// exists after it. `now` may do many lookups, but must have no side effects.
+    /// Runs `now` on the current database, or `before` on the snapshot if a compaction has stored one. If the snapshot
+    /// appears while `now` runs, `now` may have missed deleted rows: its result is dropped, and `before` runs instead. So
+    /// `now` may do many lookups, but must have no side effects.
     pub(super) fn read<'a, T>(
         &'a self,
         now: impl FnOnce() -> T,

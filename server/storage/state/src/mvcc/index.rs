@@ -17,7 +17,7 @@ use super::table::{PageRef, Place, Table};
 use crate::Fault;
 use crate::storage::{Batch, Column, Read, Storage};
 
-/// A page stays in a full memory once long lists have loaded it this often.
+/// While the memory for pages is full, a long list keeps a page that it loads only at one of this many misses.
 const PASSES_MAX: usize = 8;
 
 /// The keys from `first` up to, but not including, `end`.
@@ -121,7 +121,8 @@ impl Budget {
         }
     }
 
-    /// An eviction ends just below the limit. That rest does not count: a page there would evict the next one.
+    /// True if less than 7/8 of the limit is used. An eviction stops just below the limit, so a full cache always has a
+    /// few free bytes. They do not count as space: a page that is loaded into them would cause the next eviction.
     fn has_space(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) < self.bytes_max / 8 * 7
     }
@@ -176,14 +177,14 @@ impl Index {
         Ok((index, Table::new(pages)))
     }
 
-    /// The page of a slot, loaded if necessary. It is as new as the last commit, which may be newer than the caller's
-    /// table.
+    /// The page of a slot, loaded if necessary. It may be newer than the caller's table, but never older.
     pub(super) fn page(&self, slot: &Arc<Slot>) -> Result<Arc<Page>, Fault> {
         self.page_by(slot, || slot.load(&self.storage))
     }
 
-    /// Like [`Index::page`], for a long list. If the memory is full, it keeps few pages. Otherwise a list that does not fit would
-    /// evict all others, and each of its own before it reads that page again.
+    /// Like [`Index::page`], for a long list. If the memory is full, a loaded page is usually not kept: see `PASSES_MAX`.
+    /// Otherwise a list that is larger than the memory would evict the pages of all other reads. It would gain nothing,
+    /// because it would also evict its own pages before it needs them again.
     pub(super) fn page_in_passing(&self, slot: &Arc<Slot>) -> Result<Arc<Page>, Fault> {
         let is_missed = {
             let mut content = slot.content.lock();
@@ -209,6 +210,8 @@ impl Index {
             };
             let page = Arc::new(load()?);
             let mut content = slot.content.lock();
+            // A commit has changed the page during the load, which ran without the lock. The loaded rows may lack that
+            // change, and later views would miss it. So the page is loaded again.
             if content.version != version {
                 continue;
             }
@@ -320,7 +323,8 @@ impl Index {
                 table.add_live(change.place, change.live);
             }
         }
-        // Only now are all counts correct, and the rows of split pages contain counts.
+        // Pages are split and removed only after all changes. A split writes the counts of keys into the page rows, so the
+        // counts must be final. It also moves the places that `changes` refers to.
         for key in reshape {
             let place = table.locate(key);
             if table.page(place).slot.keys() == 0 {

@@ -17,13 +17,14 @@ use crate::cancel::is_wanted;
 use crate::storage::{Column, Read};
 use crate::{Fault, KeyRange, Revision};
 
-/// A scan for the rows of a long list may pass this many other rows for each row of the list. Beyond that, single
+/// A scan for the rows of a long list may skip this many unneeded rows for each row that it needs. Beyond that, single
 /// lookups are faster.
 const PASSED_MAX: usize = 8;
 /// The same limit for the bytes of the other rows. The scan copies them, and there may be large values between small
 /// ones.
 const PASSED_BYTES_MAX: usize = 8 << 10;
-/// The gaps vary. So a scan begins with the allowance for this many rows.
+/// A scan begins with the allowance of skipped rows and bytes for this many needed rows. So one large gap near its start
+/// does not end it.
 const PASSED_CREDIT: usize = 8;
 /// A new scan begins after this many rows, because one part of the history may be dense and the next one sparse.
 pub(super) const SCANNED_AT_ONCE: usize = 1024;
@@ -32,7 +33,7 @@ const LOOKUPS_AT_ONCE: usize = 32;
 /// A walk over more pages is a long list: see [`Index::page_in_passing`](super::index::Index::page_in_passing).
 const SHORT_WALK_PAGES: usize = 16;
 
-/// Gets the encoded rows of a read, each with its position in the request.
+/// A callback that receives each encoded row of a read, with its position in the list of requested revisions.
 pub(super) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
 
 /// A long list either adds its rows to the row cache, or adds nothing.
@@ -168,7 +169,8 @@ impl Lookup<'_> {
         Ok(count)
     }
 
-    /// Whether the table's count of live keys on a page is valid at this revision.
+    /// Whether the count of live keys that the page table has for this page is valid at `revision`. It is if `revision` is
+    /// that of the table, or if no key on the page has changed after `revision`.
     fn is_current(self, slot: &Slot, revision: i64) -> bool {
         revision >= self.revision || slot.newest() <= revision
     }
@@ -194,12 +196,12 @@ impl Lookup<'_> {
         revision: i64,
         visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
-        // With this form, each hit has its key.
+        // The form `KeysOnly` makes `walk_for` fill in the key of each hit.
         self.walk_for(Form::KeysOnly { with_lease: true }, range, revision, visit).map(drop)
     }
 
-    /// Like [`Lookup::walk`], for a result of this form. Whole rows contain their keys, so their hits may lack them.
-    /// Returns the key at which `visit` has returned false.
+    /// Like [`Lookup::walk`], but with `Form::Full` the key of a hit may be empty. That saves a copy: the stored row
+    /// contains the key anyway. Returns the key at which `visit` has returned false, or `None` at the end of the range.
     pub(super) fn walk_for(
         self,
         form: Form,
@@ -310,7 +312,8 @@ fn read_by_scan(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_
     let mut cursor = from.cursor_once(Column::Rev, first.as_ref(), end.as_ref());
     let mut found = cursor.at_or_after(first.as_ref())?;
     while let Some((key, row)) = found {
-        // Encoding the wanted key instead would stall the processor until it has stored the last row.
+        // Decodes the found key for the comparison. To encode the wanted revision instead, the CPU would write bytes and
+        // read them back at once, and would stall until the copy of the previous row is stored.
         if Revision::from_key(key)? == (missing[read].0, false) {
             visit(missing[read].1, row);
             read += 1;

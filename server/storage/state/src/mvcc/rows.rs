@@ -1,10 +1,9 @@
 //! The result of a range. The rows are counted first, and read when the caller
 //! asks for them.
 //!
-//! A small result stores a list of its records. A large one stores only its
-//! position in the key space and walks the index a second time. So a range of any
-//! size needs limited memory, and its exact length is known before the first row
-//! is read.
+//! A small or sorted result stores a list of its records, without their values. A large unsorted one stores only its
+//! position in the key space, and walks the index a second time. So an unsorted range of any size needs limited memory. In
+//! both cases the exact length is known before the first row is sent.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,7 +21,7 @@ use super::view::View;
 use crate::cancel::is_wanted;
 use crate::{Fault, Revision};
 
-/// A result with more records than this walks the index a second time.
+/// An unsorted result with more records than this keeps no list of them, and walks the index a second time.
 const REMEMBERED_MAX: usize = 4096;
 /// The rows of a result with more bytes would push too much out of the row cache.
 const CACHED_BYTES_MAX: usize = 4 << 20;
@@ -100,7 +99,8 @@ pub struct Rows {
     pub count: i64,
     /// Whether the limit removed rows.
     pub more: bool,
-    /// Set for a long list. A list in several parts passes its own from part to part.
+    /// Set for a result with more than `REMEMBERED_MAX` rows. A caller that reads one list as several `Rows` moves this
+    /// value from each of them to the next.
     pub read_ahead: Option<Box<ReadAhead>>,
     view: View,
     form: Form,
@@ -147,7 +147,7 @@ impl Rows {
         self.encoded_len
     }
 
-    /// True if the rows can be read from memory. Always false for a long list.
+    /// True if the rows can be read from memory. Always false for a result that walks the index a second time.
     pub fn are_cached(&self) -> bool {
         let Source::Hits(hits) = &self.source else { return false };
         self.form != Form::Full || hits.iter().all(|hit| self.view.is_cached(hit.revision))
@@ -237,7 +237,8 @@ impl Rows {
         }
     }
 
-    /// Returns true for the rows of a long list. Only [`ReadAhead`] adds them to the caches.
+    /// True if the list has so many rows or bytes that they would evict too much from the caches. Only [`ReadAhead`] adds
+    /// such rows to the caches.
     fn is_read_once(&self) -> bool {
         self.list_len > REMEMBERED_MAX || self.encoded_len > CACHED_BYTES_MAX
     }
@@ -269,6 +270,7 @@ impl Rows {
                 })?;
                 match end {
                     Some(last) => query.range.begin_after(&last),
+                    // The read was cancelled, so no client gets the incomplete result.
                     None if !is_wanted() => {}
                     None => {
                         let detail = format!("{left} keys fewer than counted before");

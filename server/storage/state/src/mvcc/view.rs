@@ -47,7 +47,7 @@ pub(super) struct Snapshot {
     pub entry_hash: EntryHash,
     /// The bytes of records and keys that are still needed.
     pub in_use: i64,
-    /// The views since the last compaction.
+    /// The epoch that all views since the last compaction share. It keeps their rows readable during later compactions.
     pub epoch: Arc<Epoch>,
 }
 
@@ -159,7 +159,9 @@ impl View {
         self.shared.rows.get(revision).is_some()
     }
 
-    /// Like [`View::row`], for a watcher of a key that has changed at `new`. It will need that row at the next change.
+    /// Returns the row at `old`, like [`View::row`], for a watcher that needs the previous record of a key that has
+    /// changed at `new`. The next change of the key will need the row at `new`. So the row cache drops the old row, and
+    /// takes the new one if that is small and was just written.
     pub fn replaced_row(&self, old: Revision, new: Revision) -> Result<Option<Bytes>, Fault> {
         self.row(old).inspect(|_| self.shared.rows.follow(old, new))
     }
@@ -198,7 +200,8 @@ impl View {
         })
     }
 
-    /// Reads the index as a change of these keys would: their pages, and the row of a single key.
+    /// Makes the index reads that a write to these keys would make: their pages, and the `idx` row of a single key. The
+    /// results are dropped. The caller only learns whether the reads fail.
     pub(crate) fn read_index_for_change(&self, range: &KeyRange) -> Result<(), Fault> {
         let table = &self.snapshot.table;
         let index = &self.shared.index;
@@ -228,7 +231,7 @@ impl View {
 
     /// Divides the bytes in use into those of the current records, and those that a compaction at this revision would
     /// free. Reads the whole index. Ends early, with too few live bytes, if the result is no longer
-    /// [wanted](crate::wanted).
+    /// [wanted](crate::cancel::is_wanted).
     ///
     /// # Errors
     /// If RocksDB cannot read.
