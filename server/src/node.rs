@@ -89,7 +89,7 @@ pub struct Settings {
     pub prefixes: Prefixes,
     /// The memory for open requests and their responses, in bytes.
     pub request_memory: usize,
-    /// The bytes per second for long writes beside short ones. 0: no limit.
+    /// The rate limit for large writes that compete with small ones, in bytes per second. 0: no limit.
     pub long_write_rate: u64,
     /// True: this member compresses the commands of its clients.
     pub compresses_writes: bool,
@@ -312,7 +312,8 @@ impl Node {
         }
     }
 
-    /// Proposes an encoded command that contains its caller, if authentication is enabled.
+    /// Checks the size of the command, proposes it, and waits until this member has applied it. While authentication is
+    /// enabled, the command must already name its caller.
     async fn submit(&self, command: Encoded) -> Result<Applied, Failure> {
         if command.size() > self.shared.settings.request_bytes_max {
             return Err(Invalid::TooLarge.into());
@@ -351,6 +352,7 @@ impl Node {
         self.applied(self.shared.raft.propose_in_term(term, command.into_bytes())).await
     }
 
+    /// Waits for the reply to a proposal, up to the request timeout. After a timeout, the command may still be applied.
     async fn applied(
         &self,
         proposed: impl Future<Output = Result<Reply, Unavailable>>,
@@ -390,7 +392,8 @@ impl Node {
     /// When this member does not lead in that term, or no quorum answers.
     pub async fn confirm_leadership(&self, term: EtcdTerm) -> Result<(), Unavailable> {
         self.reads.wait(&self.shared.raft, Until::Confirmed).await?;
-        // Otherwise the read index came from a later leader.
+        // The wait also succeeds if another member leads by now and has supplied the read index, or if this member leads
+        // in a later term. Neither confirms the leadership in `term`.
         let status = self.status();
         if (status.leader, status.term) == (self.member_id(), term) {
             Ok(())
@@ -446,9 +449,9 @@ impl Node {
     }
 }
 
-/// Sends a request to consensus. If there is no leader, no log contains the request, so it is sent again when there is
-/// one. All other results are final: after an unknown result, the log may contain the proposal, and a second one would
-/// apply its command twice.
+/// Sends a request to consensus, and repeats it after `NoLeader` or `NotLeader`: these two errors mean that the request
+/// will never be committed. All other results are final. After an error such as `LeaderChanged`, the log may contain the
+/// proposal, and a second proposal would apply the command twice.
 async fn ask<T, F>(raft: &Raft, ask: impl Fn() -> F) -> Result<T, Unavailable>
 where
     F: Future<Output = Result<T, Unavailable>>,
@@ -473,7 +476,8 @@ where
             return Err(Unavailable::Stopped);
         };
         match ask().await {
-            // The leader is known, but cannot lead yet, or is gone. So this waits before the next try.
+            // The status names a leader, but that member did not take the request: it does not lead yet, or is gone. To
+            // avoid a busy loop, wait until the status names another leader or a short pause has passed.
             Err(Unavailable::NoLeader | Unavailable::NotLeader { .. }) => {
                 timeout(raft.timeouts().retry_pause() / 2, status.wait_for(|status| status.leader != asked))
                     .await

@@ -15,7 +15,8 @@ use state::rehearsal;
 
 use crate::node::Invalid;
 
-/// The header with the request's id that etcd adds to a request in its log. These bytes count for the size limit.
+/// The size in bytes of the header with the request's id, which etcd adds to a request in its log. etcd counts it for the
+/// size limit, so [`Encoded::size`] does too.
 const ENVELOPE: usize = 14;
 
 /// The number of the field `Command.caller`.
@@ -23,7 +24,7 @@ const CALLER: u32 = 13;
 /// The number of the field `Command.limited`.
 const LIMITED: u32 = 20;
 
-/// The requests whose bytes become a command unchanged.
+/// The requests whose bytes become a command unchanged. Each value is the number of the request's field in `Command`.
 #[derive(Debug, Clone, Copy)]
 pub enum Field {
     /// [`Op::Put`].
@@ -39,11 +40,11 @@ pub enum Field {
 pub struct Encoded {
     bytes: Bytes,
     log_version: u32,
-    /// The bytes for limits of prefixes. They do not count for the size of the request.
+    /// How many of the bytes `limited` has added for prefix quotas. They do not count for the size of the request.
     limits_len: usize,
     /// See [`rehearsal::reads_values`].
     pub(super) reads_values: bool,
-    /// The client, if its rights have been checked already.
+    /// The client, if `Node::authorize` has checked its permissions. It is not in `bytes` until [`Encoded::by`] adds it.
     pub(super) caller: Option<Box<Caller>>,
 }
 
@@ -71,7 +72,7 @@ impl Encoded {
         Ok((Self { log_version: log_version(&op), bytes, limits_len: 0, reads_values, caller: None }, op))
     }
 
-    /// Adds the client that sent the request. The state machine checks its rights.
+    /// Adds the client that sent the request. The state machine checks its permissions.
     #[must_use]
     pub fn by(self, caller: &Caller) -> Self {
         let mut bytes = BytesMut::with_capacity(self.bytes.len() + message::encoded_len(CALLER, caller));
@@ -80,8 +81,11 @@ impl Encoded {
         Self { bytes: bytes.freeze(), ..self }
     }
 
-    /// Lets the state machine refuse a put or a transaction that would exceed one of these limits. This must be the first
-    /// change of the command. Its version stays: members of older builds have already stopped at the settings.
+    /// Lets the state machine refuse a put or a transaction that would exceed one of these prefix quotas. Call this
+    /// before any other method that adds a field: it nests all bytes so far in a `Limited` message, where the state
+    /// machine would not find a field of `Command`. `log_version` need not rise. The limits come from an earlier
+    /// `PrefixQuotas` entry of the same log version, so a member that is too old for `Limited` has already stopped at
+    /// that entry.
     #[must_use]
     pub(super) fn limited(self, limits: Vec<PrefixLimit>) -> Self {
         let limits = Limited { write: None, limits }.encode_to_vec();
@@ -93,14 +97,15 @@ impl Encoded {
         Self { limits_len: bytes.len() - self.bytes.len(), bytes: bytes.freeze(), ..self }
     }
 
-    /// Lets the state machine refuse the command if its whole answer would be too long.
+    /// Lets the state machine refuse the command if its whole response would exceed 2 GiB. Without this flag, only the
+    /// records from before the command count for that limit.
     #[must_use]
     pub fn checking_whole_answer(self) -> Self {
         let field = Command { checks_whole_answer: true, ..Command::default() }.encode_to_vec();
         Self { bytes: [&self.bytes[..], &field].concat().into(), ..self }
     }
 
-    /// Marks a command of the member itself, which needs no rights.
+    /// Marks a command of the member itself, which needs no permissions.
     #[must_use]
     pub fn of_member(self) -> Self {
         self.by(&Caller { member: true, ..Caller::default() })

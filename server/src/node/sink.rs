@@ -30,7 +30,8 @@ impl Sink {
 
 impl ApplySink for Sink {
     fn applied(&mut self, mut blocks: Vec<Block>, lease_changes: Vec<LeaseChange>, _applied: LogId) {
-        // Leases first: a client may keep its new lease alive as soon as it has the reply.
+        // A client may send a keep-alive as soon as it has the reply to its grant, so the lessor must know the lease by
+        // then. The apply thread sends the replies only after this function has returned.
         self.lessor.apply(&lease_changes);
         count(&blocks);
         INSIGHT.changed(&blocks);

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::base::error::Unavailable;
 use crate::raft::consensus::Consensus;
-use crate::raft::requests::group_commit::Grouping;
+use crate::raft::requests::group_commit::GroupCommit;
 use crate::raft::requests::queue::Queue;
 use crate::raft::status::Leader;
 use crate::raft::types::{Command, Indexed, Origin, Read, ResultSender, Term, TypeConfig, Written};
@@ -75,7 +75,8 @@ impl Default for Requests {
 }
 
 impl Requests {
-    /// Queues a command, at once if [`BYTES_MAX`] allows.
+    /// Queues a command. If [`BYTES_MAX`] has room, this call queues it, even if the future is never polled. Otherwise
+    /// the future first waits for room. The future returns the reply once this member has applied the command.
     pub fn propose(
         self: &Arc<Self>,
         command: Bytes,
@@ -180,7 +181,7 @@ impl Requests {
 impl Proposer {
     fn refuse(self, error: Unavailable) {
         match self {
-            // Without an answer, the client learns that the member stops.
+            // The dropped sender makes `reply` return `Unavailable::Stopped`.
             Self::Client(answer) | Self::Leader { answer, .. } => drop(answer),
             Self::Member { refused, .. } => refused(error),
         }
@@ -189,11 +190,13 @@ impl Proposer {
 
 /// Gives proposals to openraft, which appends all waiting ones at once, or sends them to the leader.
 pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensus>) {
-    let mut grouping = Grouping::new(consensus.config.group_interval, Instant::now());
+    let mut group_commit = GroupCommit::new(consensus.config.group_interval, Instant::now());
     while requests.proposals.wait_for(1).await {
-        let mut proposals = next_group(&requests.proposals, &mut grouping, &consensus).await;
+        let mut proposals = next_group(&requests.proposals, &mut group_commit, &consensus).await;
         let leader = consensus.status.leader();
         if leader.id != 0 && leader.id != consensus.peers.member_id() {
+            // Another member leads. Only the proposals of this member's clients are forwarded. The other proposals are
+            // bound to the leader of one term, so they stay here and are refused below or by openraft.
             let here = proposals.extract_if(.., |proposal| matches!(proposal.from, Proposer::Client(_)));
             let here = here.filter_map(|Proposal { command, from, permit }| match from {
                 Proposer::Client(answer) => Some((command, answer, permit)),
@@ -204,7 +207,7 @@ pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensu
         let Leader { id: leader, term } = consensus.status.leader();
         for Proposal { command, from, permit } in proposals {
             let (term, origin, answer) = match from {
-                // The client may have given up.
+                // No leader is known. The send fails only if the proposer has stopped waiting, so its result is ignored.
                 Proposer::Client(answer) | Proposer::Leader { answer, .. } if leader == 0 => {
                     drop(answer.send(Err(ClientWriteError::ForwardToLeader(ForwardToLeader::empty()))));
                     continue;
@@ -213,7 +216,8 @@ pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensu
                     refused(Unavailable::NoLeader);
                     continue;
                 }
-                // Any term would do. But openraft joins only proposals for the same term in one append.
+                // A client's proposal is valid in any term. It still gets the current term, because openraft puts
+                // proposals into one append only if they name the same term.
                 Proposer::Client(answer) => (term, None, ResultSender::ProposalChannel(answer, permit)),
                 Proposer::Leader { term, answer } => {
                     (term, None, ResultSender::ProposalChannel(answer, permit))
@@ -230,7 +234,7 @@ pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensu
             };
             let core = consensus.core();
             let command = Command::new(origin, command);
-            // An error drops the answer's sender. So the client learns that the member stops.
+            // An error drops the sender of the result, so the client gets `Unavailable::Stopped`.
             if let Err(error) = core.write(command).with_leader(Term::new(term)).responder(answer).await {
                 tracing::debug!(%error, "a proposal was dropped, because the raft core has ended");
                 return;
@@ -239,25 +243,28 @@ pub(super) async fn propose_all(requests: Arc<Requests>, consensus: Arc<Consensu
     }
 }
 
-/// Takes the waiting proposals. Only the leader waits for more, so that no proposal waits twice.
+/// Takes the next group of proposals. The leader may first pause, to let the group grow. A follower never pauses: its
+/// proposals would wait here, and then again in the leader's queue.
 async fn next_group(
     queue: &Queue<Proposal>,
-    grouping: &mut Grouping,
+    group_commit: &mut GroupCommit,
     consensus: &Consensus,
 ) -> Vec<Proposal> {
     let Consensus { status, peers, log, .. } = consensus;
     if status.leader().id != peers.member_id() {
         return queue.take();
     }
-    let due = grouping.due(status.core_wait.usual());
-    // Even a timer that is due waits for the next millisecond.
+    let due = group_commit.due(status.core_wait.usual());
+    // Without a pause, set no timer: even with a deadline in the past, tokio's timer may wait for its next millisecond.
     if Instant::now() < due.time {
         timeout_at(due.time, queue.wait_for(due.size)).await.ok();
     }
     let group = queue.take();
     let last = log.state().last.log_index();
-    // The client of a committed entry may have its response from a follower, and be in this group again.
-    grouping.leaves(group.len() + last.since(status.status().committed) as usize, Instant::now());
+    // Estimate the number of concurrent writers: this group, plus the log's uncommitted entries. Entries that are
+    // committed but not applied here do not count. A follower may have applied such an entry and responded already, and
+    // its client may have its next write in this group. That client would count twice.
+    group_commit.record(group.len() + last.since(status.status().committed) as usize, Instant::now());
     group
 }
 

@@ -4,7 +4,9 @@
 //! a write. So the leader pauses between groups, in proportion to the time that its threads wait for a core. With free cores
 //! there is no pause, however slow the disks and links are.
 //!
-//! Clients that wait for their responses cannot fill a pause. So it ends when most of the recent writers are in the group.
+//! A client that waits for its response sends no further write. So once most clients have a write in the group, a longer
+//! pause would only delay them. The pause therefore ends early when the group has about three quarters of the recent
+//! writers. The number of writers is estimated as the number of uncommitted writes.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use tokio::time::Instant;
 
 /// The pause is a thread's usual wait for a core, times this factor for each recent writer …
 const PAUSE_FACTOR: u32 = 12;
-/// … up to this many. A slow link has many writes under way, although the load is low.
+/// … but at most this many writers count. On a slow link, many writes are uncommitted even at a low load.
 const WRITERS_MAX: usize = 8;
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -20,43 +22,48 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 const TIMER_STEP: Duration = Duration::from_millis(1);
 /// So many groups count as recent.
 const RECENT: usize = 32;
-/// If so many groups in a row have the same number of writers, the others have gone. Independent writes vary in number.
+/// If this many groups in a row see the same number of writers, the older counts are forgotten. A constant count suggests
+/// a fixed set of clients that each wait for their response, so the other writers of an earlier burst have gone. With
+/// independent writes, the count would vary.
 const STEADY: usize = 3;
 
-/// A group leaves when it has this size, or at this time.
+/// The leader appends the next group as soon as `size` proposals wait, and at `time` at the latest.
 pub(super) struct Due {
     pub size: usize,
     pub time: Instant,
 }
 
-pub(super) struct Grouping {
+pub(super) struct GroupCommit {
     /// `--group-commit-interval`. Zero: the load decides.
     interval: Duration,
-    /// When the last group left.
+    /// When the leader took the last group from the queue.
     last: Instant,
-    /// For each recent group: the writes that were not committed when it had left.
+    /// The `writers` argument of `record` for each recent group, newest first.
     writers: [usize; RECENT],
 }
 
-impl Grouping {
+impl GroupCommit {
     pub fn new(interval: Duration, now: Instant) -> Self {
         Self { interval, last: now, writers: [0; RECENT] }
     }
 
-    /// When the next group leaves, if a thread usually waits this long for a core.
+    /// Decides when the leader appends the next group. `core_wait` is the time that a thread usually waits for a core.
     pub fn due(&self, core_wait: Duration) -> Due {
         if !self.interval.is_zero() {
             return Due { size: usize::MAX, time: self.last + self.interval };
         }
         let writers = self.writers.into_iter().max().unwrap_or(0);
         let pause = (PAUSE_FACTOR * writers.min(WRITERS_MAX) as u32 * core_wait).min(PAUSE_MAX);
-        // Never all of them: such groups would keep the count up, and a quick client would always wait for a rare one.
+        // Wait for a quarter fewer writers than were seen, and at least one fewer. Suppose that one client writes all the
+        // time, and another one rarely. If a group waited for both, each group that got both would record two writers
+        // again. The count would stay at two, and the frequent client would always wait for the rare one.
         let size = writers.saturating_sub((writers / 4).max(1));
         Due { size, time: self.last + pause.saturating_sub(TIMER_STEP) }
     }
 
-    /// A group leaves. With its own, `writers` writes are then not committed.
-    pub fn leaves(&mut self, writers: usize, now: Instant) {
+    /// Records that the leader has taken a group from the queue, to append it. `writers` is the number of uncommitted
+    /// writes at that time: the proposals of this group, plus the earlier log entries that are not committed yet.
+    pub fn record(&mut self, writers: usize, now: Instant) {
         self.last = now;
         self.writers.rotate_right(1);
         self.writers[0] = writers;
@@ -75,9 +82,9 @@ mod tests {
     /// The size and the pause of the next group, after groups with these numbers of writers.
     fn due(interval: Duration, writers: &[usize], core_wait: Duration) -> (usize, Duration) {
         let now = Instant::now();
-        let mut grouping = Grouping::new(interval, now);
-        writers.iter().for_each(|writers| grouping.leaves(*writers, now));
-        let Due { size, time } = grouping.due(core_wait);
+        let mut group_commit = GroupCommit::new(interval, now);
+        writers.iter().for_each(|writers| group_commit.record(*writers, now));
+        let Due { size, time } = group_commit.due(core_wait);
         (size, time - now)
     }
 

@@ -1,4 +1,5 @@
-//! A queue that many threads fill and one task empties. The task wakes only when the queue is as long as it wants.
+//! A queue that many threads fill and one task empties. The task says for how many items it waits, and a push wakes it
+//! only when the queue reaches that length.
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;

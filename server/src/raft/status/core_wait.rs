@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Even a free core may need this long to leave its sleep state.
+/// Even a free core may need this long to leave its sleep state. So this time is subtracted from each sample.
 const WAKE_UP: Duration = Duration::from_micros(100);
-/// A stall counts only as this long, so it is soon forgotten.
+/// The upper limit of a sample. Without it, a single long stall would keep the average high for many samples.
 const SAMPLE_MAX: Duration = Duration::from_millis(5);
 /// The average covers about this many samples. Most of them are zero, also on a busy host.
 const SAMPLES: u32 = 64;

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use crate::raft::types::{Written, openraft_log_id};
 
-/// With this many waiters, those whose clients have gone are removed.
+/// The smallest value of `sweep_at`.
 const SWEEP_MIN: usize = 1024;
 
 /// The proposals that wait for their result, by number.
@@ -29,6 +29,7 @@ pub(crate) struct Forwarded(Mutex<Waiters>);
 struct Waiters {
     next: u64,
     answers: HashMap<u64, Waiter>,
+    /// When the map has this many waiters, `register` removes the waiters whose clients have stopped waiting.
     sweep_at: usize,
     /// No waiter has an earlier term.
     term_min: u64,
@@ -82,7 +83,8 @@ impl Forwarded {
         }
     }
 
-    /// False if [`Forwarded::applied`] will drop the reply.
+    /// Whether a waiter is registered under this number. If not, [`Forwarded::applied`] will drop the reply, so the state
+    /// machine need not read the records for it.
     pub fn waits_for(&self, number: u64) -> bool {
         self.0.lock().answers.contains_key(&number)
     }
@@ -96,7 +98,9 @@ impl Forwarded {
         }
     }
 
-    /// This member applies an entry of this term. Waiting proposals of earlier terms are lost.
+    /// This member has applied an entry of `term`. Terms never fall within the log, so a proposal for an earlier term
+    /// that is not applied yet never will be. Its waiter gets an error after which it may propose again. The caller must
+    /// first deliver the replies of all earlier entries: otherwise an applied command would be proposed a second time.
     pub fn term_begins(&self, term: u64) {
         let mut waiting = self.0.lock();
         if waiting.term_min >= term {
@@ -109,7 +113,8 @@ impl Forwarded {
         }
     }
 
-    /// The state was replaced, and entries were skipped. Nobody knows whether the waiting proposals were among them.
+    /// The state was replaced, so this member skips entries. The waiting proposals may or may not be among them. Their
+    /// waiters get an error after which they do not propose again, because that could apply a command twice.
     pub fn entries_skipped(&self) {
         for (_, waiter) in self.0.lock().answers.drain() {
             let unknown = ClientWriteError::LogEntryDiscarded(ForwardToLeader::empty());

@@ -128,7 +128,8 @@ impl Applier {
         let can_replay = !machine.awaits_import() && !is_stuck;
         if can_replay && let Err(error) = replay(&mut machine, &mut sink, &log) {
             let Some(fault) = error.downcast_ref() else { return Err(error) };
-            // After that, consensus gives the thread the remaining entries.
+            // The only member of a cluster survives a damaged block: `goes_on` reloads its state. The replay then ends
+            // here, and consensus later passes the remaining committed entries to the apply thread.
             if !alone::goes_on(&mut machine, &mut sink, fault) {
                 record_if_stuck(&machine, &status, fault);
                 return Err(error);
@@ -262,15 +263,17 @@ fn read_after(log: &Log, after: LogIndex, last: LogIndex) -> io::Result<Vec<stat
     entries.into_iter().map(|entry| Ok(codec::state_entry(codec::decode_entry(entry)?))).collect()
 }
 
-/// After an entry has failed: lets the next start go on without the state, if there are other members. This
-/// process must end, because the state in memory is half changed.
+/// Called after an entry could not be applied. If the cause is a damaged block and the cluster has other members, this
+/// raises the fence as `Stuck`: the next start then skips entries until a repair replaces the state. This process must
+/// still end, because the state in memory is half changed.
 fn record_if_stuck(machine: &impl Machine, status: &Shared, fault: &Fault) {
     if fault.is_bad_block() && count_members(machine).is_some_and(|members| members > 1) {
         status.fence.raise(Cause::Stuck, fault);
     }
 }
 
-/// `None` while the members come from etcd's entries.
+/// The number of members in the applied membership. `None`: there is none, it does not decode, or the members still come
+/// from etcd's entries.
 fn count_members(machine: &impl Machine) -> Option<usize> {
     let (_, opaque) = machine.membership().filter(|_| machine.is_native())?;
     Some(codec::decode_membership(&opaque).ok()?.nodes().count())
@@ -286,7 +289,8 @@ struct Worker<M, S> {
     repairs: Option<Repairs>,
     inbox: mpsc::Receiver<Job>,
     timing: Timing,
-    /// The last entry that was skipped. `Some`: all entries are, until a state replaces this one.
+    /// `Some` while the member is stuck: the thread then skips all entries until another state replaces this one. The
+    /// value is the last skipped entry, or the last applied entry if none was skipped yet.
     skipped: Option<LogId>,
 }
 
@@ -300,7 +304,9 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                 match job {
                     Job::Apply(batch, ..) if self.skipped.is_some() => self.skip(batch),
                     Job::Apply(batch, permit, queued) => {
-                        // The wait for an earlier job says nothing about the cores.
+                        // Measure how long this thread needed to get a core. While it was busy with an earlier job, it
+                        // did not wait for one. So the sample begins when the job was queued or the thread became free,
+                        // whichever is later.
                         self.status.core_wait.add(queued.max(free_since).elapsed());
                         next = self.apply_queued(batch, permit);
                     }
@@ -352,7 +358,9 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         other
     }
 
-    /// Applies at least one entry, and sends the replies. `ids` are those of the entries. After a fault, no waiter is taken.
+    /// Applies entries from the front of `entries`, at least one, and sends their replies. `ids` and `waiters` have one
+    /// item for each item of `entries`. After a fault, `waiters` is unchanged, so the caller can still respond to all of
+    /// them.
     fn apply(
         &mut self,
         ids: &[LogId],
@@ -399,6 +407,8 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                 log_id.index <= self.status.status().applied,
                 "readers see an entry before its reply is sent"
             );
+            // This must happen in log order, between the replies. `term_begins` lets the forwarded proposals of earlier
+            // terms be proposed again, so the applied ones must have their replies by then.
             if log_id.term != term {
                 term = log_id.term;
                 self.status.forwarded.term_begins(term);
@@ -412,8 +422,8 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         Ok(())
     }
 
-    /// Updates the list of peers and this member's role. Call it before `set_applied`: after its read, `/readyz` must know
-    /// whether this member is a learner.
+    /// Updates the list of peers and this member's role. Call it before `set_applied`, which wakes the waiting reads:
+    /// `/readyz` makes such a read and then asks whether this member is a learner, and must not see the old role.
     fn publish_membership(&self) {
         self.record.store(self.position());
         if let Some((_, opaque)) = self.machine.membership() {
@@ -442,8 +452,10 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         }
     }
 
-    /// RocksDB writes the state to disk by itself when its memory is full. Only if the disk is far behind, this flushes
-    /// the state, on a separate thread, so that commands do not wait.
+    /// Sends `done` a position that survives a crash, for a Raft snapshot. RocksDB flushes by itself when its memtables
+    /// are full, so the position on disk is usually good enough. This function flushes only if the disk has no entry yet,
+    /// lacks more than `behind_max` entries, or lacks the current membership. The flush runs on a separate thread, so
+    /// that commands do not wait.
     fn persist(&mut self, behind_max: u64, done: oneshot::Sender<Position>) -> Result<(), Fault> {
         let persisted = self.machine.persisted()?;
         let position = self.position();
@@ -455,7 +467,8 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         debug_assert!(persisted.index <= position.applied.index, "the disk has only applied entries");
         let far =
             persisted.index == LogIndex::NONE || position.applied.index.since(persisted.index) > behind_max;
-        // Only the current membership is known. So the state on disk must include it.
+        // A position must name the membership at its entry, and only the newest membership is known. If that membership
+        // is newer than the state on disk, the position on disk cannot be reported, and a flush is needed.
         let changed = position.membership.as_ref().is_some_and(|(at, _)| at.index > persisted.index);
         if !far && !changed {
             send_result(done, Position { applied: persisted, ..position });
@@ -467,8 +480,8 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             flush()
         };
         threads::spawn_or_run("state-flush", move || match flush() {
-            // Further entries may have been applied meanwhile. But the membership in `position` is older, so the
-            // position must be too.
+            // The flush may include entries that were applied after `position` was taken, and one of them may have
+            // changed the membership. So report no later entry than that of `position`, whose membership is known.
             Ok(persisted) => {
                 let applied = persisted.min(position.applied);
                 if position.membership.as_ref().is_some_and(|(at, _)| *at > applied) {

@@ -36,7 +36,7 @@ pub(crate) struct LogStore {
     /// The term of the last vote that this store has written, if that vote was for a candidate.
     voted_in: Option<u64>,
     pub feed: Option<Arc<dyn Feed>>,
-    /// They learn of each membership that the log gains or drops.
+    /// The list of peers. It is told of each appended membership entry and each truncation of the log.
     pub peers: Option<Peers>,
 }
 
@@ -56,6 +56,7 @@ impl LogStore {
         // A log without a vote has no entries.
         let Some(vote) = self.log.vote() else { return Ok(()) };
         let (done, receiver) = waiter();
+        // The log writes its operations in order. So when the same vote is on disk again, all earlier writes are too.
         self.log.save_vote(vote, done).map_err(raftlog::Error::into_io)?;
         durable(receiver).await
     }
@@ -95,8 +96,10 @@ impl LogStore {
         self.log.save_vote(codec::encode_vote(vote), done).map_err(raftlog::Error::into_io)?;
         let term = vote.leader_id().term;
         let voted_in = std::mem::replace(&mut self.voted_in, (!vote.is_committed()).then_some(term));
-        // The disk has the term and this member's vote in it, and no entry was appended since. Raft needs no more, so the
-        // name of the winner may be written later. This saves each election two syncs.
+        // A committed vote only records who won the election. If the previous vote was for a candidate in the same term,
+        // the disk already has this term and this member's vote. That is all that Raft needs to prevent a second vote
+        // after a crash. So the new record is queued, but this call does not wait for its sync. This saves each election
+        // two syncs.
         if vote.is_committed() && voted_in == Some(term) {
             return Ok(());
         }
@@ -260,7 +263,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         entries.into_iter().map(codec::decode_entry).collect()
     }
 
-    /// The entries to apply, without their commands: openraft keeps thousands of them in memory, whatever their size.
+    /// The entries to apply, with empty commands. openraft keeps thousands of these entries in memory, whatever their
+    /// size. `LogStore::with_commands` reads the commands again just before they go to the apply thread.
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -291,7 +295,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<OpenraftEntry>> {
         let entries = self.read_some(half_open(&(start..end))).await?;
-        // If the first entries were purged meanwhile, openraft must not take the later ones for them.
+        // If the entry at `start` was purged meanwhile, the read begins at a later entry. openraft would send that entry
+        // as if it were the one at `start`. So the result is empty in this case.
         let begins = entries.first().is_some_and(|first| first.log_id.index == start);
         Ok(if begins { entries } else { Vec::new() })
     }

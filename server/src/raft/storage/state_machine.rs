@@ -105,7 +105,8 @@ impl StateMachine {
         Ok(position)
     }
 
-    /// Prepares for a new openraft without a feed. The old one may still be building a snapshot.
+    /// Prepares for a new openraft without a feed. The old instance may still be building a snapshot. `current` gets a
+    /// new `Arc`, so that this late snapshot cannot become the current one of the new instance.
     pub fn restart(&mut self) {
         let current = self.current.lock().clone();
         self.current = Arc::new(Mutex::new(current));

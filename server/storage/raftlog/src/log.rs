@@ -70,7 +70,8 @@ impl Log {
         Self::open_inspected(without_damage(&disk, &options)?, disk, options, observer)
     }
 
-    /// Like [`Log::open`], for a log that was read already. Accepts its damage, unless that has cost entries.
+    /// Like [`Log::open`], for a log that was read already. Accepts a damaged log, unless the damage has destroyed
+    /// entries.
     pub fn open_inspected(
         inspection: Inspection,
         disk: Arc<dyn Disk>,
@@ -136,7 +137,7 @@ impl Log {
         }
     }
 
-    /// The first and the last id of the log.
+    /// The last purged id and the last id of the log. Both include operations that are not on disk yet.
     pub fn state(&self) -> State {
         let index = self.shared.index.lock();
         State { purged: index.purged, last: index.last }
@@ -147,7 +148,7 @@ impl Log {
         self.shared.index.lock().vote.clone()
     }
 
-    /// How far the log is on disk. `None`: it does not sync.
+    /// The vote and the bounds that are on disk. `None`: [`Options::fsync`] is off.
     pub fn synced(&self) -> Option<Synced> {
         self.shared.index.lock().synced.clone()
     }
@@ -190,12 +191,14 @@ impl Log {
         self.queue(index, Op::Purge { upto })
     }
 
-    /// Ends [`Options::keeps_old_names`]. Earlier releases then no longer find the log.
+    /// Turns [`Options::keeps_old_names`] off, and renames the existing `*.log` segments. Earlier releases then no longer
+    /// find the log.
     pub fn rename_segments(&self, done: Callback) -> Result<(), Error> {
         self.queue(self.usable()?, Op::RenameSegments { done })
     }
 
-    /// Records that the id is committed. The next group commit writes it too.
+    /// Records that the id is committed. This causes no write of its own: the next group of operations, or `close`,
+    /// writes the id. A crash before that loses it.
     pub fn hint_committed(&self, committed: Option<LogId>) {
         let mut index = self.shared.index.lock();
         index.committed = index.committed.max(committed);
@@ -417,12 +420,15 @@ fn open_writer(
     if !writer.options.keeps_old_names {
         writer.rename_segments()?;
     }
-    // The header of a new segment has all that the damage hides.
+    // After a torn tail or damage, writing continues in a new segment. Its header stores the summary (the vote and the
+    // bounds of the log), so the summary does not depend on the damaged records.
     writer.begin(fresh, is_torn || damage.is_some())?;
     if !unneeded.is_empty() {
         writer.run_task(Task::Retire(unneeded));
     }
-    // Only the oldest header is read, so the summary needs records too. The purge frees the damaged files.
+    // Recovery takes the summary from the header of the oldest segment, and then follows the records. It reads a later
+    // header only after damage that hides the end or the vote. So a vote that was set on the `Inspection` needs a record
+    // of its own. After damage, the purge is written again too, which frees the damaged files.
     let vote = writer.summary.vote.clone().filter(|_| has_new_vote);
     let vote = vote.map(|vote| Op::Vote { vote, done: Box::new(drop) });
     let purge = writer.summary.purged.filter(|_| damage.is_some()).map(|upto| Op::Purge { upto });

@@ -20,10 +20,11 @@ use crate::{Disk, Error, File, LogId, State, Synced};
 
 /// The size of the write buffer in bytes. A larger group is written in several parts.
 const BUFFER_BYTES: usize = 4 << 20;
-/// A small write to new blocks is followed by this many zeros. So the next syncs need not wait for the file system's journal,
-/// which is most of the time of a small sync.
+/// When small writes reach blocks that were never written, this many zeros are written after them. The first write to a
+/// block changes the file's metadata, so its sync must wait for the file system's journal, which is most of the time of a
+/// small sync. The next records overwrite the zeros, and their syncs avoid that wait.
 const ZEROED_AHEAD: u64 = 128 << 10;
-/// After a write of this many bytes, the zeros would cost more than the journal.
+/// If the average write has at least this many bytes, no zeros are written ahead: they would cost more than the journal.
 const LARGE_WRITE: u64 = 8 << 10;
 
 /// Runs tasks for the spare files: on their own thread, or directly in a log without threads.
@@ -79,7 +80,8 @@ impl Writer {
     /// Writes all operations, makes them durable and calls their callbacks, in order.
     pub fn flush(&mut self, ops: &mut Vec<Op>) {
         let mut waiting: Vec<Callback> = Vec::with_capacity(ops.len());
-        // First, while the index has all segments.
+        // Rename before any write. The renaming takes the segments from the index, and a segment that a write starts
+        // enters the index only in `publish`.
         for op in ops.extract_if(.., |op| matches!(op, Op::RenameSegments { .. })) {
             if let Op::RenameSegments { done } = op {
                 done(self.rename_segments());
@@ -159,13 +161,15 @@ impl Writer {
         }
         self.write_buffer()?;
         let sync = self.sync()?;
-        // First, because the observer may ask what is on disk.
+        // Publish before the observer is called, because the observer may call `Log::synced`, and must then see this
+        // group.
         self.publish();
         self.observer.flushed(bytes, self.write_time, sync);
         Ok(())
     }
 
-    /// Gives all segments the present suffix, also later ones. After an error the log still works, with both suffixes.
+    /// Renames the segments with the old suffix, and makes future segments use the new one. After an error the log still
+    /// works, with both suffixes.
     pub fn rename_segments(&mut self) -> Result<(), Error> {
         self.options.keeps_old_names = false;
         let names: Vec<String> = self.index.lock().segments.iter().map(|it| it.name.clone()).collect();
@@ -355,7 +359,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Shows the durable changes to readers.
+    /// Records the written changes in the index: the offsets of entries, new segments, and how far the log is synced.
+    /// Readers have seen the entries in memory since `Log::append`. From now on they can be read from the files, so the
+    /// index may drop them from memory. Segments that a purge has freed are retired.
     pub fn publish(&mut self) {
         let mut unneeded = Vec::new();
         let mut index = self.index.lock();

@@ -63,12 +63,14 @@ pub struct State {
     row_sum: RowSum,
     /// True while the state applies a [marker](crate::PinnedRows::marker) of the data check.
     at_marker: bool,
-    /// True while it applies an entry of etcd. Members store these in different forms, so the entry hash begins again.
+    /// True while the state applies an entry of etcd. Members store such entries in different forms, so their hashes
+    /// would differ. The entry hash therefore restarts after each such entry.
     at_etcd_entry: bool,
 }
 
-/// Returns true if a client waits for the reply at this position. The other replies may lack their records. So a long
-/// response needs memory only on its client's member, and none after a restart.
+/// Returns true if a client of this member waits for the reply with this position in [`Applied::replies`]. The other
+/// replies may lack their records. So a large response needs memory only on its client's member, and none in a replay
+/// after a restart.
 pub type Awaited<'a> = &'a dyn Fn(usize) -> bool;
 
 /// The results of one call of [`State::apply`].
@@ -198,7 +200,8 @@ impl State {
                 let stored_len = command.len();
                 *command = crate::compressed::expand(std::mem::take(command))?;
                 bytes += command.len();
-                // The events keep these bytes, and the caller has limited only the stored ones.
+                // The caller has limited the entries only by their compressed size. But the events keep the expanded
+                // bytes in memory. So the growth counts for `reply_bytes_max`, which ends this call early.
                 reply_bytes += command.len().saturating_sub(stored_len);
             }
             if mutants::on(Mutant::RepeatCommand) && self.mvcc.revision() % 32 == 0 {
@@ -431,8 +434,10 @@ impl State {
         changes: &mut Vec<LeaseChange>,
     ) -> Result<Response, Stop> {
         let lease = self.leases.lookup(id).ok_or(Refusal::LeaseNotFound)?;
-        // A lease that expired may have been revoked by a client, and its id granted again. On a member where an older
-        // release applied the grant, the log index is unknown: it must accept the command as the others do.
+        // When a lease expires, the leader proposes a revoke that names the log index of the grant. Before that entry is
+        // applied, a client may revoke the lease and grant the same id again. The indexes then differ, and the new lease
+        // must stay. If either index is unknown, the revoke is accepted. A member lacks the lease's index if an older
+        // release applied the grant, and it must still revoke the lease as the other members do.
         let are_known = granted_at != LogIndex::NONE && lease.granted_at != LogIndex::NONE;
         if are_known && granted_at != lease.granted_at {
             return Err(Refusal::LeaseNotFound.into());

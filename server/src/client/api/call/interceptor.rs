@@ -1,7 +1,8 @@
 //! The steps that all calls share: checks before the call, and metrics.
 //!
 //! [`Call`] checks the same conditions as etcd, in the same order: capability
-//! (always true in this version), learner, the client's version, the leader.
+//! (always true in this version), learner, the client's version, the leader. After the check for a learner, a fenced
+//! member refuses the call.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -126,8 +127,8 @@ impl<'a> Call<'a> {
         Ok(reply(framed(&handle(node, request).await?)))
     }
 
-    /// Like [`Self::unary`], for a call that changes nothing and may have a long response. If there is no memory for the
-    /// response, it is dropped, and made again once there is.
+    /// Like [`Self::unary`], for a call that changes nothing and may have a large response. If the memory pool has no
+    /// room for the response, this drops the response, waits for the memory, and runs the handler a second time.
     ///
     /// # Errors
     /// As [`Self::unary`].
@@ -200,7 +201,8 @@ impl CheckedStream {
         &self.node
     }
 
-    /// Wraps the body of the stream with metrics and an early end.
+    /// Wraps the body of the stream, to count its metrics. The stream ends with an error at the client's deadline, or
+    /// when the member's end signal fires (`Node::end_signal`).
     pub fn over<B>(self, body: B) -> Monitored<B> {
         let end_signal = self.node.end_signal(self.wants_leader);
         let end_signal = Box::pin(async move {

@@ -1,7 +1,7 @@
 //! Keys and values.
 //!
 //! The checks have etcd's order: first those of all calls ([`Call`]), then the
-//! quota, then the fields of the request, then the caller's rights. After them,
+//! quota, then the fields of the request, then the caller's permissions. Then
 //! the request waits for the memory of its response, and is proposed.
 
 use std::time::Duration;
@@ -21,8 +21,8 @@ use crate::client::api::wire::message::framed;
 use crate::node::{Encoded, Failure, Field, Invalid, Needs, Node, read_failure};
 use crate::observe::spans;
 
-/// A transaction whose decoded lists need more bytes is checked before it is decoded. If it breaks several rules, etcd
-/// may report another one.
+/// If a decoded transaction would need more bytes than this, its number of operations and its user are checked before it
+/// is decoded. That is not etcd's order: if such a request breaks several rules, etcd may report another error.
 const DECODED_UNCHECKED_MAX: usize = 256 << 10;
 /// The first pause between two polls, while a call waits until a compaction has deleted old revisions. Each pause is
 /// twice as long as the one before …
@@ -111,13 +111,16 @@ pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
     let is_read_only = txn::is_read_only(request);
     let _part = trace::txn(request, is_read_only);
     if is_read_only {
-        // A request must not wait for memory of a class in which it has some. This one has no nested lists.
+        // The read may wait for memory from the pool that `decoded` comes from. If requests held one part of the pool
+        // while they waited for another, they could block each other for ever. So the permit is released first. A
+        // read-only transaction has no nested transactions, so the limit of operations bounds its decoded lists.
         drop(decoded);
         let timed = timing::READONLY_TXN.start();
         return timed.end(read_txn::run(node, request.clone()).await);
     }
     node.authorize(&mut command, &op).await?;
-    // Such a transaction needs no login. With a log entry, anybody could fill the log and the archive.
+    // A transaction that names no key passes the permission check without a login. If it became a log entry, anybody
+    // could fill the log and the archive. So this member responds without a proposal.
     if let Some(mut response) = txn::response_without_keys(request) {
         let revision = node.linearizable_view().await?.revision();
         node.reader().check_alarms(&op)?;
@@ -128,9 +131,12 @@ pub async fn txn(call: &Call<'_>, message: Bytes) -> Answer {
     if size_limit::is_possible(request) {
         command = Box::pin(size_limit::guarded(node, command, request)).await?;
     }
+    // While much of the pool is free, reserve a rough upper bound for the response. That saves the index lookups of an
+    // exact estimate.
     let plenty =
         cost::of_txn_at_most(node, request).and_then(|bytes| node.connection().take_of_plenty(bytes));
-    // The state machine decodes the command again, and its reply has the same shape.
+    // `decoded_bytes` counts again: the state machine decodes the command once more, and its reply has a response for
+    // each operation that ran.
     let estimate =
         if plenty.is_some() { 0 } else { size.decoded_bytes + cost::of_txn(node, request).await? };
     let compared = request.compare.first().map(|compare| compare.key.clone());

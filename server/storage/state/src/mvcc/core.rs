@@ -49,6 +49,8 @@ impl Core {
             entry_hash: self.entry_hash,
         }
         .put(&mut batch);
+        // The database gets the rows before the new `Snapshot` is stored. Otherwise a reader could find a revision in the
+        // index whose row does not exist yet.
         shared.storage.write(batch)?;
         self.next = shared.storage.batch();
         shared.index.apply_in_memory(&mut self.next, &mut self.table, changes)?;

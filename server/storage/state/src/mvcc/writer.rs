@@ -126,12 +126,12 @@ impl Mvcc {
         self.compacted
     }
 
-    /// The last committed log entry.
+    /// The last log entry that [`Mvcc::commit`] has written to the database. Later entries may be staged.
     pub fn applied(&self) -> LogId {
         self.applied
     }
 
-    /// The hash of the entries up to the last committed log entry.
+    /// The hash of the entries up to [`Mvcc::applied`].
     pub fn entry_hash(&self) -> EntryHash {
         self.entry_hash
     }
@@ -142,7 +142,7 @@ impl Mvcc {
     }
 
     /// The sum of the hashes of the rows that were staged since the last call. A command must not commit between its
-    /// first write and this call.
+    /// first write and this call: the sum is kept in the staged batch, and the commit would discard it.
     pub(crate) fn take_row_hashes(&mut self) -> u64 {
         self.staged.as_mut().map_or(0, |staged| staged.batch.take_row_hashes())
     }
@@ -287,6 +287,8 @@ impl Mvcc {
         let compacts = self.compacted > self.stage().core.compacted;
         if compacts {
             let core = &mut self.stage().core;
+            // A compaction starts a new epoch. Views from before it keep the old epoch, by which the compaction worker
+            // can tell that they may still read superseded rows.
             let before = std::mem::take(&mut core.epoch);
             core.earlier.push(before);
         }
@@ -297,8 +299,11 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Drops the staged changes, and ends the compaction worker. Its memory may be half changed, so it must write nothing more.
+    /// Drops the staged changes, and ends the compaction worker. After a fault, the index in memory may be half changed,
+    /// so the worker must write nothing more.
     pub(crate) fn stop(&mut self) {
+        // Ask first: dropping `staged` releases the lock for which the worker may be waiting. Wait for its end last,
+        // because it cannot end while it waits for the lock.
         self.compactor.ask_to_stop();
         self.staged = None;
         self.compactor.stop();
@@ -355,6 +360,7 @@ impl Mvcc {
         Revision { main: self.revision + 1, sub: self.events.len() as i64 }
     }
 
+    /// The staged changes. The first call after a commit takes the write lock, which stays held until the next commit.
     fn stage(&mut self) -> &mut Staged {
         let shared = &self.shared;
         let group_len = self.group_len;
