@@ -156,12 +156,19 @@ impl Fence {
     /// Decides whether this member serves clients. `is_disputed`: its fingerprint differs from the leader's.
     pub(crate) fn check(&self, is_alone: bool, is_disputed: bool, others_serve: bool) {
         self.shared.is_alone.store(is_alone, Ordering::Relaxed);
-        let cause = self.finding().map(|finding| finding.cause);
-        // A stuck lone member is treated as merely damaged, so that it stays open for serializable reads. The layer
-        // `node` refuses the requests that a stuck member cannot serve.
-        let cause = cause.map(|cause| if is_alone && cause.is_damage() { Cause::Damage } else { cause });
-        let is_closed = must_close(cause, is_disputed, others_serve)
-            || self.shared.is_kept_closed.load(Ordering::Relaxed);
+        let mut cause = None;
+        let mut is_closed = false;
+        // `raise` stores its finding, and then closes the fence under the lock of `closed`. So the finding is read under that
+        // lock too. Otherwise this check could read no finding, and then open a fence that `raise` has just closed.
+        let has_changed = self.update_closed(|| {
+            cause = self.finding().map(|finding| finding.cause);
+            // A stuck lone member is treated as merely damaged, so that it stays open for serializable reads. The layer
+            // `node` refuses the requests that a stuck member cannot serve.
+            cause = cause.map(|cause| if is_alone && cause.is_damage() { Cause::Damage } else { cause });
+            is_closed = must_close(cause, is_disputed, others_serve)
+                || self.shared.is_kept_closed.load(Ordering::Relaxed);
+            is_closed
+        });
         debug_assert!(
             is_closed || !is_disputed && cause <= Some(Cause::Damage),
             "a member with other data serves no client"
@@ -170,7 +177,7 @@ impl Fence {
             is_closed || cause.is_none() || !others_serve,
             "a damaged member serves only if no other one does"
         );
-        match (self.set_closed(is_closed), is_closed, cause) {
+        match (has_changed, is_closed, cause) {
             (false, ..) => {}
             (true, true, _) => warn!("this member is fenced: it refuses clients, but still votes"),
             (true, false, Some(_)) => {
@@ -211,9 +218,14 @@ impl Fence {
         }
     }
 
-    /// Returns true if the value has changed.
-    fn set_closed(&self, is_closed: bool) -> bool {
+    fn set_closed(&self, is_closed: bool) {
+        self.update_closed(|| is_closed);
+    }
+
+    /// Closes or opens the fence, as `decide` says under the lock of `closed`. Returns true if that is a change.
+    fn update_closed(&self, decide: impl FnOnce() -> bool) -> bool {
         self.shared.closed.send_if_modified(|known| {
+            let is_closed = decide();
             self.shared.is_closed.store(is_closed, Ordering::Release);
             std::mem::replace(known, is_closed) != is_closed
         })
@@ -245,5 +257,26 @@ mod tests {
         assert_eq!(closes(Some(Cause::Damage)), [true, false]);
         assert_eq!(closes(Some(Cause::Outvoted)), [true, true]);
         assert!(must_close(None, true, false));
+    }
+
+    /// Regression: a check that began before `raise` opened the fence again, so a member with other data served clients.
+    #[test]
+    fn a_check_never_opens_a_raised_fence() {
+        let fence = Fence::default();
+        // The lock lets the check begin, and stops it before it opens the fence.
+        let stopped = fence.shared.closed.borrow();
+        std::thread::scope(|scope| {
+            scope.spawn(|| fence.check(true, false, false));
+            while !fence.is_alone() {
+                std::thread::yield_now();
+            }
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            fence
+                .shared
+                .finding
+                .send_replace(Some(datadir::Fence { cause: Cause::Outvoted, reason: String::new() }));
+            drop(stopped);
+        });
+        assert!(fence.is_closed());
     }
 }
