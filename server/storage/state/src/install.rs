@@ -73,8 +73,9 @@ impl State {
         let stood_in = old.storage.dir() == self.directories.stand_in();
         old.retire();
         // The old state was only an empty stand-in, so `retire` has not removed the damaged database.
-        if stood_in {
-            self.directories.remove_others(&dir)?;
+        // The new state is in use already, so a failure must not make the installation count as failed.
+        if stood_in && let Err(fault) = self.directories.remove_others(&dir) {
+            tracing::warn!(%fault, "cannot remove the damaged state: the next start removes it");
         }
         Ok(())
     }
