@@ -63,6 +63,20 @@ fn a_new_log_begins_at_the_segment_it_was_given() {
     assert!(names().iter().all(|name| name.starts_with("00000000712345")), "{:?}", names());
 }
 
+/// Regression: when a write failed in the middle of a group, the callbacks of the later operations were never called.
+#[test]
+fn each_callback_of_a_group_learns_of_a_failure() {
+    let disk = FakeDisk::new(1);
+    let log = filled(&disk, small(), 0);
+    // These entries need a second segment, so the first write comes before the vote is encoded.
+    log.append((0..40).map(|index| entry(1, index)).collect(), Box::new(drop)).expect("accepted");
+    let (done, result) = waiter();
+    log.save_vote("vote".into(), done).expect("accepted");
+    disk.arm(0, crate::fake::Fault::Death);
+    log.run_pending();
+    assert!(result.try_recv().expect("called").is_err());
+}
+
 /// Regression: after a truncation to an index before the log's first entry, the log accepted entries that no read returned.
 #[test]
 fn entries_before_the_first_one_are_read_after_a_truncation() {

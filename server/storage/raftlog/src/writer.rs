@@ -88,14 +88,15 @@ impl Writer {
             }
         }
         let mut result = self.failed.clone().map_or(Ok(()), Err);
-        if result.is_ok() && !ops.is_empty() {
-            result = self.write_all(ops, &mut waiting);
+        let mut ops = ops.drain(..);
+        if result.is_ok() && !ops.as_slice().is_empty() {
+            result = self.write_all(&mut ops, &mut waiting);
             debug_assert!(
                 result.is_err() || !self.options.fsync || self.current.synced == self.current.written,
                 "a callback gets `Ok` only after the sync"
             );
         }
-        for op in ops.drain(..) {
+        for op in ops {
             match op {
                 Op::Append { done, .. }
                 | Op::Vote { done, .. }
@@ -115,14 +116,18 @@ impl Writer {
         }
     }
 
-    fn write_all(&mut self, ops: &mut Vec<Op>, waiting: &mut Vec<Callback>) -> Result<(), Error> {
+    fn write_all(
+        &mut self,
+        ops: &mut impl Iterator<Item = Op>,
+        waiting: &mut Vec<Callback>,
+    ) -> Result<(), Error> {
         debug_assert!(self.failed.is_none(), "nothing is written after a failure");
         self.observer.flushing();
         self.changes.clear();
         self.write_time = Duration::ZERO;
         let hint = self.index.lock().committed;
         let mut bytes = 0;
-        for op in ops.drain(..) {
+        for op in ops {
             match op {
                 Op::Append { entries, done } => {
                     waiting.push(done);
