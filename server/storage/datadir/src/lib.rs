@@ -41,6 +41,7 @@ mod disks;
 mod format;
 mod from_etcd;
 mod identity_copy;
+mod identity_text;
 pub mod ids;
 mod initial_restore;
 mod keeping;
@@ -72,6 +73,8 @@ use rustix::io::Errno;
 use snapshot::directory::is_database;
 use snapshot::marker::is_marker_file;
 use tracing::warn;
+
+use identity_text::{parse_founding, read_founding, to_text};
 
 pub use bootstrap::{
     Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls, parse_initial_cluster,
@@ -327,20 +330,6 @@ pub fn write(member: &Path, name: &str, content: impl AsRef<[u8]>) -> anyhow::Re
     written().with_context(|| format!("write {}", path.display()))
 }
 
-fn to_text(founding: &Founding) -> anyhow::Result<String> {
-    let Identity { cluster_id, member_id } = founding.identity;
-    let format = if founding.follows_etcd { format::MIXED } else { format::USUAL };
-    let mut text = format!("format {format}\ncluster {cluster_id:x}\nmember {member_id:x}\n");
-    for (name, members) in [("founders", &founding.founders), ("peers", &founding.peers)] {
-        let members = serde_json::to_string(members).context("list of members")?;
-        text += &format!("{name} {members}\n");
-    }
-    if let Some(position) = &founding.adopted {
-        text += &format!("adopted {}\n", serde_json::to_string(position).context("position")?);
-    }
-    Ok(text)
-}
-
 /// Creates a directory if it is missing. Syncs its parent in any case: the directory will contain acknowledged data,
 /// and must not be lost in a crash.
 pub fn make_dir(dir: &Path) -> anyhow::Result<()> {
@@ -412,50 +401,6 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
         warn!(path = %path.display(), %error, "cannot record the pid in the lock file");
     }
     Ok(file)
-}
-
-fn read_founding(member: &Path) -> anyhow::Result<Option<Founding>> {
-    let path = member.join(IDENTITY_FILE);
-    match fs::read_to_string(&path) {
-        Ok(text) => parse_founding(member, &text).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-    }
-}
-
-fn parse_founding(member: &Path, text: &str) -> anyhow::Result<Founding> {
-    let path = member.join(IDENTITY_FILE);
-    let text = format::inner(text);
-    let field = |name: &str| {
-        text.lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
-            .with_context(|| format!("{}: no line {name:?}", path.display()))
-    };
-    let format: u32 = field("format")?.parse().with_context(|| format!("{}: format", path.display()))?;
-    ensure!(
-        format <= format::WITH_ZSTD,
-        "{} was written by a newer release: its format is {format}, this one reads up to {}; start that release, or restore a snapshot from it",
-        member.display(),
-        format::NEWEST,
-    );
-    let id = |name: &str| {
-        u64::from_str_radix(field(name)?, 16).with_context(|| format!("{}: {name}", path.display()))
-    };
-    let identity = Identity { cluster_id: id("cluster")?, member_id: id("member")? };
-    // The first release did not write these lists: its clusters had a single member.
-    let members = |name: &str| -> anyhow::Result<Vec<Member>> {
-        let Ok(list) = field(name) else { return Ok(Vec::new()) };
-        serde_json::from_str(list).with_context(|| format!("{}: {name}", path.display()))
-    };
-    let adopted = field("adopted").ok().map(serde_json::from_str).transpose();
-    let adopted = adopted.with_context(|| format!("{}: adopted", path.display()))?;
-    Ok(Founding {
-        identity,
-        founders: members("founders")?,
-        peers: members("peers")?,
-        adopted,
-        follows_etcd: format::follows_etcd(&text),
-    })
 }
 
 fn holds_files(dir: &Path) -> io::Result<bool> {

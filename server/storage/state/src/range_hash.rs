@@ -65,7 +65,7 @@ self_cell::self_cell!(
 );
 
 impl PinnedRows {
-    /// The command at which every member keeps a moment, for [`Reader::take_marked`](crate::Reader::take_marked). It is
+    /// The command at which every member pins its rows, for [`Reader::take_marked`](crate::Reader::take_marked). It is
     /// a checkpoint of no leases. So it changes nothing, and all releases know it.
     pub fn marker() -> Op {
         Op::LeaseCheckpoint(pb::LeaseCheckpointRequest::default())

@@ -280,7 +280,7 @@ impl Reader {
 
     /// Frees the rows of a marker that nobody has taken, if its index is not higher than this one.
     pub fn drop_marked_until(&self, index: LogIndex) {
-        self.source.load().marked.lock().take_if(|moment| moment.applied() <= index);
+        self.source.load().marked.lock().take_if(|pinned| pinned.applied() <= index);
     }
 
     /// Keeps the stored rows as they are now for [`Reader::take_marked`].

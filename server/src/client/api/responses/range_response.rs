@@ -97,7 +97,9 @@ pub async fn respond(
         Ok(bytes.freeze())
     };
     let message = match thread {
-        Thread::Connection => read_thread::run(node.connection(), rows, Rows::are_cached, build).await?,
+        Thread::Connection => {
+            read_thread::read_values(node.connection(), rows, Rows::are_cached, build).await?
+        }
         Thread::Blocking => Box::pin(node.connection().blocking(move || build(rows))).await?,
     };
     Ok(reply_with(message, memory))

@@ -81,7 +81,7 @@ pub fn is_past(query: &Query, now: i64) -> bool {
 }
 
 /// Reads the values of a short read: on this thread, unless it has lately waited for the disk.
-pub async fn run<R: Send + 'static, T: Send + 'static>(
+pub async fn read_values<R: Send + 'static, T: Send + 'static>(
     connection: &Connection,
     rows: R,
     are_cached: fn(&R) -> bool,
@@ -135,7 +135,8 @@ mod tests {
     async fn reads_of_uncached_rows_move_while_they_use_the_disk() {
         let member = TestMember::without_leader();
         let moves = async |is_cached: bool, uses_disk| {
-            let read = run(member.node.connection(), is_cached, |is| *is, move |_| slow_read(uses_disk));
+            let read =
+                read_values(member.node.connection(), is_cached, |is| *is, move |_| slow_read(uses_disk));
             read.await != thread::current().id()
         };
         assert!(!moves(false, false).await);

@@ -37,7 +37,7 @@ pub async fn run(node: &Node, request: pb::TxnRequest) -> Answer {
     }
     let memory = node.connection().take_for_response(estimate).await;
     let parts = select(node.header(revision), &view, &request)?;
-    let message = read_thread::run(node.connection(), parts, Parts::are_cached, Parts::whole).await;
+    let message = read_thread::read_values(node.connection(), parts, Parts::are_cached, Parts::whole).await;
     Ok(reply_with(message.map_err(read_failure)?, memory))
 }
 

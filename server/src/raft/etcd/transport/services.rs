@@ -73,7 +73,7 @@ fn promoted(result: Result<Bytes, Status>) -> anyhow::Result<Response<Full<Bytes
         Err(status) if status.code() == Code::NotFound => {
             plain_error(StatusCode::NOT_FOUND, "membership: ID not found")
         }
-        Err(status) if status.message().ends_with("a learner member") => {
+        Err(status) if status.message() == proto::refusal::NOT_LEARNER => {
             plain_error(StatusCode::PRECONDITION_FAILED, "membership: can only promote a learner member")
         }
         Err(status) if status.code() == Code::FailedPrecondition => {

@@ -93,7 +93,7 @@ impl Mvcc {
 
 impl View {
     /// The usage of a prefix. Reads its part of the index. Ends early, with too little, if the result is no longer
-    /// [wanted](crate::wanted).
+    /// [wanted](crate::cancel).
     ///
     /// # Errors
     /// If RocksDB cannot read.
