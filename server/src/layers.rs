@@ -92,7 +92,7 @@ fn upward<'a>(path: &str, code: &'a str) -> Vec<&'static str> {
     }
     // `pub(in crate::raft)` uses nothing.
     used.iter()
-        .filter(|item| !path.starts_with(&format!("{item}/")))
+        .filter(|item| !path.starts_with(&format!("{}/", item.replace("::", "/"))))
         .map(|item| place(item))
         .filter(|(other, _)| *other > own)
         .map(|(_, name)| name)

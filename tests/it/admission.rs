@@ -150,7 +150,8 @@ async fn watch_streams_that_read_nothing_lose_their_memory() -> Result<()> {
     };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut unread = Vec::new();
-    for _ in 0..20 {
+    // In the worst order, each of them holds the memory for five seconds before the honest client gets it.
+    for _ in 0..8 {
         unread.push(raw::begin(&member.client_url(), "/etcdserverpb.Watch/Watch", &create, &[]).await?);
     }
     let mut honest = member.connect().await?.watch.watch(tokio_stream::once(create)).await?.into_inner();

@@ -44,7 +44,7 @@ fn load(
                 while !stop.load(Ordering::Relaxed) {
                     let value = count.fetch_add(1, Ordering::Relaxed);
                     let key = format!("w{writer}/{}", value % 7);
-                    let wanted = (value % 5 != 0).then_some(value);
+                    let wanted = (!value.is_multiple_of(5)).then_some(value);
                     known
                         .lock()
                         .expect("the lock is not poisoned")

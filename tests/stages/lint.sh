@@ -38,5 +38,6 @@ run() {
     # that cargo does not build the dependencies again. There are no examples.
     check "clippy of the simulation" cargo clippy --workspace --bin sim --examples --features sim/simulation --quiet -- -D warnings
     check "clippy of the fuzzer" cargo clippy --workspace --bin fuzz --examples --features fuzz/libfuzzer --quiet -- -D warnings
+    check "swapped numbers do not compile" cargo test --package numbering --doc --quiet
     RUSTDOCFLAGS="-D warnings" check rustdoc cargo doc --workspace --no-deps --lib --bins --examples --quiet
 }

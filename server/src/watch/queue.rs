@@ -273,11 +273,15 @@ pub fn wake(queues: &mut Vec<Arc<Queue>>) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicI64, Ordering};
+
     use super::*;
 
     fn events(len: usize) -> Item {
+        static REVISION: AtomicI64 = AtomicI64::new(1);
+        let first = REVISION.fetch_add(1, Ordering::Relaxed);
         let events = vec![0; len].into();
-        Item::Events { id: 0, revision: 1, first: 1, separate: true, fragment: false, count: 1, events }
+        Item::Events { id: 0, revision: first, first, separate: true, fragment: false, count: 1, events }
     }
 
     #[test]

@@ -94,8 +94,14 @@ impl History {
                 .await?;
         }
         Writes::default().put(&client, 0..150).await?;
-        let (content, changed) = Default::default();
-        let mut history = Self { member, content, changed, revision: 0, random, has_authentication: false };
+        let mut history = Self {
+            member,
+            content: Default::default(),
+            changed: Default::default(),
+            revision: 0,
+            random,
+            has_authentication: false,
+        };
         history.observe(&client).await?;
         Ok(history)
     }

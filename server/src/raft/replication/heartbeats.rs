@@ -67,8 +67,14 @@ struct Stream {
 
 impl Heartbeats {
     pub fn new(peers: Peers, status: Arc<Shared>) -> Self {
-        let (followers, round, answered, quiet) = Default::default();
-        Self { peers, status, followers, round, answered, quiet }
+        Self {
+            peers,
+            status,
+            followers: Default::default(),
+            round: Default::default(),
+            answered: Default::default(),
+            quiet: Default::default(),
+        }
     }
 
     /// Sends a heartbeat of openraft. Returns the newest answer that openraft has not seen, which may belong to an earlier

@@ -372,9 +372,6 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let membership = entries.as_slice().iter().any(changes_members);
         debug_assert!(self.skipped.is_none(), "a stuck member applies nothing");
         debug_assert!(ids.is_sorted(), "terms and indexes never fall within the log");
-        // Also in a release build: after a gap, this member would store other data than the others.
-        let next = self.machine.applied().index + 1;
-        assert!(ids[0].index <= next, "entry {} arrives before entry {next} is applied", ids[0].index);
         let began = Instant::now();
         let awaited = |at: usize| match &waiters.as_slice()[at] {
             Some(Waiter::Forwarded(number)) => self.status.forwarded.waits_for(*number),

@@ -96,6 +96,10 @@ impl Machine for Persistent {
         entries: &mut vec::IntoIter<state::Entry>,
         awaited: Awaited<'_>,
     ) -> Result<Applied, Fault> {
+        // Also in a release build: after a gap, this member would store other data than the others.
+        let next = self.state.applied().index + 1;
+        let first = entries.as_slice().first().map_or(next, |entry| entry.log_id.index);
+        assert!(first <= next, "entry {first} arrives before entry {next} is applied");
         self.state.apply_some(entries, REPLY_BYTES_MAX, awaited)
     }
 

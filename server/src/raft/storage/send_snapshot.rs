@@ -118,8 +118,14 @@ impl SendState {
             _ => {}
         }
         fs::create_dir_all(&dir)?;
-        let (fence, transfers, bytes) = Default::default();
-        Ok(Self { checkpointer, verify: |_| Ok(()), fence, dir, transfers, bytes })
+        Ok(Self {
+            checkpointer,
+            verify: |_| Ok(()),
+            fence: Default::default(),
+            dir,
+            transfers: Default::default(),
+            bytes: Default::default(),
+        })
     }
 
     /// Raises the fence if `verify` finds damage in a checkpoint.

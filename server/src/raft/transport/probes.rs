@@ -54,8 +54,13 @@ impl Probed {
 
 impl Default for Probed {
     fn default() -> Self {
-        let (active_since, first_answer, last, round_trips) = Default::default();
-        Self { active_since, first_answer, answered: Instant::now(), last, round_trips }
+        Self {
+            active_since: Default::default(),
+            first_answer: Default::default(),
+            answered: Instant::now(),
+            last: Default::default(),
+            round_trips: Default::default(),
+        }
     }
 }
 

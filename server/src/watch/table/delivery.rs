@@ -187,6 +187,10 @@ impl Table {
         }
         let mut positions = Positions::default();
         let rest = positions.add(delivery.watchers.positions(watcher.wanted(matched), delivery.changes));
+        debug_assert!(
+            positions.first().is_none_or(|first| first >= watcher.next),
+            "a watcher gets no change below its position"
+        );
         let next = rest.unwrap_or(positions.last() + 1);
         self.queue_postponed(key, positions, next, next - 1);
         Outcome::Left
@@ -202,10 +206,6 @@ impl Table {
         revision: i64,
     ) {
         let count = positions.events();
-        debug_assert!(
-            positions.first().is_none_or(|first| first >= self.watchers[key].next),
-            "a watcher gets no change below its position"
-        );
         let division = self.watchers[key].division(count);
         self.unsync(key, State::Sending);
         let watcher = &mut self.watchers[key];

@@ -242,8 +242,13 @@ mod tests {
         let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
         let text = || fs::read_to_string(root.path().join("member").join(IDENTITY_FILE)).unwrap();
         let identity = Identity { cluster_id: 1, member_id: 2 };
-        let (founders, peers, adopted) = Default::default();
-        let founding = Founding { identity, founders, peers, adopted, follows_etcd: true };
+        let founding = Founding {
+            identity,
+            founders: Default::default(),
+            peers: Default::default(),
+            adopted: Default::default(),
+            follows_etcd: true,
+        };
         open().save_founding(founding.clone()).unwrap();
         let fence = Fence { cause: Cause::Outvoted, reason: "two\nformat 1".to_owned() };
         for (is_alone, first) in [(true, "format 3\n"), (false, "format 5\n")] {
@@ -300,8 +305,13 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
             let identity = Identity { cluster_id: 1, member_id: 2 };
-            let (founders, peers, adopted) = Default::default();
-            let founding = Founding { identity, founders, peers, adopted, follows_etcd };
+            let founding = Founding {
+                identity,
+                founders: Default::default(),
+                peers: Default::default(),
+                adopted: Default::default(),
+                follows_etcd,
+            };
             open().save_founding(founding.clone()).unwrap();
             for _ in 0..2 {
                 open().format().raise_for_zstd().unwrap();

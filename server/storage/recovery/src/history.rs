@@ -93,8 +93,8 @@ mod tests {
         };
         assert_eq!(compare("1a 1b 2c 2d 3x", 0), None, "the last entry was not committed");
         assert_eq!(compare("1a 1b 2c 2d 3x", 5), None);
-        assert_eq!(compare("1a 1x 2c 2d", 0), Some(2).map(LogIndex::new));
-        assert_eq!(compare("1a 1b 2c 3d", 2), Some(4).map(LogIndex::new));
-        assert_eq!(compare("1a 1b 1c 1d 1e", 4), Some(3).map(LogIndex::new));
+        assert_eq!(compare("1a 1x 2c 2d", 0), Some(LogIndex::new(2)));
+        assert_eq!(compare("1a 1b 2c 3d", 2), Some(LogIndex::new(4)));
+        assert_eq!(compare("1a 1b 1c 1d 1e", 4), Some(LogIndex::new(3)));
     }
 }

@@ -235,9 +235,16 @@ impl Storage {
         let db = OpenDb::new(db, |db| {
             COLUMNS.map(|(_, name)| db.cf_handle(name).expect("opening creates every column"))
         });
-        let (batch_len, unpaced_bytes, uses_zstd, is_given_up) = Default::default();
-        let inner =
-            Inner { db, dir, write_options, memory, batch_len, unpaced_bytes, uses_zstd, is_given_up };
+        let inner = Inner {
+            db,
+            dir,
+            write_options,
+            memory,
+            batch_len: Default::default(),
+            unpaced_bytes: Default::default(),
+            uses_zstd: Default::default(),
+            is_given_up: Default::default(),
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 

@@ -109,16 +109,10 @@ fn an_expiry_revokes_only_the_grant_that_it_names() {
     let mut world = World::new(MUCH_MEMORY);
     let mut generator = Generator::new(1);
     world.append(vec![grant(), body(revoke()), grant(), expiry(1)]);
-    assert_eq!(
-        world.reader().lease(LeaseId::new(7)).map(|lease| lease.granted_at),
-        Some(3).map(LogIndex::new)
-    );
+    assert_eq!(world.reader().lease(LeaseId::new(7)).map(|lease| lease.granted_at), Some(LogIndex::new(3)));
     world.reopen(End::Clean, &mut generator);
     world.append(vec![expiry(1)]);
-    assert_eq!(
-        world.reader().lease(LeaseId::new(7)).map(|lease| lease.granted_at),
-        Some(3).map(LogIndex::new)
-    );
+    assert_eq!(world.reader().lease(LeaseId::new(7)).map(|lease| lease.granted_at), Some(LogIndex::new(3)));
     world.append(vec![expiry(3)]);
     assert_eq!(world.reader().lease(LeaseId::new(7)), None);
 }

@@ -87,9 +87,18 @@ impl Timer {
             true => First::AwaitsPeers,
             false => First::Late(facts.now + facts.timeouts.election.mul_f64(facts.chance)),
         };
-        let (pause, silence, failures) = Default::default();
         let Facts { now: stepped, chance, vote, heard_at, .. } = *facts;
-        Self { first, pause, stepped, silence, rests: false, failures, chance, vote, heard_at }
+        Self {
+            first,
+            pause: Default::default(),
+            stepped,
+            silence: Default::default(),
+            rests: false,
+            failures: Default::default(),
+            chance,
+            vote,
+            heard_at,
+        }
     }
 
     /// Counts the time since the last step. Returns true if the turn of a member with this preference has come.

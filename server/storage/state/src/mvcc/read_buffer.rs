@@ -49,9 +49,12 @@ impl Window {
     /// `None`: another list has the window.
     pub(super) fn new(room: &Arc<Room>) -> Option<Self> {
         let is_free = !room.is_taken.swap(true, Ordering::Relaxed);
-        is_free.then(|| {
-            let (revisions, bytes, starts) = Default::default();
-            Self { room: Arc::clone(room), revisions, bytes, starts, taken: 0 }
+        is_free.then(|| Self {
+            room: Arc::clone(room),
+            revisions: Default::default(),
+            bytes: Default::default(),
+            starts: Default::default(),
+            taken: 0,
         })
     }
 

@@ -95,7 +95,6 @@ impl Mvcc {
         });
         let compactor = Compactor::start(shared.clone(), options);
         let views = Views { shared: shared.clone() };
-        let (events, group_len, usages) = Default::default();
         let mvcc = Self {
             staged: None,
             compactor,
@@ -104,9 +103,9 @@ impl Mvcc {
             compacted,
             applied,
             entry_hash,
-            events,
-            group_len,
-            usages,
+            events: Default::default(),
+            group_len: Default::default(),
+            usages: Default::default(),
         };
         Ok((mvcc, views))
     }
