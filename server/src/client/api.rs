@@ -210,7 +210,8 @@ impl Service {
             }
             _ => {}
         }
-        let (message, _memory) = messages.next_with_memory().await?.ok_or(Invalid::NoMessage)?;
+        let missing = if method.is_stream() { Invalid::NoMessageForStream } else { Invalid::NoMessage };
+        let (message, _memory) = messages.next_with_memory().await?.ok_or(missing)?;
         // These methods have one request message. The response does not wait for the end of the body.
         if let Some(series) = method.series() {
             series.received.inc();

@@ -255,7 +255,10 @@ pub enum Invalid {
     /// The client ended the request before a whole message had arrived.
     #[error("the request ended early")]
     Truncated,
-    /// The client ended a call that needs a request message without one.
+    /// The client ended a unary call without its request message.
     #[error("the request has no message")]
     NoMessage,
+    /// The same for a call whose response is a stream. etcd reports this in another way.
+    #[error("the request for a stream has no message")]
+    NoMessageForStream,
 }

@@ -76,7 +76,6 @@ fn keys() -> Vec<Call> {
         call("KV/Put", |_| put("long", 40_000)),
         call("KV/Range", |_| named("k")),
         call("KV/Range", |_| named("long")),
-        call("KV/Range", |_| Bytes::new()),
         call("KV/RangeStream", |_| named("k")),
         call("KV/Txn", empty),
         endless("Watch/Watch", 4, |_| [watch("k", 1), watch("a", 0), watch("b", 0)].concat().into()),

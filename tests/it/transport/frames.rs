@@ -23,6 +23,8 @@ enum Manner {
     Malformed,
     /// The content type has a suffix, and a header makes each RPC fail before it runs.
     Refused,
+    /// The request ends without a message.
+    Empty,
     Usual,
 }
 
@@ -98,6 +100,7 @@ async fn record(
         Manner::Malformed => {
             request.send_data(Bytes::from_static(&[0, 0, 0, 0, 1, 0xff]), !call.streams_requests()).ok()
         }
+        Manner::Empty => request.send_data(Bytes::new(), true).ok(),
         _ => request.send_data((call.request)(known), true).ok(),
     };
     if call.messages == Some(0) && manner == Manner::Usual {
@@ -145,7 +148,11 @@ async fn record_all(member: &Member, port: Port) -> Result<Vec<(String, Vec<Stri
     let mut known = Known::default();
     let mut records = Vec::new();
     for call in calls::all() {
-        for manner in [Manner::Malformed, Manner::Refused, Manner::Usual] {
+        for manner in [Manner::Malformed, Manner::Refused, Manner::Empty, Manner::Usual] {
+            // A watch stream without requests stays open, and sends nothing.
+            if manner == Manner::Empty && call.streams_requests() {
+                continue;
+            }
             let name = format!("{port:?}, {}, {manner:?}", call.path);
             let recorded =
                 timeout(Duration::from_secs(60), record(client.clone(), port, &call, manner, &known)).await;

@@ -12,6 +12,7 @@ use std::io::{Read as _, Write as _};
 
 use archive::{Base, Branch, Log, Moment, Part};
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
+use numbering::LogIndex;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use state::{Entry, EntryBody, LogId, Node};
 
@@ -40,7 +41,10 @@ pub fn run(input: &[u8]) {
     };
     let Ok(part) = Part::decode(&object) else { return };
     assert!(
-        part.entries.iter().map(|entry| entry.log_id.index - part.first()).eq(0..part.entries.len() as u64)
+        part.entries
+            .iter()
+            .map(|entry| entry.log_id.index.get() - part.first())
+            .eq(0..part.entries.len() as u64)
     );
     assert!(Part::decode(&object[..object.len() - 1]).is_err());
     assert_eq!(Part::decode(&part.clone().encode()), Ok(part));
@@ -66,8 +70,9 @@ pub fn samples() -> Vec<Vec<u8>> {
         let node = Node { id: 7, name: "m".into(), peer_urls: vec!["http://m:2380".into()], learner: true };
         let members = EntryBody::Membership { opaque: "raft".into(), nodes: vec![node] };
         let bodies = [EntryBody::Blank, EntryBody::Command("put put put put".into()), members];
-        let entries =
-            (first..).zip(bodies).map(|(index, body)| Entry { log_id: LogId { term: 2, index }, body });
+        let entries = (first..)
+            .zip(bodies)
+            .map(|(index, body)| Entry { log_id: LogId { term: 2, index: LogIndex::new(index) }, body });
         let object = Part { branch, entries: entries.collect(), moments: vec![at] }.encode();
         let covered = &object[..object.len() - SHA256_OUTPUT_LEN];
         let mut content = Vec::new();

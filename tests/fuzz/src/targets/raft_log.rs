@@ -11,6 +11,7 @@
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
+use numbering::LogPosition;
 use raftlog::fake::{End, FakeDisk};
 use raftlog::{Entry, Error, Log, LogId, NoObserver, Options, State};
 
@@ -39,19 +40,19 @@ pub fn run(input: &[u8]) {
         );
     };
     let (State { purged, last }, vote, mut entries) = content(&log);
-    assert!(entries.is_sorted_by(|one, next| one.log_id.index + 1 == next.log_id.index));
-    let index = |log_id: Option<LogId>| log_id.map(|log_id| log_id.index);
+    assert!(entries.is_sorted_by(|one, next| one.log_id.position + 1 == next.log_id.position));
+    let position = |log_id: Option<LogId>| log_id.map(|log_id| log_id.position);
     assert!(
-        entries.last().is_none_or(|entry| Some(entry.log_id.index) == index(last)),
+        entries.last().is_none_or(|entry| Some(entry.log_id.position) == position(last)),
         "entries are missing"
     );
 
-    // The greatest index is not valid.
-    let next = index(last).map_or(0, |last| last + 1);
-    if next == u64::MAX {
+    // The greatest position is not valid.
+    let next = position(last).map_or(LogPosition::FIRST, |last| last + 1);
+    if next == LogPosition::MAX {
         return;
     }
-    let log_id = LogId { term: u64::MAX, index: next };
+    let log_id = LogId { term: u64::MAX, position: next };
     entries.push(Entry { log_id, tag: 1, payload: "new".into() });
     let (done, durable) = mpsc::channel();
     let done = Box::new(move |result| done.send(result).expect("the receiver waits"));
@@ -75,7 +76,11 @@ fn open(disk: &FakeDisk) -> Result<Log, Error> {
 }
 
 fn content(log: &Log) -> (State, Option<Bytes>, Vec<Entry>) {
-    (log.state(), log.vote(), log.read(0..u64::MAX, usize::MAX).expect("recovered entries"))
+    (
+        log.state(),
+        log.vote(),
+        log.read(LogPosition::FIRST..LogPosition::MAX, usize::MAX).expect("recovered entries"),
+    )
 }
 
 /// The names and contents of the files.
@@ -111,7 +116,7 @@ fn segments(input: Input<'_>) -> Vec<(String, Vec<u8>)> {
 pub fn samples() -> Vec<Vec<u8>> {
     let disk = FakeDisk::new(0);
     let log = open(&disk).expect("an empty disk");
-    let id = |index| LogId { term: 1, index };
+    let id = |position| LogId { term: 1, position: LogPosition::new(position) };
     let append = |index, len| {
         log.append(vec![Entry { log_id: id(index), tag: 1, payload: vec![7; len].into() }], Box::new(drop))
     };

@@ -298,6 +298,10 @@ fn of_invalid(invalid: &Invalid) -> (Code, Cow<'static, str>) {
         ),
         Invalid::Truncated => (Code::Internal, "unexpected EOF".into()),
         Invalid::NoMessage => (Code::Unknown, "EOF".into()),
+        Invalid::NoMessageForStream => (
+            Code::Internal,
+            "cardinality violation: received no request message from non-client-streaming RPC".into(),
+        ),
     }
 }
 
