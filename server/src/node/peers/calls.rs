@@ -86,7 +86,7 @@ pub async fn serve_forwarded(node: &Node, method: Method, body: Bytes) -> Result
 /// Answers a member that has no id yet. It has no link either, so a follower asks the leader for it.
 ///
 /// # Errors
-/// As [`answer`].
+/// As [`serve_forwarded`].
 pub async fn answer_newcomer(node: &Node, method: Method, body: Bytes) -> Result<Bytes, Status> {
     let own = serve_forwarded(node, method, body.clone()).await;
     let leader = node.status().leader;
