@@ -174,7 +174,7 @@ pub fn select(view: &View, request: &pb::TxnRequest) -> Result<Result<Selected, 
 /// The checks that a command asks for, beside those of all commands.
 #[derive(Default)]
 pub(crate) struct Checks {
-    /// See [`crate::answer`].
+    /// See [`crate::response_limit`].
     pub whole_answer: bool,
     /// See [`crate::prefix_quota`].
     pub limits: Vec<PrefixLimit>,

@@ -1,7 +1,7 @@
 //! Elections between clients: the service `v3electionpb.Election`.
 //!
 //! Each candidate has a key under the name of the election. The candidate with the
-//! oldest key is the leader ([`turn`]), and proclaims the value of its key. A
+//! oldest key is the leader ([`wait_queue`]), and proclaims the value of its key. A
 //! [`LeaderKey`] identifies a candidate by the name of the election, the key, and
 //! the revision that created the key.
 

@@ -1,7 +1,7 @@
 //! Locks for clients: the service `v3lockpb.Lock`.
 //!
 //! The client with the oldest key under the name of a lock holds the lock
-//! ([`turn`]). If a client calls again with the same lease, its existing key is
+//! ([`wait_queue`]). If a client calls again with the same lease, its existing key is
 //! used: it still holds the lock, or waits in the same place. If a client gives up
 //! while it waits, its key is deleted.
 
