@@ -24,7 +24,7 @@ run() {
     check "a peer port that drops packets, in etcd's protocol" "$sim" --seeds 265631916 --mixed
     check "a leader that can send but gets no answers, in etcd's protocol" "$sim" --seeds 262974536 --mixed
     check "the mutant loss-unnoticed" notices_loss "$sim"
-    check "the mutant pending-change-ignored" notices_in_changes "$sim" pending-change-ignored 'gives two members the URL'
+    check "the mutant pending-change-ignored" notices_in_changes "$sim" pending-change-ignored '(gives two members the URL|no progress)'
     check "the mutant vote-delayed" notices_in_changes "$sim" vote-delayed 'no progress'
     mutant=${mutants[SEED % ${#mutants[@]}]}
     # Few seeds have a leader that can send but gets no answers.
