@@ -99,7 +99,8 @@ pub async fn connect_socket(path: impl AsRef<Path>) -> io::Result<UnixStream> {
     UnixStream::connect(path).await
 }
 
-/// Whether an attempt to connect failed because no process, or no host, has the address. A timeout counts only on Linux.
+/// Returns true if the error means that no process listens at the address, or that its host is down. Only on Linux, a timeout
+/// also means that.
 pub fn is_absent(error: &io::Error) -> bool {
     let is = |errno: Errno| error.raw_os_error() == Some(errno.raw_os_error());
     let is_timeout = cfg!(target_os = "linux") && is(Errno::TIMEDOUT);

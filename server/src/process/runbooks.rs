@@ -4,7 +4,7 @@
 //! Invariants
 //!  1. A member whose disks may only be unmounted never starts empty, unless an operator has added it under a new id.
 //!  2. An emptied member has forgotten its votes, and could vote twice in a term. So it takes its old id again only if no
-//!     other member has data from its earlier runs.
+//!     other member still has data of this cluster.
 
 use anyhow::{Result, bail, ensure};
 use datadir::{DataDir, Emptied, Founding, SnapshotInPlace};
@@ -46,7 +46,7 @@ pub(super) fn check_mounts_for_pods(config: &Config, dir: &DataDir) -> Result<()
 }
 
 /// Waits until an emptied member may start with the identity in `new`. To keep its old id, the member needs every other
-/// member to answer that it has no data from earlier runs either. Returns at once if the directory was not emptied.
+/// member to answer that it has no old data either. Returns at once if the directory was not emptied.
 ///
 /// # Errors
 /// If a disk may only be unmounted. For the old id, also if another member has such data, or `member/covered` is unusable.

@@ -175,7 +175,7 @@ impl Engine {
         (has_turn && self.should_campaign(facts)).then_some(Action::Campaign(term))
     }
 
-    /// Whether this member uses its turn to campaign. It skips the turn if its disk hangs, if it reaches no quorum, or if a
+    /// Returns true if this member should campaign now. It skips its turn if its disk hangs, if it reaches no quorum, or if a
     /// voter with a longer log has refused it since the last call.
     fn should_campaign(&mut self, facts: &Facts) -> bool {
         // Without pre-votes, a member with a short log would raise the term again and again.

@@ -83,7 +83,7 @@ impl Forwarded {
         }
     }
 
-    /// Whether a waiter is registered under this number. If not, [`Forwarded::applied`] will drop the reply, so the state
+    /// Returns true if a request waits for this proposal. Otherwise [`Forwarded::applied`] will drop the reply, so the state
     /// machine need not read the records for it.
     pub fn waits_for(&self, number: u64) -> bool {
         self.0.lock().answers.contains_key(&number)

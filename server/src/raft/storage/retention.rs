@@ -62,13 +62,13 @@ impl Retention {
         self.last_beyond(self.bytes_max) > covered
     }
 
-    /// Whether a member that is receiving a state, or has just received one, needs all entries after `covered`.
+    /// Returns true if the log must keep all entries after `covered` for a member that gets a snapshot, or has just got one.
     pub fn is_needed(&self, covered: LogIndex) -> bool {
         self.send_state.is_sending() && self.still_serves(covered)
     }
 
-    /// Whether the log is kept for a member that follows it, and needs all entries after `matched`. For such a member
-    /// the log may be longer than for an absent one: up to the size of the state, which would be sent instead.
+    /// Returns true if the log keeps the entries after `matched` for a follower that is catching up. For such a follower, the
+    /// log may grow to the size of the state, because a snapshot would cost as much.
     pub fn still_serves(&self, matched: LogIndex) -> bool {
         matched >= self.last_beyond(self.bytes_max.max(self.send_state.bytes()))
     }

@@ -68,14 +68,14 @@ impl Thread {
     }
 }
 
-/// Whether the read is short for any content of the store. `now` is the revision of the view.
+/// Returns true if the query alone shows that the read is short. `now` is the revision of the view.
 pub fn is_surely_short(query: &Query, now: i64) -> bool {
     let few = (1..=SHORT_ROWS_MAX).contains(&query.limit) && !query.reads_all_keys();
     matches!(query.range, KeyRange::Single(_)) || (query.count_only || few) && !is_past(query, now)
 }
 
-/// Whether the query reads an old revision. To count keys at an old revision, each index page that has changed since
-/// must be read, perhaps from disk.
+/// Returns true if the query reads an old revision. A count at such a revision reads each index page that has changed
+/// since, perhaps from disk.
 pub fn is_past(query: &Query, now: i64) -> bool {
     (1..now).contains(&query.revision)
 }

@@ -78,14 +78,14 @@ impl Facts {
         self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.answering?.1)))
     }
 
-    /// Whether this member and the peers for which `counts` is true are a quorum. A voter that is not in `peers` yet counts
-    /// too.
+    /// Returns true if a quorum counts. This member always counts. A peer counts if `counts` returns true for it, or if it is
+    /// not in `peers` yet.
     pub fn is_quorum_with(&self, counts: impl Fn(&Peer) -> bool) -> bool {
         is_quorum(self.members.membership(), |id| self.peers.get(&id).is_none_or(&counts))
     }
 
-    /// Whether this member and the peers that answer probes within `Timeouts::reach` are a quorum. A peer that answers no
-    /// probes counts if it has opened a stream to this member.
+    /// Returns true if this member reaches a quorum. It reaches a peer that has answered a probe within `Timeouts::reach`,
+    /// or that answers no probes but has opened a stream to this member.
     pub fn reaches_quorum(&self) -> bool {
         let is_near = |(_, answer): (Instant, Answer)| answer.round_trip < self.timeouts.reach();
         self.is_quorum_with(|peer| peer.answering.map_or(peer.has_stream, is_near))

@@ -169,8 +169,8 @@ impl Lookup<'_> {
         Ok(count)
     }
 
-    /// Whether the count of live keys that the page table has for this page is valid at `revision`. It is if `revision` is
-    /// that of the table, or if no key on the page has changed after `revision`.
+    /// Returns true if the page table's count of live keys on this page also holds at `revision`. The count holds at the
+    /// table's own revision, and if no key on the page has changed after `revision`.
     fn is_current(self, slot: &Slot, revision: i64) -> bool {
         revision >= self.revision || slot.newest() <= revision
     }
