@@ -279,6 +279,20 @@ async fn results_of_changes(program: Program) -> Result<Vec<(&'static str, Code,
     Ok(seen)
 }
 
+/// The results of a run in which etcd has answered each change.
+///
+/// etcd's leader silently drops a change of the members until it has applied the previous one. A follower may have
+/// answered that one already. The client then waits in vain, and the run shows nothing about etcd's answers.
+async fn results_of_etcd(etcd: Program) -> Result<Vec<(&'static str, Code, String)>> {
+    for _ in 0..2 {
+        match results_of_changes(etcd.clone()).await {
+            Ok(results) if results.iter().all(|(_, code, _)| *code != Code::Cancelled) => return Ok(results),
+            unanswered => eprintln!("etcd gets another run, after: {unanswered:?}"),
+        }
+    }
+    results_of_changes(etcd).await
+}
+
 /// The same changes on etcd must have the same results.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_of_member_changes_are_etcds() -> Result<()> {
@@ -290,7 +304,7 @@ async fn results_of_member_changes_are_etcds() -> Result<()> {
         skipped("comparing the results of member changes with etcd's", "REAL_ETCD_BIN is not set");
         return Ok(());
     };
-    let theirs = results_of_changes(etcd).await?;
+    let theirs = results_of_etcd(etcd).await?;
     for (ours, theirs) in ours.iter().zip(&theirs) {
         ensure!(ours == theirs, "ours: {ours:?}, etcd's: {theirs:?}");
     }
