@@ -47,6 +47,10 @@ pub async fn connect(url: &str, connections: usize) -> Result<Vec<Channel>> {
     connect_as(url, None, connections).await
 }
 
+/// The largest window that HTTP/2 allows. The crate `h2` closes a connection when its small unread frames exceed a
+/// budget, which grows with this window. Both stores send a frame for each response of a watch.
+const CONNECTION_WINDOW: u32 = i32::MAX as u32;
+
 /// Like [`connect`], with a certificate where one is given.
 ///
 /// # Errors
@@ -57,7 +61,7 @@ pub async fn connect_as(url: &str, tls: Option<&KeyPair>, connections: usize) ->
         let endpoint = Client::endpoint(url, tls)?
             .tcp_nodelay(true)
             .initial_stream_window_size(8 << 20)
-            .initial_connection_window_size(16 << 20);
+            .initial_connection_window_size(CONNECTION_WINDOW);
         channels.push(endpoint.connect().await?);
     }
     Ok(channels)

@@ -33,6 +33,10 @@ use crate::globals::Settings;
 
 /// The size limit of a response to [`Connector::get`].
 const BODY_BYTES_MAX: usize = 16 << 20;
+/// The largest window that HTTP/2 allows. The window of each stream bounds the memory. The crate `h2` closes a
+/// connection when its small unread frames exceed a budget, which grows with this window. A member sends a frame for
+/// each response of a watch, so a slow reader of our output would otherwise break the watch.
+const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 /// The wait for the first bytes of a server before it gets a request. Other endpoints have mostly answered by then.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
 
@@ -113,7 +117,7 @@ impl Connector {
             .http2_keep_alive_interval(ping)
             .keep_alive_timeout(self.settings.keepalive_timeout)
             .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(4 << 20);
+            .initial_connection_window_size(CONNECTION_WINDOW);
         let (outcome, mut first) = oneshot::channel();
         let mut outcome = Some(outcome);
         let connector = self.clone();
