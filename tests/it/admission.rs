@@ -150,14 +150,15 @@ async fn watch_streams_that_read_nothing_lose_their_memory() -> Result<()> {
     };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut unread = Vec::new();
-    // In the worst order, each of them holds the memory for five seconds before the honest client gets it.
-    for _ in 0..8 {
+    for _ in 0..20 {
         unread.push(raw::begin(&member.client_url(), "/etcdserverpb.Watch/Watch", &create, &[]).await?);
     }
     let mut honest = member.connect().await?.watch.watch(tokio_stream::once(create)).await?.into_inner();
+    // In the worst order, each of the others holds the memory for five seconds before the honest client gets it.
+    let patience = PATIENCE + 20 * Duration::from_secs(5);
     let mut events = 0;
     while events < 12 {
-        events += timeout(PATIENCE, honest.message()).await??.context("the stream has ended")?.events.len();
+        events += timeout(patience, honest.message()).await??.context("the stream has ended")?.events.len();
     }
     await_metric(&member, "quorate_stalled_streams_reset_total", |streams| streams >= 1.0).await
 }
