@@ -89,6 +89,27 @@ async fn adopt(cluster: &mut Cluster, end: End) -> Result<()> {
     Ok(())
 }
 
+/// Moves the leadership to each member in turn.
+async fn let_each_member_lead(cluster: &Cluster) -> Result<()> {
+    let mut ids = Vec::new();
+    for at in 0..cluster.len() {
+        ids.push(cluster.id(at).await?);
+    }
+    for (at, target_id) in ids.iter().copied().enumerate() {
+        eventually("each member can lead", || async {
+            let leader = cluster.client(at).status().await?.leader;
+            let leader = ids.iter().position(|id| *id == leader).context("there is no leader")?;
+            if leader != at {
+                let request = MoveLeaderRequest { target_id };
+                cluster.client(leader).maintenance.clone().move_leader(request).await?;
+            }
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 /// Moves a cluster of etcd to this server, and checks the data.
 async fn check_move(etcd: Program, members: usize, end: End) -> Result<()> {
     let mut shape = Shape::new(etcd, members);
@@ -107,6 +128,10 @@ async fn check_move(etcd: Program, members: usize, end: End) -> Result<()> {
         Ok(())
     })
     .await?;
+    // Each election raises the term.
+    for _ in 0..2 {
+        let_each_member_lead(&cluster).await?;
+    }
     let members_now = || async { Ok(client.members(true).await?) };
     let before = eventually("the list of members", members_now).await?;
 
@@ -128,6 +153,10 @@ async fn check_move(etcd: Program, members: usize, end: End) -> Result<()> {
         cluster_id(&before) == cluster_id(&after) && before.members == after.members,
         "{before:?}\n{after:?}"
     );
+    // Regression: the term began again at 3, and a running Patroni refused all members.
+    let old_term = before.header.context("no header")?.raft_term;
+    let new_term = after.header.context("no header")?.raft_term;
+    ensure!(new_term > old_term, "the term goes from {old_term} to {new_term}");
     eventually("the key is still attached to its lease", || async {
         client.lease.clone().lease_revoke(LeaseRevokeRequest { id: LEASE }).await.ok();
         ensure!(client.get("leased").await?.is_none(), "the key exists");
@@ -136,22 +165,7 @@ async fn check_move(etcd: Program, members: usize, end: End) -> Result<()> {
     .await?;
 
     // Only a member with a vote can lead.
-    let mut ids = Vec::new();
-    for at in 0..members {
-        ids.push(cluster.id(at).await?);
-    }
-    for (at, target_id) in ids.iter().copied().enumerate() {
-        eventually("each member can lead", || async {
-            let leader = cluster.client(at).status().await?.leader;
-            let leader = ids.iter().position(|id| *id == leader).context("there is no leader")?;
-            if leader != at {
-                let request = MoveLeaderRequest { target_id };
-                cluster.client(leader).maintenance.clone().move_leader(request).await?;
-            }
-            Ok(())
-        })
-        .await?;
-    }
+    let_each_member_lead(&cluster).await?;
     for client in cluster.clients() {
         eventually("a new write", || async { Ok(client.put("new", "v").await?) }).await?;
     }

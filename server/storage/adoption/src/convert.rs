@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use datadir::{DataDir, Founding, Identity, Member, storage_files_max};
+use numbering::EtcdTerm;
 use raftformat::founders;
 use snapshot::bbolt::Database;
 use snapshot::directory::{LogEnd, Restored};
@@ -88,7 +89,10 @@ pub fn convert(
     };
     let mut places = dir.create_dirs(left)?;
     let nodes = founders(&founding);
-    let applied = restored::begin(nodes.len());
+    let applied = match &left.log_end {
+        Some(end) => restored::continuation(nodes.len(), EtcdTerm::new(end.last.term)),
+        None => restored::begin(nodes.len()),
+    };
     let voters: BTreeSet<u64> = match left.log_end {
         // The other members get their vote when they have the data of this one.
         Some(_) => BTreeSet::from([founding.identity.member_id]),

@@ -8,7 +8,7 @@
 //! Members that are restored from the same snapshot get the same log, as if
 //! they had stopped together. A member that continues on the directory of an
 //! etcd is alone in the beginning. Its log contains the requests that etcd's
-//! database lacks.
+//! database lacks, in the term of etcd's last entry.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use numbering::LogIndex;
+use numbering::{EtcdTerm, LogIndex};
 use prost::Message;
 use raftformat::{COMMAND, VoteRecord, log_options};
 use raftlog::{Log, NoObserver, RealDisk};
@@ -27,6 +27,14 @@ const TERM: u64 = 1;
 /// The last purged entry in the log of a restored cluster with this number of members.
 pub fn begin(members: usize) -> state::LogId {
     state::LogId { term: TERM, index: LogIndex::new(members as u64) }
+}
+
+/// The last purged entry in the log of a member that continues a cluster of etcd, whose log ends in this term.
+///
+/// The cluster keeps its ID, so its term must not fall: Patroni refuses a member whose term is below the highest one
+/// that it has seen in that cluster.
+pub fn continuation(members: usize, last_term: EtcdTerm) -> state::LogId {
+    state::LogId { term: TERM.max(last_term.to_consensus()), ..begin(members) }
 }
 
 /// The encoded membership of a cluster, for the state. The other members get their vote once they have caught up,
