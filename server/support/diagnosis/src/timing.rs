@@ -75,11 +75,16 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
 fn too_short(timing: Timing) -> Option<Finding> {
     let fact =
         format!("{}: that is much for --election-timeout={}", timing.measured(), timing.flags.election_ms);
-    let advice = format!(
+    let mut advice = format!(
         "From half an election timeout on, the cluster may lose its leader again and again. Restart the members one at a \
          time with {}.",
         timing.fitting()
     );
+    if timing.sync.is_some_and(|sync| sync > timing.round_trip) {
+        advice.push_str(
+            " If only one disk is so slow, mend that disk instead: each failover takes an election timeout.",
+        );
+    }
     (timing.fitting() != timing.flags).then(|| Finding::warning("timing", fact, &advice).see(SITES))
 }
 
