@@ -239,14 +239,7 @@ impl Cluster {
     /// Copies the logs of all members to `dir`: from every start, and also of removed members.
     pub fn keep_logs(&self, dir: &Path) -> Result<()> {
         for at in 0..self.inner.len() {
-            let to = dir.join(format!("m{at}"));
-            std::fs::create_dir_all(&to)?;
-            for entry in std::fs::read_dir(self.inner[at].dir())? {
-                let entry = entry?;
-                if entry.file_name().to_string_lossy().starts_with("log.") {
-                    std::fs::copy(entry.path(), to.join(entry.file_name()))?;
-                }
-            }
+            self.inner[at].copy_logs(&dir.join(format!("m{at}")))?;
         }
         Ok(())
     }

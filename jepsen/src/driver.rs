@@ -114,8 +114,8 @@ impl Driver {
         }
     }
 
-    /// Sends the final reads to each member, from a client of its own.
-    pub async fn finish(&mut self, actions: &[Action]) {
+    /// Sends the final reads to each of these members, from a client of its own.
+    pub async fn finish(&mut self, actions: &[Action], members: impl IntoIterator<Item = usize>) {
         let number = self.load.clients;
         let mut client = Client::new(
             number,
@@ -125,7 +125,7 @@ impl Driver {
             self.clock,
             split(&mut self.rng),
         );
-        for member in 0..self.endpoints.len() {
+        for member in members {
             // The action before may have been a login.
             client.log_out();
             for action in actions {
@@ -142,12 +142,12 @@ impl Driver {
         self.operations.extend(client.into_operations());
     }
 
-    /// Ends all watchers; observers only after the events up to revision `last`.
+    /// Ends all watchers; observers only after the events up to revision `last`. With 0, observers end at once too.
     ///
     /// The flag tells whether all observers received these events in time.
     pub async fn end(mut self, last: i64) -> (Vec<Operation>, Vec<Watch>, bool) {
         self.stop().await;
-        self.until.send_replace(Until::Revision(last));
+        self.until.send_replace(if last == 0 { Until::Now } else { Until::Revision(last) });
         let mut watches = Vec::new();
         let complete = timeout(DRAIN_TIME_MAX, async {
             while let Some(watch) = self.observers.join_next().await {

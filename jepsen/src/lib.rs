@@ -22,6 +22,7 @@ pub mod edn;
 pub mod generate;
 pub mod history;
 pub mod matrix;
+pub mod mishaps;
 pub mod monitor;
 pub mod nemesis;
 pub mod net;

@@ -10,6 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use jepsen::cell::{recheck, run_cell};
 use jepsen::driver::Load;
 use jepsen::matrix::{Matrix, Options, UNFIT};
+use jepsen::mishaps::{self, script::Script};
 use jepsen::run::{Settings, Unfit};
 use jepsen::slowness::{self, Measurement};
 use jepsen::trials::{self, Trials};
@@ -39,6 +40,18 @@ enum Command {
     },
     /// Runs many workloads under many nemeses, each in its own process.
     Matrix(MatrixArgs),
+    /// Runs the same mishaps on Quorate and on etcd, and fails if one costs more with Quorate.
+    Mishaps(mishaps::arguments::Arguments),
+    /// Runs the script of one mishap on one server, and prints each step. Fails if it has cost anything.
+    Mishap {
+        /// The file with the script.
+        script: PathBuf,
+        #[command(flatten)]
+        server: Server,
+        /// The directory for the history and the logs.
+        #[arg(long, default_value = "jepsen-mishap")]
+        out: PathBuf,
+    },
     /// Runs servers with a deliberate bug until the checkers notice it; needs a server that was built with mutants.
     Mutants(MutantsArgs),
     /// Measures three members with slow links and slow disks, and prints a Markdown table.
@@ -51,7 +64,7 @@ enum Command {
         /// The directory with the results of matrices and runs.
         results: PathBuf,
     },
-    /// Lists the workloads, the nemeses and the mutants.
+    /// Lists the workloads, the nemeses, the steps of mishaps and the mutants.
     List,
 }
 
@@ -219,6 +232,12 @@ impl Command {
                 Ok(results.anomalies.is_empty())
             }
             Command::Matrix(args) => args.run().await,
+            Command::Mishaps(args) => args.run().await,
+            Command::Mishap { script, server, out } => {
+                let outcome = mishaps::trial::run(&Script::read(&script)?, server.program()?, &out).await?;
+                say(&outcome);
+                Ok(outcome.costs.is_empty())
+            }
             Command::Mutants(args) => args.run().await,
             Command::Slowness(args) => args.run().await,
             Command::Page { page, results } => {
@@ -236,6 +255,10 @@ impl Command {
                     println!("  {name:20} {about}");
                 }
                 println!("  {:20} one of several for each fault, such as kill+partition", "a+b");
+                println!("steps of mishaps:");
+                for words in mishaps::script::examples() {
+                    println!("  {words}");
+                }
                 println!("mutants:");
                 for mutant in mutants::ALL {
                     println!("  {:24} {}", mutant.name(), mutant.about());

@@ -293,7 +293,7 @@ async fn heal(
     workload: &dyn workload::Workload,
 ) -> Result<Vec<End>> {
     cluster.heal_all().await?;
-    driver.finish(&workload.finish()).await;
+    driver.finish(&workload.finish(), 0..cluster.endpoints().len()).await;
     cluster.finish().await
 }
 

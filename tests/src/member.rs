@@ -366,6 +366,24 @@ impl Member {
         lines[lines.len().saturating_sub(15)..].join("\n")
     }
 
+    /// The output of all starts.
+    pub fn all_logs(&self) -> String {
+        let read = |start| std::fs::read(self.dir.path().join(format!("log.{start}"))).unwrap_or_default();
+        String::from_utf8_lossy(&(1..=self.starts).flat_map(read).collect::<Vec<u8>>()).into_owned()
+    }
+
+    /// Copies the output of each start into a directory, and creates that directory.
+    pub fn copy_logs(&self, to: &Path) -> Result<()> {
+        std::fs::create_dir_all(to)?;
+        for entry in std::fs::read_dir(self.dir())? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with("log.") {
+                std::fs::copy(entry.path(), to.join(entry.file_name()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the member has logged a text.
     pub async fn logs(&self, text: &str) -> Result<()> {
         eventually(text, || async {

@@ -12,6 +12,7 @@
 //! connections by who has opened them.
 
 mod dialler;
+mod sockets;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
@@ -93,6 +94,13 @@ impl Network {
         Ok(port)
     }
 
+    /// Starts one more proxy in front of a member's peer port, for a new peer URL.
+    pub async fn also_listen(&self, port: u16, to: usize, peer_port: u16) -> Result<()> {
+        let listener = TcpListener::bind(("127.0.0.1", port)).await?;
+        tokio::spawn(self.clone().serve(listener, to, peer_port));
+        Ok(())
+    }
+
     /// Sets the faults in one direction.
     pub fn set(&self, from: usize, to: usize, way: LinkFaults) {
         self.ways.send_modify(|ways| {
@@ -125,6 +133,11 @@ impl Network {
         let busiest = self.opened(from, to).into_iter().max_by_key(|open| open.sent.load(Ordering::Relaxed));
         busiest.context("no connection is open")?.broken.notify_one();
         Ok(())
+    }
+
+    /// Closes all connections that `from` has opened to `to`. New ones work.
+    pub fn break_all(&self, from: usize, to: usize) {
+        self.opened(from, to).iter().for_each(|open| open.broken.notify_one());
     }
 
     /// The number of connections that `from` has open to `to`.
@@ -242,8 +255,18 @@ impl Network {
     }
 }
 
-/// Answers each HTTP/2 request with this status.
-async fn answer_all(connection: TcpStream, status: u16) -> Result<()> {
+/// Answers each request with this status. Our members use HTTP/2, and etcd's use HTTP/1.1.
+async fn answer_all(mut connection: TcpStream, status: u16) -> Result<()> {
+    let mut start = [0; 3];
+    connection.peek(&mut start).await?;
+    if start != *b"PRI" {
+        let response = format!("HTTP/1.1 {status} Fault\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        connection.write_all(response.as_bytes()).await?;
+        connection.shutdown().await?;
+        // If unread bytes remained, the client would not get the response.
+        tokio::io::copy(&mut connection, &mut tokio::io::sink()).await?;
+        return Ok(());
+    }
     let mut server = h2::server::handshake(connection).await?;
     while let Some(request) = server.accept().await {
         let (_request, mut respond) = request?;

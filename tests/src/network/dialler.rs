@@ -1,9 +1,11 @@
-//! Finds out in `/proc` which process opened a connection.
+//! Finds out which process opened a connection.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
+
+use super::sockets::inode;
 
 /// The process that opened a connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,7 +26,7 @@ pub fn find(members: &[Arc<AtomicI32>], from: u16, to: u16) -> Dialler {
     let mut found = Dialler::Gone;
     for _ in 0..20 {
         if let Some(inode) = inode(from, to) {
-            if inode == "0" {
+            if inode == 0 {
                 return Dialler::Gone;
             }
             let socket = format!("socket:[{inode}]");
@@ -40,14 +42,6 @@ pub fn find(members: &[Arc<AtomicI32>], from: u16, to: u16) -> Dialler {
         std::thread::sleep(Duration::from_millis(10));
     }
     found
-}
-
-/// The inode of a socket, or "0" if it is closed. Sockets share a local port if their remote ports differ.
-fn inode(from: u16, to: u16) -> Option<String> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let ends = format!(":{from:04X} 0100007F:{to:04X} ");
-    let line = table.lines().find(|line| line.contains(&ends))?;
-    line.split_whitespace().nth(9).map(str::to_owned)
 }
 
 fn holds(process: &str, socket: &str) -> bool {

@@ -1,0 +1,59 @@
+//! The situations in which etcd goes on by taking a risk that Quorate refuses. `mishaps/exceptions.md` lists them.
+
+const PAGE: &str = include_str!("../../mishaps/exceptions.md");
+
+/// A row of the page's table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Exception {
+    pub name: &'static str,
+    /// A part of the log line with which a member refuses the risk.
+    refusal: &'static str,
+    pub advice: Advice,
+}
+
+/// The step that a refusal names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Advice {
+    Replace,
+    Repair,
+    ForceNewCluster,
+}
+
+impl Exception {
+    /// The exception whose refusal is in this log.
+    pub fn in_log(log: &str) -> Option<Exception> {
+        all().find(|exception| log.contains(exception.refusal))
+    }
+
+    fn of_row(row: &'static str) -> Exception {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let ["", name, _risk, refusal, advice, ""] = cells[..] else {
+            panic!("a row needs four cells: {row}")
+        };
+        let advice = match advice {
+            "replace the member" => Advice::Replace,
+            "`etcdutl repair`" => Advice::Repair,
+            "force a new cluster from a sound member" => Advice::ForceNewCluster,
+            unknown => panic!("the tool cannot follow the advice: {unknown}"),
+        };
+        Exception { name, refusal: refusal.trim_matches('`'), advice }
+    }
+}
+
+fn all() -> impl Iterator<Item = Exception> {
+    // The first two lines of the table are its head.
+    PAGE.lines().filter(|line| line.starts_with('|')).skip(2).map(Exception::of_row)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_exception_is_found_by_its_refusal_only() {
+        assert_eq!(Exception::in_log("ready to serve client requests"), None);
+        for exception in all() {
+            assert_eq!(Exception::in_log(&format!("{{\"msg\":\"{}\"}}", exception.refusal)), Some(exception));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Steps that end and start members, also with wrong flags.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use rustix::process::Signal;
+use tests::free_port;
+
+use super::{Listed, Operator};
+
+/// How long a member may take to stop, before it is killed.
+const STOP_TIME_MAX: Duration = Duration::from_secs(10);
+const FORCE: &str = "--force-new-cluster";
+pub(super) const EXISTING: &str = "--initial-cluster-state=existing";
+
+impl Operator {
+    pub async fn kill(&mut self, at: usize) -> Result<()> {
+        if self.cluster[at].runs() {
+            self.cluster[at].kill().await?;
+        }
+        Ok(())
+    }
+
+    pub async fn kill_all(&mut self) -> Result<()> {
+        for at in self.all() {
+            self.kill(at).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM, and SIGKILL after a while, as systemd does.
+    pub async fn stop(&mut self, at: usize) -> Result<()> {
+        self.signal(at, Signal::TERM);
+        self.signal(at, Signal::CONT);
+        self.cluster[at].wait_exit(STOP_TIME_MAX).await.ok();
+        self.kill(at).await
+    }
+
+    pub fn pause(&mut self, at: usize) {
+        self.signal(at, Signal::STOP);
+    }
+
+    /// Starts a member unless it is retired, or resumes a paused one. Does not wait for it.
+    pub async fn start(&mut self, at: usize) -> Result<()> {
+        if self.cluster[at].runs() {
+            self.signal(at, Signal::CONT);
+            return Ok(());
+        }
+        if self.hosts[at].is_retired {
+            return Ok(());
+        }
+        for port in std::mem::take(&mut self.hosts[at].new_ports) {
+            self.network().also_listen(port, at, self.cluster[at].peer_port()).await?;
+        }
+        self.cluster[at].spawn()
+    }
+
+    pub async fn start_all(&mut self) -> Result<()> {
+        for at in self.all() {
+            self.start(at).await?;
+        }
+        Ok(())
+    }
+
+    pub async fn restart(&mut self, at: usize) -> Result<()> {
+        self.stop(at).await?;
+        self.start(at).await
+    }
+
+    /// Ends a member for good.
+    pub async fn retire(&mut self, at: usize) -> Result<()> {
+        self.hosts[at].is_retired = true;
+        self.kill(at).await
+    }
+
+    /// Lets a member form a cluster of its own beside the others. No client reaches it, so nobody sees its history. Once
+    /// it has ended, nobody starts it again.
+    pub async fn force_by_mistake(&mut self, at: usize) -> Result<()> {
+        let hidden = with_port(&self.cluster[at].client_url(), free_port());
+        self.start_wrongly(at, |options| {
+            options.args.extend([FORCE.to_owned(), format!("--listen-client-urls={hidden}")]);
+        })
+        .await?;
+        self.hosts[at].is_retired = true;
+        self.emptied.insert(at);
+        Ok(())
+    }
+
+    /// Follows the manual for a lost majority. The chosen member may lack the last writes.
+    pub async fn force_new_cluster(&mut self, at: usize) -> Result<()> {
+        if self.hosts[at].is_retired {
+            return Ok(());
+        }
+        for other in self.others(at) {
+            self.is_forked |= self.hosts[other].listed != Listed::No;
+            self.retire(other).await?;
+            self.hosts[other].listed = Listed::No;
+        }
+        self.stop(at).await?;
+        self.correct_options(at);
+        self.hosts[at].listed = Listed::Yes;
+        self.quorum_min = 1;
+        self.cluster[at].options_mut().args.push(FORCE.to_owned());
+        self.start(at).await?;
+        self.cluster[at].options_mut().args.pop();
+        // The operator waits for the result, because a later start lacks the flag.
+        tokio::time::timeout(STOP_TIME_MAX, self.cluster[at].ready()).await.ok();
+        Ok(())
+    }
+
+    pub async fn start_with_wrong_state(&mut self, at: usize) -> Result<()> {
+        self.start_wrongly(at, |options| {
+            let has_joined = options.args.iter().any(|flag| flag == EXISTING);
+            options.args.push(if has_joined { "--initial-cluster-state=new" } else { EXISTING }.to_owned());
+        })
+        .await
+    }
+
+    pub async fn start_with_old_list(&mut self, at: usize) -> Result<()> {
+        let list = self.hosts[at].old_list.clone();
+        self.start_wrongly(at, |options| options.initial_cluster = Some(list)).await
+    }
+
+    /// Restarts a member with changed options. They stay until [`Operator::correct_options`].
+    pub(super) async fn start_wrongly(
+        &mut self,
+        at: usize,
+        change: impl FnOnce(&mut tests::Options),
+    ) -> Result<()> {
+        if self.hosts[at].is_retired {
+            return Ok(());
+        }
+        self.stop(at).await?;
+        self.correct_options(at);
+        self.hosts[at].right_options = Some(self.cluster[at].options().clone());
+        change(self.cluster[at].options_mut());
+        self.start(at).await
+    }
+
+    /// Gives a member its right options for the next start. Returns true if it had wrong ones.
+    pub(super) fn correct_options(&mut self, at: usize) -> bool {
+        let Some(options) = self.hosts[at].right_options.take() else { return false };
+        *self.cluster[at].options_mut() = options;
+        true
+    }
+
+    /// The members that run and are not paused. The founder of an old cluster comes first.
+    pub(super) fn awake(&mut self) -> Vec<usize> {
+        let mut all: Vec<usize> = (0..self.hosts.len()).collect();
+        all.rotate_left(self.all().len());
+        all.retain(|&at| self.cluster[at].runs() && !self.cluster[at].is_paused());
+        all
+    }
+
+    pub(super) fn signal(&mut self, at: usize, signal: Signal) {
+        // This fails if the member does not run.
+        self.cluster[at].signal(signal).ok();
+    }
+}
+
+/// The same URL with another port.
+pub(super) fn with_port(url: &str, port: u16) -> String {
+    let (host, _) = url.rsplit_once(':').expect("the URLs of members have ports");
+    format!("{host}:{port}")
+}

@@ -1,0 +1,167 @@
+//! The end of a mishap: all faults end, and the members must recover without a person.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use proto::etcdserverpb as pb;
+use tokio::time::{sleep, timeout};
+
+use super::probes::PAUSE;
+use super::storage::run;
+use super::{Listed, Operator};
+use crate::mishaps::exceptions::{Advice, Exception};
+use crate::mishaps::script::Feature;
+
+/// How long members may take to recover: 30 election timeouts.
+const RECOVERY_MAX: Duration = Duration::from_secs(30);
+/// The time between two starts of a member that keeps exiting.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// A member that has exited so often is given up.
+const STARTS_MAX: u32 = 10;
+
+/// The state of the cluster after the recovery.
+#[derive(Debug, Default)]
+pub struct Recovery {
+    /// The members that accept writes.
+    pub writable: Vec<usize>,
+    /// The members that should serve, and do not.
+    pub stuck: Vec<usize>,
+    /// The members, as one that accepts writes lists them.
+    list: Vec<pb::Member>,
+}
+
+impl Operator {
+    /// Mends the network and the disks, renews the certificates, and corrects wrong flags.
+    pub async fn end_faults(&mut self) -> Result<()> {
+        self.note("all faults end");
+        for at in self.all() {
+            if self.settings.has(Feature::TlsAndUsers) {
+                self.cluster.authority().issue(&format!("m{at}"))?;
+            }
+            if let Some(disk) = &self.hosts[at].disk {
+                disk.heal();
+            }
+            if self.correct_options(at) || !self.hosts[at].new_ports.is_empty() {
+                self.stop(at).await?;
+            }
+        }
+        self.network().heal();
+        Ok(())
+    }
+
+    /// Starts each member that has ended, again and again as systemd would, until all listed members serve.
+    pub async fn recover(&mut self) -> Result<Recovery> {
+        let deadline = Instant::now() + RECOVERY_MAX;
+        let mut starts = vec![0; self.hosts.len()];
+        let mut next_start = Instant::now();
+        loop {
+            if Instant::now() >= next_start {
+                for at in self.all() {
+                    starts[at] += u32::from(!self.cluster[at].runs());
+                    self.start(at).await?;
+                }
+                next_start = Instant::now() + RESTART_PAUSE;
+            }
+            sleep(PAUSE).await;
+            let recovery = self.examine().await;
+            let is_hopeless = |at: &usize| starts[*at] > STARTS_MAX;
+            if recovery.stuck.iter().all(is_hopeless) || Instant::now() > deadline {
+                let names = |members: &[usize]| self.names(members);
+                self.note(&format!(
+                    "writable: {}; stuck: {}",
+                    names(&recovery.writable),
+                    names(&recovery.stuck)
+                ));
+                return Ok(recovery);
+            }
+        }
+    }
+
+    /// The differences between the list of members and the operator's requests, for people.
+    pub fn wrong_entries(&self, recovery: &Recovery) -> Vec<String> {
+        let mut wrong = Vec::new();
+        for (at, host) in self.hosts.iter().enumerate() {
+            let entries: Vec<_> =
+                recovery.list.iter().filter(|entry| self.host_of(entry) == Some(at)).collect();
+            let problem = match (host.listed, entries.as_slice()) {
+                (_, [_, _, ..]) => "is listed twice",
+                (Listed::Yes, []) if !recovery.list.is_empty() && !host.is_retired => "is not listed",
+                (Listed::No, [_]) => "is still listed",
+                (Listed::Yes, [entry]) if entry.is_learner && !host.is_learner => "is a learner",
+                (Listed::Yes, [entry]) if !self.is_current(at, &entry.peer_ur_ls[0]) => "has an old peer URL",
+                _ => continue,
+            };
+            wrong.push(format!("{} {problem}", host.name));
+        }
+        wrong
+    }
+
+    /// The names of these members.
+    pub fn names(&self, members: &[usize]) -> String {
+        members.iter().map(|&at| self.hosts[at].name.to_string()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The first stuck member whose log has the refusal of a listed exception.
+    pub fn find_exception(&self, recovery: &Recovery) -> Option<(usize, Exception)> {
+        let of = |&at: &usize| Some((at, Exception::in_log(&self.cluster[at].all_logs())?));
+        recovery.stuck.iter().find_map(of)
+    }
+
+    /// Does for a stuck member what its log advises.
+    pub async fn follow(&mut self, at: usize, advice: Advice, recovery: &Recovery) -> Result<()> {
+        self.note(&format!("the operator follows the advice for {}: {advice:?}", self.hosts[at].name));
+        match advice {
+            Advice::Replace => {
+                self.kill(at).await?;
+                self.replace(at).await
+            }
+            Advice::Repair => {
+                self.kill(at).await?;
+                run(self.etcdutl(at).arg("repair").arg(self.cluster[at].data_dir())).await
+            }
+            Advice::ForceNewCluster => {
+                let is_sound =
+                    |at: &usize| !self.emptied.contains(at) && self.hosts[*at].listed != Listed::No;
+                let Some(sound) = recovery.stuck.iter().copied().find(is_sound) else { return Ok(()) };
+                // The advice must not cost a write.
+                let was_forked = self.is_forked;
+                let quorum_min = self.quorum_min;
+                self.force_new_cluster(sound).await?;
+                self.is_forked = was_forked;
+                self.quorum_min = quorum_min;
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns false if an acknowledged update has replaced this peer URL of a host.
+    fn is_current(&self, at: usize, url: &str) -> bool {
+        let acknowledged = self.cluster[at].peer_url();
+        self.hosts[at].urls.iter().skip_while(|known| **known != acknowledged).any(|known| known == url)
+    }
+
+    async fn examine(&mut self) -> Recovery {
+        let writable = self.writable().await;
+        let mut list = Vec::new();
+        if let Some(&via) = writable.first()
+            && let Ok(Ok(response)) = timeout(RESTART_PAUSE, self.hosts[via].client.members(true)).await
+        {
+            list = response.members;
+        }
+        let mut stuck = Vec::new();
+        for at in self.all() {
+            let entry = list.iter().find(|entry| self.host_of(entry) == Some(at));
+            let should_serve = match self.hosts[at].listed {
+                Listed::Yes => true,
+                Listed::No => false,
+                Listed::Unknown => entry.is_some() || list.is_empty(),
+            };
+            let is_learner = entry.is_some_and(|entry| entry.is_learner) && self.hosts[at].is_learner;
+            let serves = writable.contains(&at) || is_learner && self.follows(at).await;
+            if should_serve && !self.hosts[at].is_retired && !serves {
+                stuck.push(at);
+            }
+        }
+        Recovery { writable, stuck, list }
+    }
+}

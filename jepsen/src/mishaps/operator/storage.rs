@@ -1,0 +1,179 @@
+//! Steps that harm or replace data directories.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb::SnapshotRequest;
+use rustix::process::Signal;
+use tokio::process::Command;
+
+use super::{Listed, Operator};
+use crate::disk::Disk;
+
+impl Operator {
+    /// The simulated disk of a host.
+    pub fn disk(&self, at: usize) -> &Disk {
+        self.hosts[at].disk.as_ref().expect("the kind of the step asks for disks")
+    }
+
+    /// Saves a snapshot, and copies the directory of each member. Later steps put them back.
+    pub async fn back_up(&mut self) -> Result<()> {
+        let mut chunks =
+            self.hosts[0].client.maintenance.clone().snapshot(SnapshotRequest {}).await?.into_inner();
+        let mut bytes = Vec::new();
+        while let Some(chunk) = chunks.message().await? {
+            bytes.extend_from_slice(&chunk.blob);
+        }
+        std::fs::write(self.snapshot(), bytes)?;
+        for at in self.awake() {
+            self.copy_directory(at, &self.old_copy(at)).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends a member, and gives its host a new, empty disk.
+    pub async fn lose_disk(&mut self, at: usize) -> Result<()> {
+        self.give_up_data(at).await?;
+        self.cluster[at].wipe()
+    }
+
+    /// Starts a member on the copy of its directory from before the first step.
+    pub async fn put_copy_back(&mut self, at: usize) -> Result<()> {
+        if !self.old_copy(at).exists() {
+            return Ok(());
+        }
+        self.lose_disk(at).await?;
+        copy(&self.old_copy(at), &self.cluster[at].data_dir()).await?;
+        self.start(at).await
+    }
+
+    /// Empties the two folders that runbooks for etcd know, and starts the member.
+    pub async fn empty_snap_and_wal(&mut self, at: usize) -> Result<()> {
+        self.give_up_data(at).await?;
+        for folder in ["member/snap", "member/wal"] {
+            delete_below(&self.cluster[at].data_dir().join(folder), &["-mindepth", "1"]).await?;
+        }
+        self.start(at).await
+    }
+
+    /// Deletes the files with matching names, as a job against full disks does. The member keeps running.
+    pub async fn delete_files(&mut self, at: usize, pattern: &str) -> Result<()> {
+        delete_below(&self.cluster[at].data_dir(), &["-type", "f", "-name", pattern]).await
+    }
+
+    /// Starts a member on a copy of another member's directory. Its own directory stays.
+    pub async fn start_on_directory_of(&mut self, at: usize, other: usize) -> Result<()> {
+        if !self.cluster[other].data_dir().exists() {
+            return Ok(());
+        }
+        let twin = tempfile::tempdir_in(self.cluster.dir())?.keep().join("data");
+        self.copy_directory(other, &twin).await?;
+        self.start_wrongly(at, |options| options.data_dir = Some(twin)).await
+    }
+
+    /// Restores the snapshot on one member, with its usual settings, while the others keep running.
+    pub async fn restore_on(&mut self, at: usize) -> Result<()> {
+        if self.hosts[at].is_retired {
+            return Ok(());
+        }
+        // The restored member of a cluster of one leads at once.
+        self.is_forked |=
+            !self.cluster[at].options().initial_cluster.as_ref().is_some_and(|list| list.contains(','));
+        self.lose_disk(at).await?;
+        self.restore(at).await?;
+        self.start(at).await
+    }
+
+    /// Follows the manual for a restore: the listed voters form a new cluster from the snapshot.
+    pub async fn restore_on_all(&mut self) -> Result<()> {
+        let is_voter = |at: &usize| self.hosts[*at].listed == Listed::Yes && !self.hosts[*at].is_learner;
+        let voters: Vec<usize> = self.all().into_iter().filter(is_voter).collect();
+        let list = self.initial_cluster(&voters);
+        self.is_forked = true;
+        for at in self.all() {
+            self.retire(at).await?;
+            self.hosts[at].listed = Listed::No;
+        }
+        for &at in &voters {
+            self.lose_disk(at).await?;
+            self.cluster[at].options_mut().initial_cluster = Some(list.clone());
+            self.restore(at).await?;
+            self.hosts[at].listed = Listed::Yes;
+            self.hosts[at].is_retired = false;
+        }
+        self.start_all().await
+    }
+
+    /// Runs the `etcdutl` beside the server.
+    pub(super) fn etcdutl(&self, at: usize) -> Command {
+        Command::new(self.cluster[at].options().program.path().with_file_name("etcdutl"))
+    }
+
+    async fn restore(&self, at: usize) -> Result<()> {
+        let member = &self.cluster[at];
+        let list = member.options().initial_cluster.as_deref().context("the member has no list")?;
+        let mut restore = self.etcdutl(at);
+        restore.args(["snapshot", "restore"]).arg(self.snapshot()).arg("--data-dir").arg(member.data_dir());
+        restore.args(["--name", member.name(), "--initial-advertise-peer-urls", &member.peer_url()]);
+        restore.args(["--initial-cluster", list, "--initial-cluster-token", &member.options().token]);
+        run(&mut restore).await
+    }
+
+    /// Ends a member whose data the next step destroys. The faults of its disk end too.
+    async fn give_up_data(&mut self, at: usize) -> Result<()> {
+        self.kill(at).await?;
+        self.correct_options(at);
+        if let Some(disk) = &self.hosts[at].disk {
+            disk.heal();
+        }
+        if self.cluster[at].data_dir().exists() {
+            self.emptied.insert(at);
+        }
+        Ok(())
+    }
+
+    /// Copies a directory as it is at one moment, like a snapshot of its volume.
+    async fn copy_directory(&mut self, at: usize, to: &Path) -> Result<()> {
+        let was_paused = self.cluster[at].is_paused();
+        self.pause(at);
+        while self.cluster[at].runs() && !self.cluster[at].is_paused() {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+        let copied = copy(&self.cluster[at].data_dir(), to).await;
+        if !was_paused {
+            self.signal(at, Signal::CONT);
+        }
+        copied
+    }
+
+    fn old_copy(&self, at: usize) -> PathBuf {
+        self.cluster[at].dir().join("copy")
+    }
+
+    fn snapshot(&self) -> PathBuf {
+        self.cluster.dir().join("snapshot.db")
+    }
+}
+
+async fn copy(from: &Path, to: &Path) -> Result<()> {
+    run(Command::new("cp").args(["--recursive", "--sparse=always"]).arg(from).arg(to)).await
+}
+
+/// Deletes the entries below a folder that pass these tests of `find`.
+async fn delete_below(folder: &Path, tests: &[&str]) -> Result<()> {
+    if !folder.exists() {
+        return Ok(());
+    }
+    run(Command::new("find").arg(folder).arg("-ignore_readdir_race").args(tests).arg("-delete")).await
+}
+
+pub(super) async fn run(command: &mut Command) -> Result<()> {
+    let output = command.output().await.with_context(|| format!("cannot run {:?}", command.as_std()))?;
+    ensure!(
+        output.status.success(),
+        "{:?}: {}",
+        command.as_std(),
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(())
+}

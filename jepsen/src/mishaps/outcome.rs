@@ -1,0 +1,86 @@
+//! The cost of a mishap for one cluster.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The result of one trial.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// Each kind of cost that occurred, with a description for people.
+    pub costs: BTreeMap<Cost, String>,
+    /// The number of members that should serve at the end, and do not.
+    pub stuck: usize,
+    /// The longest time between two acknowledged writes.
+    pub without_writes: Duration,
+    /// The listed exception that Quorate has claimed, if its advice made all members serve again.
+    pub exception: Option<String>,
+}
+
+/// A kind of cost. The worst kind comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Cost {
+    /// The checkers have found an anomaly that the script does not explain.
+    Violation,
+    /// No member accepts writes after the faults have ended.
+    Standstill,
+    /// Writes are lost, after a step that may have destroyed every copy or has forced a second history.
+    LostWrites,
+    /// The list of members is not the one that the operator has asked for.
+    WrongList,
+    /// The cluster accepts writes, but a member does not serve again.
+    StuckMember,
+    /// No member accepts writes while the faults of the script last.
+    StandstillDuringFaults,
+    /// A lease has ended, although its client tried to renew it all the time.
+    LostSession,
+}
+
+impl Outcome {
+    /// Returns true if this outcome has the cost, and the other outcome has neither this cost nor a larger one.
+    pub fn is_worse_by(&self, cost: Cost, other: &Outcome) -> bool {
+        if !self.costs.contains_key(&cost) {
+            return false;
+        }
+        if cost == Cost::Violation {
+            return true;
+        }
+        // A cluster that stands still or has broken its guarantees cannot show that it has avoided a smaller cost.
+        if other.has(Cost::Violation) || other.has(Cost::Standstill) {
+            return false;
+        }
+        match cost {
+            Cost::StuckMember => self.stuck > other.stuck,
+            _ => !other.has(cost),
+        }
+    }
+
+    /// The worst cost by which this outcome is worse than the other.
+    pub fn worse_than(&self, other: &Outcome) -> Option<Cost> {
+        self.costs.keys().copied().find(|cost| self.is_worse_by(*cost, other))
+    }
+
+    /// Returns true if the cluster has kept its guarantees, and accepts writes again with the right members.
+    pub fn is_well(&self) -> bool {
+        ![Cost::Violation, Cost::Standstill, Cost::WrongList].into_iter().any(|cost| self.has(cost))
+    }
+
+    /// Returns true if this cost has occurred.
+    pub fn has(&self, cost: Cost) -> bool {
+        self.costs.contains_key(&cost)
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for description in self.costs.values() {
+            write!(f, "{description}; ")?;
+        }
+        if let Some(exception) = &self.exception {
+            write!(f, "the advice for \"{exception}\" works; ")?;
+        }
+        write!(f, "{:.1} s without writes", self.without_writes.as_secs_f64())
+    }
+}
