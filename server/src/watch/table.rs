@@ -292,22 +292,26 @@ impl Table {
         if last <= self.dispatched {
             return;
         }
+        // Watchers that start after `last` have nothing to read. But a watcher that waits already stays with the sweeps:
+        // its client may have seen a later revision in a header than the dispatcher would send next.
+        let mut later = Vec::new();
         while let Some(watchers) = self.synced.take_some() {
             for key in watchers {
                 let watcher = &mut self.watchers[key];
                 watcher.next = watcher.next.max(self.dispatched + 1);
                 watcher.live_from.take_if(|from| is_replaced && *from > 0);
+                let starts_later = watcher.next > last;
                 self.unsync(key, State::CatchingUp);
-                self.wait_for_sweep(key);
+                if starts_later {
+                    later.push(key);
+                } else {
+                    self.wait_for_sweep(key);
+                }
             }
         }
         self.dispatched = last;
-        // Watchers that start after `last` have nothing to read.
-        let later = self.waiting.split_off(&(last + 1));
-        for key in later.into_values().flatten() {
-            if self.has(key) {
-                self.sync(key);
-            }
+        for key in later {
+            self.sync(key);
         }
         self.answer_progress();
     }

@@ -82,6 +82,20 @@ fn a_live_watcher_gets_etcds_responses_only_after_a_replacement() {
     }
 }
 
+/// Regression: after a start, a watch was created at revision 5, and then got responses with the revisions 3, 4 and 5.
+#[test]
+fn a_header_does_not_go_back_when_the_dispatcher_skips_older_revisions() {
+    let mut bench = Bench::new(Options::default());
+    bench.apply(&put("k", "v"));
+    bench.shared.replaced();
+    (0..3).for_each(|_| bench.apply(&put("k", "v")));
+    let mut client = Client::new(&bench.shared);
+    client.create(of_k(3));
+    assert_eq!(responses(&mut bench, &mut client), [(3, 5)]);
+    client.stream.ask_progress();
+    assert_eq!(client.next(), Some(Item::Progress { id: -1, revision: 5 }), "it has caught up");
+}
+
 #[test]
 fn watchers_of_one_range_share_the_reads_and_the_memory() {
     let mut bench = Bench::new(Options::default());
