@@ -162,7 +162,8 @@ impl Probe {
     async fn start(program: &Program) -> Result<Self> {
         let options = options(program).arg("--max-txn-ops=10000").arg("--bcrypt-cost=4");
         let member = Member::start_with(options).await?;
-        Ok(Self { client: member.connect().await?, member })
+        let channel = crate::load::connect(&member.client_url(), 1).await?.remove(0);
+        Ok(Self { client: Client::on(channel), member })
     }
 
     /// The cost of an operation, including the work that the member does afterwards.
