@@ -16,7 +16,6 @@ pub struct Exception {
 pub enum Advice {
     Replace,
     Repair,
-    ForceNewCluster,
 }
 
 impl Exception {
@@ -32,8 +31,7 @@ impl Exception {
         };
         let advice = match advice {
             "replace the member" => Advice::Replace,
-            "`etcdutl repair`" => Advice::Repair,
-            "force a new cluster from a sound member" => Advice::ForceNewCluster,
+            "`etcdutl repair`; without a majority, force a new cluster" => Advice::Repair,
             unknown => panic!("the tool cannot follow the advice: {unknown}"),
         };
         Exception { name, refusal: refusal.trim_matches('`'), advice }

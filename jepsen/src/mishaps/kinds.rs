@@ -91,7 +91,7 @@ pub static KINDS: &[Kind] = &[
     // Members
     kind!(2, Nothing, "add N, and start it", |op, _, _| {
         op.add_newcomer(false, Patience::Waits).await?;
-        op.start(op.newcomer()).await?;
+        op.start_and_wait(op.newcomer()).await?;
     }),
     kind!(2, Nothing, "add N, which starts late", |op, _, _| op.add_newcomer(false, Patience::Waits).await?),
     kind!(2, Nothing, "add N, which never starts", |op, _, _| {
@@ -100,15 +100,15 @@ pub static KINDS: &[Kind] = &[
     }),
     kind!(2, Nothing, "add N as a learner, and start it", |op, _, _| {
         op.add_newcomer(true, Patience::Waits).await?;
-        op.start(op.newcomer()).await?;
+        op.start_and_wait(op.newcomer()).await?;
     }),
     kind!(2, Nothing, "add N, abandon the call, repeat it, and start N", |op, _, _| {
         op.add_newcomer(false, Patience::Abandons).await?;
-        op.start(op.newcomer()).await?;
+        op.start_and_wait(op.newcomer()).await?;
     }),
     kind!(2, Nothing, "add N as a learner, abandon the call, repeat it, and start N", |op, _, _| {
         op.add_newcomer(true, Patience::Abandons).await?;
-        op.start(op.newcomer()).await?;
+        op.start_and_wait(op.newcomer()).await?;
     }),
     kind!(2, Nothing, "promote the learners", |op, _, _| op.promote_learners(Patience::Waits).await),
     kind!(1, Nothing, "promote the learners, abandon the calls, and repeat them", |op, _, _| {
@@ -120,7 +120,7 @@ pub static KINDS: &[Kind] = &[
     }),
     kind!(3, Peers, "replace {a}", |op, a, _| {
         op.replace(a).await?;
-        op.start(a).await?;
+        op.start_and_wait(a).await?;
     }),
     kind!(5, Peers, "replace {a} by a member that starts late", |op, a, _| op.replace(a).await?),
     kind!(2, Nothing, "give {a} a new peer URL", |op, a, _| op.update(a, Patience::Waits).await),

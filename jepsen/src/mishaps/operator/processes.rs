@@ -5,11 +5,14 @@ use std::time::Duration;
 use anyhow::Result;
 use rustix::process::Signal;
 use tests::free_port;
+use tokio::time::timeout;
 
 use super::{Listed, Operator};
 
 /// How long a member may take to stop, before it is killed.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long the operator waits for a member that has started.
+const START_TIME_MAX: Duration = Duration::from_secs(10);
 const FORCE: &str = "--force-new-cluster";
 pub(super) const EXISTING: &str = "--initial-cluster-state=existing";
 
@@ -53,6 +56,13 @@ impl Operator {
             self.network().also_listen(port, at, self.cluster[at].peer_port()).await?;
         }
         self.cluster[at].spawn()
+    }
+
+    /// Starts a member, and waits until it is ready, has ended, or has taken too long.
+    pub async fn start_and_wait(&mut self, at: usize) -> Result<()> {
+        self.start(at).await?;
+        timeout(START_TIME_MAX, self.cluster[at].ready()).await.ok();
+        Ok(())
     }
 
     pub async fn start_all(&mut self) -> Result<()> {
@@ -101,10 +111,8 @@ impl Operator {
         self.hosts[at].listed = Listed::Yes;
         self.quorum_min = 1;
         self.cluster[at].options_mut().args.push(FORCE.to_owned());
-        self.start(at).await?;
+        self.start_and_wait(at).await?;
         self.cluster[at].options_mut().args.pop();
-        // The operator waits for the result, because a later start lacks the flag.
-        tokio::time::timeout(STOP_TIME_MAX, self.cluster[at].ready()).await.ok();
         Ok(())
     }
 

@@ -110,28 +110,28 @@ impl Operator {
     /// Does for a stuck member what its log advises.
     pub async fn follow(&mut self, at: usize, advice: Advice, recovery: &Recovery) -> Result<()> {
         self.note(&format!("the operator follows the advice for {}: {advice:?}", self.hosts[at].name));
+        self.kill(at).await?;
         match advice {
-            Advice::Replace => {
-                self.kill(at).await?;
-                self.replace(at).await
-            }
-            Advice::Repair => {
-                self.kill(at).await?;
-                run(self.etcdutl(at).arg("repair").arg(self.cluster[at].data_dir())).await
-            }
-            Advice::ForceNewCluster => {
-                let is_sound =
-                    |at: &usize| !self.emptied.contains(at) && self.hosts[*at].listed != Listed::No;
-                let Some(sound) = recovery.stuck.iter().copied().find(is_sound) else { return Ok(()) };
-                // The advice must not cost a write.
-                let was_forked = self.is_forked;
-                let quorum_min = self.quorum_min;
-                self.force_new_cluster(sound).await?;
-                self.is_forked = was_forked;
-                self.quorum_min = quorum_min;
-                Ok(())
-            }
+            _ if recovery.writable.is_empty() => self.continue_from_sound_member().await,
+            Advice::Replace => self.replace(at).await,
+            Advice::Repair => run(self.etcdutl(at).arg("repair").arg(self.cluster[at].data_dir())).await,
         }
+    }
+
+    /// Forces a new cluster from the member with the longest log among those that have kept their data.
+    async fn continue_from_sound_member(&mut self) -> Result<()> {
+        let is_sound = |at: &usize| !self.emptied.contains(at) && !self.hosts[*at].is_retired;
+        let sound = self.all().into_iter().filter(is_sound);
+        let Some(longest) = sound.max_by_key(|&at| log_end(&self.cluster[at].all_logs())) else {
+            return Ok(());
+        };
+        // The advice is no excuse for a lost write.
+        let was_forked = self.is_forked;
+        let quorum_min = self.quorum_min;
+        self.force_new_cluster(longest).await?;
+        self.is_forked = was_forked;
+        self.quorum_min = quorum_min;
+        Ok(())
     }
 
     /// Returns false if an acknowledged update has replaced this peer URL of a host.
@@ -164,4 +164,12 @@ impl Operator {
         }
         Recovery { writable, stuck, list }
     }
+}
+
+/// The term and the index of a member's last entry, which it logs while it has no leader.
+fn log_end(log: &str) -> Option<(u64, u64)> {
+    let (_, end) = log.rsplit_once("its log ends in term ")?;
+    let (term, rest) = end.split_once(" at entry ")?;
+    let index = rest.split(|letter: char| !letter.is_ascii_digit()).next()?;
+    Some((term.parse().ok()?, index.parse().ok()?))
 }
