@@ -55,6 +55,8 @@ pub struct Operation {
 enum Yield {
     /// The size is that of the request, of the response, or of the data that the request must change or compare.
     Grows,
+    /// The result stays, but the operation visits all data of this size, as in etcd.
+    Scans,
     /// The size is that of data beside the operation.
     Stays,
 }
@@ -127,7 +129,7 @@ impl Growth {
 
     fn of_result(&self) -> f64 {
         match self.operation.result {
-            Yield::Grows => FACTOR as f64,
+            Yield::Grows | Yield::Scans => FACTOR as f64,
             Yield::Stays => 1.0,
         }
     }

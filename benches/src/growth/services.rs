@@ -20,10 +20,12 @@ pub(super) fn operations() -> Vec<Operation> {
         operation!("UserAdd, UserGet and UserDelete beside N users", 300, Stays, |p, n| with_users(
             p, n, one_user
         )),
-        operation!("RoleAdd and RoleDelete beside N users", 300, Stays, |p, n| with_users(p, n, one_role)),
+        // RoleDelete takes the role from each user.
+        operation!("RoleAdd and RoleDelete beside N users", 300, Scans, |p, n| with_users(p, n, one_role)),
         operation!("Authenticate beside N users", 300, Stays, log_in),
         operation!("RoleGet of N permissions", 300, Grows, role),
-        operation!("RoleGrantPermission and its revocation beside N permissions", 300, Stays, permission),
+        // A role is stored as one record, with all its permissions.
+        operation!("RoleGrantPermission and its revocation beside N permissions", 300, Scans, permission),
         operation!("Put and Range by a user with N permissions", 300, Stays, checked),
     ]
 }

@@ -32,7 +32,8 @@ pub(super) fn operations() -> Vec<Operation> {
         operation!("Watch: past puts for N watches of a stream", 200, Grows, |p, n| past_puts(p, n, false)),
         operation!("Watch: the same puts in fragments", 200, Grows, |p, n| past_puts(p, n, true)),
         operation!("Watch: N past revisions", 5_000, Grows, |p, n| history(p, n, n)),
-        operation!("Watch: one of N past revisions", 5_000, Stays, |p, n| history(p, n, 1)),
+        // A watch reads each revision from its start on.
+        operation!("Watch: one of N past revisions", 5_000, Scans, |p, n| history(p, n, 1)),
     ]
 }
 
