@@ -88,7 +88,7 @@ impl Service {
         Self { node: self.node.for_connection() }
     }
 
-    /// The share of the connection that these services answer.
+    /// This connection's share of the memory and of the read threads.
     pub fn connection(&self) -> &Arc<Connection> {
         self.node.connection()
     }

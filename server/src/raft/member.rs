@@ -100,7 +100,7 @@ impl Raft {
         self.parts.adapter.as_ref()
     }
 
-    /// A read index without a call of consensus. `None`: there are other members, or this one does not lead.
+    /// The read index of a cluster's only member, which needs no call to openraft. `None`: there are other members, or this one does not lead.
     pub fn read_index_alone(&self) -> Option<LogIndex> {
         self.consensus().status.read_index_alone()
     }

@@ -18,7 +18,8 @@ use crate::client::api;
 use crate::net::listen::Accepted;
 use crate::node::reads::long_read;
 
-/// Shorter than the usual time limits of requests, which are five seconds or more. A shorter limit only costs a system call.
+/// The period of `tick`. It is below the usual time limits of requests, which are five seconds or more. A request with a
+/// shorter limit costs one more system call.
 const TICK: Duration = Duration::from_secs(4);
 /// A new connection for a worker, with the settings of its port.
 type Handover = (Accepted, Arc<Port>);

@@ -230,7 +230,7 @@ impl Node {
     /// A view for a read. `check` decides whether the client may read.
     ///
     /// # Errors
-    /// When it may not, its token is not valid, or the leader cannot be asked.
+    /// If the client lacks the permission, its token is invalid, or the member gets no read index.
     pub async fn view(
         &self,
         serializable: bool,
@@ -247,8 +247,8 @@ impl Node {
         }
     }
 
-    /// A newer view, and the users and roles that belong to it: nobody may read data with a right that was taken away
-    /// before the data was written.
+    /// Returns a new view, after checking the permission against the users and roles of that view. Nobody may read data
+    /// with a permission that was revoked before the data was written.
     async fn allowed_view(
         &self,
         check: impl Fn(&Users, &Caller) -> Result<(), AuthError>,

@@ -21,7 +21,7 @@ use prost::Message;
 use raftformat::{COMMAND, VoteRecord, log_options};
 use raftlog::{Log, NoObserver, RealDisk};
 
-/// The term of the entries that etcd's restore would write.
+/// The term in which a restored log begins, as openraft counts. Clients see it as term 2.
 const TERM: u64 = 1;
 
 /// The last purged entry in the log of a restored cluster with this number of members.

@@ -33,7 +33,7 @@ pub struct RangeMemory {
 }
 
 impl RangeMemory {
-    /// Waits for the estimated memory. A short read needs no estimate.
+    /// Waits for the estimated memory. A short read reserves its memory later, in `fit`.
     ///
     /// # Errors
     /// When the index cannot be read.

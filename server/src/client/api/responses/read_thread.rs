@@ -54,7 +54,7 @@ impl Thread {
         Ok(if rows.count <= SHORT_ROWS_MAX { Self::Connection } else { Self::Blocking })
     }
 
-    /// Runs `read` on this thread.
+    /// Runs `read` on the thread that `self` names.
     pub async fn run<T: Send + 'static>(
         self,
         connection: &Connection,

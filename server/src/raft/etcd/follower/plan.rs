@@ -3,6 +3,7 @@
 //! etcd names the last committed entry by its index, and openraft also needs its term. A wrong term could commit wrong
 //! entries. So the term comes from the message, or from a part of the log that is known to match the leader's.
 
+use numbering::EtcdTerm;
 use proto::raftpb::{Entry, Kind, Message};
 
 /// Names an entry in the numbers of etcd's messages. Index 0 has term 0, and means no entry.
@@ -115,7 +116,7 @@ fn append(message: Message, log: &Log<'_>) -> Result<Step, Unfit> {
     let Message { mut entries, commit, .. } = message;
     let ids = || std::iter::once(start).chain(entries.iter().map(id));
     let follows = |(one, next): (EtcdLogId, EtcdLogId)| {
-        one.index.checked_add(1) == Some(next.index) && one.term.max(1) <= next.term
+        one.index.checked_add(1) == Some(next.index) && one.term.max(EtcdTerm::FOUNDING.get()) <= next.term
     };
     if !ids().zip(ids().skip(1)).all(follows) || start.index == 0 && start.term != 0 {
         return Err(Unfit::Malformed);
