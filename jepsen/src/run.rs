@@ -39,6 +39,9 @@ const NEMESIS: u32 = 900_000;
 /// The name of the checker in anomalies that the run itself finds.
 pub const CHECKER: &str = "run";
 
+/// The end of [`version`] for a program that is not the expected one.
+pub const UNKNOWN_VERSION: &str = "of unknown version";
+
 /// The settings of a run.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -315,6 +318,6 @@ pub fn version(program: &Program) -> Result<String> {
         true => ("quorate", "Quorate Version: "),
         false => ("etcd", "etcd Version: "),
     };
-    let version = said.lines().find_map(|text| text.strip_prefix(line)).unwrap_or("of unknown version");
+    let version = said.lines().find_map(|text| text.strip_prefix(line)).unwrap_or(UNKNOWN_VERSION);
     Ok(format!("{name} {version}"))
 }

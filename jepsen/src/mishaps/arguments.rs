@@ -9,6 +9,7 @@ use tests::Program;
 
 use super::script::Script;
 use super::search::Search;
+use crate::run::{UNKNOWN_VERSION, version};
 use crate::say;
 
 /// The arguments of `jepsen mishaps`.
@@ -80,5 +81,8 @@ fn server(path: &Path, is_ours: bool) -> Result<Program> {
     let path = std::fs::canonicalize(path).with_context(|| format!("no server at {}", path.display()))?;
     let etcdutl = path.with_file_name("etcdutl");
     ensure!(etcdutl.exists(), "restores need {}: put that program beside the server", etcdutl.display());
+    let names_quorate = !version(&Program::at(path.clone(), true))?.ends_with(UNKNOWN_VERSION);
+    let wanted = if is_ours { "--program needs Quorate" } else { "--real-etcd needs etcd" };
+    ensure!(names_quorate == is_ours, "{wanted}, but `{} --version` names another program", path.display());
     Ok(Program::at(path, is_ours))
 }

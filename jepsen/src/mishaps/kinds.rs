@@ -41,6 +41,18 @@ pub enum Needs {
     Backups,
 }
 
+impl Needs {
+    /// The condition, for an error message.
+    pub fn words(self) -> &'static str {
+        match self {
+            Needs::Nothing | Needs::Disks | Needs::Backups => "any cluster",
+            Needs::Peers => "several members",
+            Needs::PlainPeers => "several members without `TLS and users`",
+            Needs::TlsPeers => "several members with `TLS and users`",
+        }
+    }
+}
+
 /// `kind!(WEIGHT, NEEDS, WORDS, |operator, a, b| ACTION)`
 macro_rules! kind {
     ($weight:literal, $needs:ident, $words:literal, |$op:ident, $a:pat_param, $b:pat_param| $action:expr) => {
@@ -118,10 +130,7 @@ pub static KINDS: &[Kind] = &[
     kind!(2, Peers, "remove {a}, abandon the call, and repeat it", |op, a, _| {
         op.remove(a, Patience::Abandons).await?;
     }),
-    kind!(3, Peers, "replace {a}", |op, a, _| {
-        op.replace(a).await?;
-        op.start_and_wait(a).await?;
-    }),
+    kind!(3, Peers, "replace {a}", |op, a, _| op.replace_and_start(a).await?),
     kind!(5, Peers, "replace {a} by a member that starts late", |op, a, _| op.replace(a).await?),
     kind!(2, Nothing, "give {a} a new peer URL", |op, a, _| op.update(a, Patience::Waits).await),
     kind!(1, Nothing, "give {a} a new peer URL, abandon the call, and repeat it", |op, a, _| {

@@ -3,6 +3,7 @@
 //! The operator treats etcd and Quorate alike. A refusal or a timeout of the cluster is no error here, because the
 //! outcome of the trial shows its cost. An error means that the tool itself has failed.
 
+mod copies;
 mod founding;
 mod members;
 mod probes;
@@ -17,12 +18,14 @@ use std::time::Duration;
 use anyhow::Result;
 use tests::{Client, Cluster, KeyPair, Network, Options};
 
+use super::outcome::AskedChange;
 use super::script::{NEWCOMER, Role, Settings, Step};
 use crate::client::{Address, Endpoints};
 use crate::disk::Disk;
 use crate::history::Operation;
 use crate::say;
 use crate::stopwatch::Stopwatch;
+use copies::Copies;
 pub use members::{Change, Patience};
 pub use recovery::Recovery;
 
@@ -37,12 +40,13 @@ pub struct Operator {
     clock: Stopwatch,
     /// The requests with which the operator has tested the members.
     probes: Vec<Operation>,
-    /// The hosts that have lost their data.
-    emptied: BTreeSet<usize>,
-    /// The smallest quorum that the cluster may have had.
-    quorum_min: usize,
-    /// True after a step that gives up acknowledged writes on purpose.
-    is_forked: bool,
+    copies: Copies,
+    /// The names of the members that have crashed.
+    crashed: BTreeSet<char>,
+    /// Each change that the script has asked for, and whether the cluster has refused it.
+    changes: Vec<AskedChange>,
+    /// False while the cluster is founded. The record begins afterwards.
+    has_begun: bool,
 }
 
 /// The place of one member.
@@ -52,6 +56,8 @@ struct Host {
     disk: Option<Disk>,
     listed: Listed,
     is_learner: bool,
+    /// True if a promotion got no answer, so that the learner may have become a voter.
+    may_be_promoted: bool,
     /// The member's ID, as the last list of members showed it.
     id: u64,
     /// True if nobody starts this member any more.
@@ -95,7 +101,18 @@ impl Operator {
 
     /// Returns true if the steps have forced a second history, or may have destroyed every copy of a write.
     pub fn has_given_up_writes(&self) -> bool {
-        self.is_forked || self.emptied.len() >= self.quorum_min
+        self.copies.has_given_up_writes()
+    }
+
+    /// The names of the members that have ended by a panic or a signal of their own.
+    pub fn crashed(&mut self) -> Vec<String> {
+        self.all().into_iter().for_each(|at| self.notice_crash(at));
+        self.crashed.iter().map(char::to_string).collect()
+    }
+
+    /// The changes that the script has asked for, in their order.
+    pub fn changes(&self) -> &[AskedChange] {
+        &self.changes
     }
 
     /// The clock of the history.
@@ -156,7 +173,9 @@ impl Operator {
 
     /// Prints a line of the trial's record.
     fn note(&self, text: &str) {
-        say(format!("{:5.1} s  {text}", self.clock.began().elapsed().as_secs_f64()));
+        if self.has_begun {
+            say(format!("{:5.1} s  {text}", self.clock.began().elapsed().as_secs_f64()));
+        }
     }
 
     fn address(&self, at: usize) -> Address {

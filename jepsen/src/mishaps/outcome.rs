@@ -13,10 +13,23 @@ pub struct Outcome {
     pub costs: BTreeMap<Cost, String>,
     /// The number of members that should serve at the end, and do not.
     pub stuck: usize,
+    /// The changes of the members and of the leader that the script has asked for.
+    pub changes: Vec<AskedChange>,
     /// The longest time between two acknowledged writes.
     pub without_writes: Duration,
     /// The listed exception that Quorate has claimed, if its advice made all members serve again.
     pub exception: Option<String>,
+}
+
+/// A change that the operator has asked for. If it is neither done nor refused, it got no answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AskedChange {
+    /// The change and its member.
+    pub words: String,
+    /// True if the cluster has acknowledged it.
+    pub is_done: bool,
+    /// True if it has certainly had no effect.
+    pub is_refused: bool,
 }
 
 /// A kind of cost. The worst kind comes first.
@@ -30,8 +43,16 @@ pub enum Cost {
     LostWrites,
     /// The list of members is not the one that the operator has asked for.
     WrongList,
+    /// One member is stuck for a listed exception, and its advice does not help.
+    FailedAdvice,
+    /// A watcher does not get the last events.
+    StarvedWatcher,
     /// The cluster accepts writes, but a member does not serve again.
     StuckMember,
+    /// A member has ended by a panic or a signal of its own.
+    Crash,
+    /// The cluster has refused a change of the members or of the leader.
+    RefusedChange,
     /// No member accepts writes while the faults of the script last.
     StandstillDuringFaults,
     /// A lease has ended, although its client tried to renew it all the time.
@@ -53,13 +74,19 @@ impl Outcome {
         }
         match cost {
             Cost::StuckMember => self.stuck > other.stuck,
+            Cost::RefusedChange => {
+                // After their first difference, the two clusters are in different states.
+                let difference = self.changes.iter().zip(&other.changes).find(|(own, other)| own != other);
+                difference
+                    .is_some_and(|(own, other)| own.words == other.words && own.is_refused && other.is_done)
+            }
             _ => !other.has(cost),
         }
     }
 
-    /// The worst cost by which this outcome is worse than the other.
-    pub fn worse_than(&self, other: &Outcome) -> Option<Cost> {
-        self.costs.keys().copied().find(|cost| self.is_worse_by(*cost, other))
+    /// The costs by which this outcome is worse than the other, with the worst one first.
+    pub fn worse_than(&self, other: &Outcome) -> Vec<Cost> {
+        self.costs.keys().copied().filter(|cost| self.is_worse_by(*cost, other)).collect()
     }
 
     /// Returns true if the cluster has kept its guarantees, and accepts writes again with the right members.

@@ -175,8 +175,12 @@ impl Step {
         let pairs: Vec<[Role; 2]> = roles.iter().flat_map(|a| roles.iter().map(|b| [*a, *b])).collect();
         let mut steps = KINDS.iter().flat_map(|kind| pairs.iter().map(|roles| Step::new(kind, *roles)));
         let step = steps.find(|step| step.to_string() == line);
-        let step = step.with_context(|| format!("this cluster has no step `{line}`; see `jepsen list`"))?;
-        ensure!(settings.allow(step.kind), "the settings of the cluster do not allow `{line}`");
+        let step = step.with_context(|| {
+            let names: Vec<String> = roles.iter().map(Role::to_string).collect();
+            let names = names.join(", ");
+            format!("`{line}` is no step for the members {names}; `jepsen list` has the steps of mishaps")
+        })?;
+        ensure!(settings.allow(step.kind), "`{line}` needs {}", step.kind.needs.words());
         Ok(step)
     }
 }
@@ -279,7 +283,7 @@ mod tests {
             ("cluster: 4 voters", "`3 voters`"),
             ("cluster: 3 voters, new", "`new`"),
             ("cluster: 3 voters\nkill D", "`kill D`"),
-            ("cluster: 3 voters\nlet the certificate of A expire", "do not allow"),
+            ("cluster: 3 voters\nlet the certificate of A expire", "with `TLS and users`"),
         ] {
             let error = text.parse::<Script>().unwrap_err().to_string();
             assert!(error.contains(part), "{error}");

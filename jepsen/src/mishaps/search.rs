@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures::future::try_join;
+use futures::future::join;
 use futures::{StreamExt, stream};
 use tests::Program;
 use tokio::process::Command;
@@ -111,11 +111,12 @@ impl Running<'_> {
             let attempts = dir.join("shorter");
             let shows = async |script: &Script| {
                 let pair = self.pair(script, &attempts).await;
-                pair.is_ok_and(|pair| pair.shows(cost) && !pair.is_excused(cost))
+                pair.is_ok_and(|pair| pair.shows(cost))
             };
             let shorter = shrink(script.clone(), shows).await;
             // One run of a shorter script may have shown the cost by chance.
-            if shorter != *script && self.decide(&shorter, &attempts).await?.0 == Verdict::Fault(cost) {
+            let confirms = |(verdict, _)| verdict == Verdict::Fault(cost);
+            if shorter != *script && self.decide(&shorter, &attempts).await.is_ok_and(confirms) {
                 shortest = shorter;
             }
         }
@@ -137,12 +138,18 @@ impl Running<'_> {
         fs::write(&file, format!("{script}\n"))?;
         let ours = self.trial(&file, &self.search.ours);
         let etcd = self.trial(&file, &self.search.etcd);
-        if !self.search.is_lazy {
-            let (ours, etcd) = try_join(ours, etcd).await?;
-            return Ok(Pair { ours, etcd: Some(etcd) });
-        }
-        let ours = ours.await?;
-        let etcd = if ours.costs.is_empty() { None } else { Some(etcd.await?) };
+        let (ours, etcd) = if self.search.is_lazy {
+            let ours = ours.await?;
+            if ours.costs.is_empty() {
+                return Ok(Pair { ours, etcd: None });
+            }
+            (ours, etcd.await)
+        } else {
+            let (ours, etcd) = join(ours, etcd).await;
+            (ours?, etcd)
+        };
+        // A violation of safety needs no comparison.
+        let etcd = if ours.has(Cost::Violation) { etcd.ok() } else { Some(etcd?) };
         Ok(Pair { ours, etcd })
     }
 

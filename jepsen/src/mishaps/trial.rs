@@ -70,7 +70,7 @@ async fn play(script: &Script, operator: &mut Operator, is_ours: bool) -> Result
     note_recovery(operator, &recovery, &mut outcome);
     let duration = clock.now();
     if is_ours {
-        (recovery, outcome.exception) = follow_advice(operator, recovery).await?;
+        recovery = follow_advice(operator, recovery, &mut outcome).await?;
     }
 
     // A watcher leaves a member only when the connection breaks.
@@ -87,7 +87,7 @@ async fn play(script: &Script, operator: &mut Operator, is_ours: bool) -> Result
     if !has_all_events {
         outcome
             .costs
-            .insert(Cost::Violation, format!("a watcher does not get the events up to revision {last}"));
+            .insert(Cost::StarvedWatcher, format!("a watcher does not get the events up to revision {last}"));
     }
     operations.extend_from_slice(operator.probes());
     operations.sort_by_key(|operation| operation.invoked);
@@ -97,34 +97,55 @@ async fn play(script: &Script, operator: &mut Operator, is_ours: bool) -> Result
     Ok((outcome, History { run, operations, watches, faults, ..History::default() }))
 }
 
-fn note_recovery(operator: &Operator, recovery: &Recovery, outcome: &mut Outcome) {
+/// Adds the costs that the operator has seen until the end of the recovery.
+fn note_recovery(operator: &mut Operator, recovery: &Recovery, outcome: &mut Outcome) {
     outcome.stuck = recovery.stuck.len();
     if recovery.writable.is_empty() {
         outcome.costs.insert(Cost::Standstill, "no member accepts writes again".to_owned());
     } else if !recovery.stuck.is_empty() {
         outcome.costs.insert(Cost::StuckMember, format!("stuck: {}", operator.names(&recovery.stuck)));
     }
+    note_list(operator, recovery, outcome);
+    let crashed = operator.crashed();
+    if !crashed.is_empty() {
+        outcome.costs.insert(Cost::Crash, format!("crashed: {}", crashed.join(", ")));
+    }
+    outcome.changes = operator.changes().to_vec();
+    if let Some(change) = outcome.changes.iter().find(|change| change.is_refused) {
+        outcome.costs.insert(Cost::RefusedChange, format!("refused: {}", change.words));
+    }
+}
+
+fn note_list(operator: &Operator, recovery: &Recovery, outcome: &mut Outcome) {
     let wrong = operator.wrong_entries(recovery);
     if !wrong.is_empty() {
         outcome.costs.insert(Cost::WrongList, wrong.join(", "));
     }
 }
 
-/// Follows the advice of each stuck member that claims a listed exception. Returns the exception, if all members serve
+/// Follows the advice of each stuck member that claims a listed exception. The claim counts if all members serve
 /// afterwards.
 async fn follow_advice(
     operator: &mut Operator,
     mut recovery: Recovery,
-) -> Result<(Recovery, Option<String>)> {
+    outcome: &mut Outcome,
+) -> Result<Recovery> {
     let mut claimed = None;
-    for _ in 0..recovery.stuck.len() {
+    for _ in 0..outcome.stuck {
         let Some((at, exception)) = operator.find_exception(&recovery) else { break };
         operator.follow(at, exception.advice, &recovery).await?;
         recovery = operator.recover().await?;
-        claimed.get_or_insert(exception.name.to_owned());
+        claimed.get_or_insert(exception.name);
     }
-    let has_worked = recovery.stuck.is_empty() && !recovery.writable.is_empty();
-    Ok((recovery, claimed.filter(|_| has_worked)))
+    let Some(claimed) = claimed else { return Ok(recovery) };
+    if recovery.stuck.is_empty() && !recovery.writable.is_empty() {
+        outcome.exception = Some(claimed.to_owned());
+        note_list(operator, &recovery, outcome);
+    } else if outcome.stuck == 1 {
+        // With further stuck members, the advice may lack the healthy majority that it needs.
+        outcome.costs.insert(Cost::FailedAdvice, format!("the advice for \"{claimed}\" does not work"));
+    }
+    Ok(recovery)
 }
 
 /// Adds the costs that the history shows.

@@ -14,7 +14,7 @@ pub const RUNS: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub struct Pair {
     pub ours: Outcome,
-    /// `None` if etcd did not run, because Quorate had no cost.
+    /// `None` if the verdict does not need etcd: Quorate has had no cost, or has violated safety.
     pub etcd: Option<Outcome>,
 }
 
@@ -35,20 +35,17 @@ pub enum Verdict {
 }
 
 impl Pair {
-    /// The worst cost that only Quorate has.
-    pub fn difference(&self) -> Option<Cost> {
-        self.ours.worse_than(self.etcd.as_ref()?)
-    }
-
-    /// Returns true if only Quorate has this cost.
+    /// Returns true if only Quorate has this cost, and no listed exception explains it.
     pub fn shows(&self, cost: Cost) -> bool {
-        self.etcd.as_ref().is_some_and(|etcd| self.ours.is_worse_by(cost, etcd))
-    }
-
-    /// Returns true if Quorate has refused a listed risk, and its advice has mended this cost.
-    pub fn is_excused(&self, cost: Cost) -> bool {
-        let refusal_explains = !matches!(cost, Cost::Violation | Cost::LostWrites | Cost::WrongList);
-        refusal_explains && self.ours.exception.is_some()
+        if cost == Cost::Violation {
+            return self.ours.has(cost);
+        }
+        let is_ours_only = self.etcd.as_ref().is_some_and(|etcd| self.ours.is_worse_by(cost, etcd));
+        let is_refusal = matches!(
+            cost,
+            Cost::Standstill | Cost::StuckMember | Cost::StandstillDuringFaults | Cost::LostSession
+        );
+        is_ours_only && !(is_refusal && self.ours.exception.is_some())
     }
 }
 
@@ -60,21 +57,30 @@ impl Verdict {
         }
         let first = runs.first()?;
         let Some(etcd) = &first.etcd else { return Some(Verdict::Well) };
-        let Some(cost) = first.difference() else {
-            let is_better = etcd.worse_than(&first.ours).is_some();
-            return Some(match first.ours.is_well() {
-                true if etcd.is_well() && !is_better => Verdict::BothWell,
-                true => Verdict::OnlyQuorate,
-                false => Verdict::NeitherWell,
-            });
-        };
-        if first.is_excused(cost) {
+        let differences = first.ours.worse_than(etcd);
+        if differences.is_empty() {
+            return Some(Verdict::without_difference(&first.ours, etcd));
+        }
+        if !differences.iter().any(|cost| first.shows(*cost)) {
             return Some(Verdict::Exception);
         }
-        if !runs.iter().all(|pair| pair.shows(cost) && !pair.is_excused(cost)) {
-            return Some(Verdict::Chance);
+        match differences.into_iter().find(|cost| runs.iter().all(|pair| pair.shows(*cost))) {
+            Some(cost) => (runs.len() >= RUNS).then_some(Verdict::Fault(cost)),
+            None => Some(Verdict::Chance),
         }
-        (runs.len() >= RUNS).then_some(Verdict::Fault(cost))
+    }
+
+    /// Judges a run in which Quorate is not worse than etcd.
+    fn without_difference(ours: &Outcome, etcd: &Outcome) -> Verdict {
+        // A cluster that stands still may have kept the writes that the other one has lost.
+        let has_lost_alone = ours.has(Cost::LostWrites) && etcd.has(Cost::Standstill);
+        if !ours.is_well() || has_lost_alone {
+            Verdict::NeitherWell
+        } else if etcd.is_well() && etcd.worse_than(ours).is_empty() {
+            Verdict::BothWell
+        } else {
+            Verdict::OnlyQuorate
+        }
     }
 }
 
@@ -96,6 +102,7 @@ impl fmt::Display for Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mishaps::outcome::AskedChange;
     use Cost::{LostSession, LostWrites, Standstill, StuckMember, Violation};
 
     fn outcome(costs: &[Cost]) -> Outcome {
@@ -120,6 +127,7 @@ mod tests {
             (pair(&[StuckMember], &[Standstill]), Some(Verdict::OnlyQuorate)),
             (pair(&[Standstill], &[Standstill]), Some(Verdict::NeitherWell)),
             (pair(&[Standstill], &[Violation]), Some(Verdict::NeitherWell)),
+            (pair(&[LostWrites], &[Standstill]), Some(Verdict::NeitherWell)),
             (pair(&[Violation], &[Violation]), Some(Verdict::Fault(Violation))),
             (pair(&[Standstill], &[StuckMember]), None),
             (pair(&[StuckMember], &[]), None),
@@ -140,13 +148,31 @@ mod tests {
 
     #[test]
     fn an_exception_excuses_no_lost_write() {
-        let claimed = |cost| {
-            let mut pair = pair(&[cost], &[]);
+        let claimed = |costs: &[Cost]| {
+            let mut pair = pair(costs, &[]);
             pair.ours.exception = Some("a risk".to_owned());
             Verdict::of(&[pair.clone(), pair.clone(), pair])
         };
-        assert_eq!(claimed(Standstill), Some(Verdict::Exception));
-        assert_eq!(claimed(LostWrites), Some(Verdict::Fault(LostWrites)));
-        assert_eq!(claimed(Violation), Some(Verdict::Fault(Violation)));
+        assert_eq!(claimed(&[Standstill]), Some(Verdict::Exception));
+        assert_eq!(claimed(&[Standstill, LostWrites]), Some(Verdict::Fault(LostWrites)));
+        assert_eq!(claimed(&[Violation]), Some(Verdict::Fault(Violation)));
+    }
+
+    #[test]
+    fn a_cost_by_chance_does_not_hide_a_steady_one() {
+        let steady = || pair(&[LostSession], &[]);
+        let runs = [pair(&[StuckMember, LostSession], &[]), steady(), steady()];
+        assert_eq!(Verdict::of(&runs), Some(Verdict::Fault(LostSession)));
+    }
+
+    #[test]
+    fn a_refusal_counts_only_as_the_first_difference() {
+        let changes = |done: [bool; 2]| {
+            let change =
+                |is_done: bool| AskedChange { words: "remove A".to_owned(), is_done, is_refused: !is_done };
+            Outcome { changes: done.map(change).to_vec(), ..outcome(&[Cost::RefusedChange]) }
+        };
+        assert!(changes([false, true]).is_worse_by(Cost::RefusedChange, &changes([true, false])));
+        assert!(!changes([true, false]).is_worse_by(Cost::RefusedChange, &changes([false, true])));
     }
 }

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use proto::etcdserverpb::LeaseGrantRequest;
 use tests::{Caller, Client, Cluster, Program, Shape, eventually};
 
-use super::{Change, Host, Listed, Operator, Patience};
+use super::{Change, Copies, Host, Listed, Operator, Patience};
 use crate::client::ask;
 use crate::disk::{Disk, NameSync};
 use crate::history::{AccessChange, Action};
@@ -43,7 +43,9 @@ impl Operator {
             let list = operator.cluster[at].options().initial_cluster.clone();
             operator.hosts[at].old_list = list.unwrap_or_default();
         }
-        operator.quorum_min = settings.voters / 2 + 1;
+        operator.copies = Copies::new(settings.voters);
+        operator.changes.clear();
+        operator.has_begun = true;
         operator.clock = Stopwatch::start();
         operator.note("the cluster is ready");
         Ok(operator)
@@ -88,6 +90,7 @@ impl Operator {
                 disk,
                 listed: Listed::No,
                 is_learner: false,
+                may_be_promoted: false,
                 id: 0,
                 is_retired: true,
                 right_options: None,
@@ -103,9 +106,10 @@ impl Operator {
             root,
             clock: Stopwatch::start(),
             probes: Vec::new(),
-            emptied: BTreeSet::new(),
-            quorum_min: 1,
-            is_forked: false,
+            copies: Copies::new(1),
+            crashed: BTreeSet::new(),
+            changes: Vec::new(),
+            has_begun: false,
         })
     }
 
@@ -153,7 +157,10 @@ impl Operator {
     async fn join(&mut self, at: usize, is_learner: bool) -> Result<()> {
         self.add(at, is_learner, Patience::Waits).await?;
         ensure!(!self.hosts[at].is_retired, "{} is not added", self.hosts[at].name);
-        self.start(at).await?;
+        // etcd refuses to join until its young cluster has decided on a version.
+        for _ in 0..5 {
+            self.start_and_wait(at).await?;
+        }
         self.cluster[at].ready().await
     }
 

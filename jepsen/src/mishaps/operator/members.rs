@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 
 use super::processes::{EXISTING, with_port};
 use super::{Listed, Operator};
+use crate::mishaps::outcome::AskedChange;
 use crate::mishaps::script::Feature;
 
 /// How long the operator repeats a change. A cluster refuses changes until its members have been connected for 5 s.
@@ -80,9 +81,13 @@ impl Operator {
 
     pub async fn promote_learners(&mut self, patience: Patience) {
         for at in self.all() {
-            let is_learner = self.hosts[at].is_learner && self.hosts[at].listed == Listed::Yes;
-            if is_learner && self.change(at, Change::Promote, patience).await == Reply::Done {
-                self.hosts[at].is_learner = false;
+            if !self.hosts[at].is_learner || self.hosts[at].listed != Listed::Yes {
+                continue;
+            }
+            match self.change(at, Change::Promote, patience).await {
+                Reply::Done => self.hosts[at].is_learner = false,
+                Reply::Unknown => self.hosts[at].may_be_promoted = true,
+                Reply::Refused => {}
             }
         }
     }
@@ -98,7 +103,7 @@ impl Operator {
             Reply::Unknown => self.hosts[at].listed = Listed::Unknown,
         }
         let voters = self.hosts.iter().filter(|host| host.listed == Listed::Yes && !host.is_learner);
-        self.quorum_min = self.quorum_min.min(voters.count() / 2 + 1);
+        self.copies.shrink_to(voters.count());
         if self.settings.has(Feature::AutoMembership) && self.hosts[at].listed == Listed::No {
             self.retire(at).await?;
         }
@@ -109,6 +114,17 @@ impl Operator {
     pub async fn replace(&mut self, at: usize) -> Result<()> {
         self.remove(at, Patience::Waits).await?;
         self.add(at, self.hosts[at].is_learner, Patience::Waits).await
+    }
+
+    /// Replaces a member, and starts the new one.
+    pub async fn replace_and_start(&mut self, at: usize) -> Result<()> {
+        let old_id = self.hosts[at].id;
+        self.replace(at).await?;
+        self.start_and_wait(at).await?;
+        if self.hosts[at].id != old_id && self.cluster[at].runs() && self.cluster[at].is_ready() {
+            self.copies.refill(at);
+        }
+        Ok(())
     }
 
     /// Gives a member a peer URL at which nothing listens until its next start.
@@ -174,8 +190,17 @@ impl Operator {
             sleep(Duration::from_millis(200)).await;
         }
         self.network().delay(Duration::ZERO);
-        let reason = if reply == Reply::Done { "" } else { &last };
-        self.note(&format!("    {change:?} {}: {reply:?} {reason}", self.hosts[at].name));
+        let words = format!("{} {}", change.verb(), self.hosts[at].name);
+        self.note(&match reply {
+            Reply::Done => format!("    {words}: done"),
+            Reply::Refused => format!("    {words}: refused: {last}"),
+            Reply::Unknown => format!("    {words}: may have happened: {last}"),
+        });
+        self.changes.push(AskedChange {
+            words,
+            is_done: reply == Reply::Done,
+            is_refused: reply == Reply::Refused,
+        });
         reply
     }
 
@@ -259,6 +284,17 @@ impl Operator {
 }
 
 impl Change {
+    fn verb(&self) -> &'static str {
+        match self {
+            Change::Add { is_learner: false } => "add the voter",
+            Change::Add { is_learner: true } => "add the learner",
+            Change::Promote => "promote",
+            Change::Update { .. } => "update",
+            Change::Remove => "remove",
+            Change::Lead => "move the leadership to",
+        }
+    }
+
     /// Returns true if this error shows that an earlier call has made the change.
     fn has_happened(&self, status: &Status) -> bool {
         let texts: &[&str] = match self {

@@ -1,5 +1,6 @@
 //! Steps that end and start members, also with wrong flags.
 
+use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -13,6 +14,8 @@ use super::{Listed, Operator};
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long the operator waits for a member that has started.
 const START_TIME_MAX: Duration = Duration::from_secs(10);
+/// The exit statuses after a panic in Go and in Rust.
+const PANICS: [i32; 2] = [2, 101];
 const FORCE: &str = "--force-new-cluster";
 pub(super) const EXISTING: &str = "--initial-cluster-state=existing";
 
@@ -52,6 +55,7 @@ impl Operator {
         if self.hosts[at].is_retired {
             return Ok(());
         }
+        self.notice_crash(at);
         for port in std::mem::take(&mut self.hosts[at].new_ports) {
             self.network().also_listen(port, at, self.cluster[at].peer_port()).await?;
         }
@@ -92,7 +96,7 @@ impl Operator {
         })
         .await?;
         self.hosts[at].is_retired = true;
-        self.emptied.insert(at);
+        self.copies.empty(at);
         Ok(())
     }
 
@@ -102,14 +106,16 @@ impl Operator {
             return Ok(());
         }
         for other in self.others(at) {
-            self.is_forked |= self.hosts[other].listed != Listed::No;
+            if self.hosts[other].listed != Listed::No {
+                self.copies.fork();
+            }
             self.retire(other).await?;
             self.hosts[other].listed = Listed::No;
         }
         self.stop(at).await?;
         self.correct_options(at);
         self.hosts[at].listed = Listed::Yes;
-        self.quorum_min = 1;
+        self.copies.shrink_to(1);
         self.cluster[at].options_mut().args.push(FORCE.to_owned());
         self.start_and_wait(at).await?;
         self.cluster[at].options_mut().args.pop();
@@ -158,6 +164,15 @@ impl Operator {
         all.rotate_left(self.all().len());
         all.retain(|&at| self.cluster[at].runs() && !self.cluster[at].is_paused());
         all
+    }
+
+    /// Records it if the last process of a member has crashed. A refusal or a removal ends it with the status 0 or 1.
+    pub(super) fn notice_crash(&mut self, at: usize) {
+        let Ok(Some(status)) = self.cluster[at].exited() else { return };
+        let own_signals = [Signal::ABORT, Signal::SEGV, Signal::BUS].map(|signal| Some(signal.as_raw()));
+        if own_signals.contains(&status.signal()) || PANICS.map(Some).contains(&status.code()) {
+            self.crashed.insert(self.hosts[at].name);
+        }
     }
 
     pub(super) fn signal(&mut self, at: usize, signal: Signal) {

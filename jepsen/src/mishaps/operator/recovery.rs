@@ -65,7 +65,8 @@ impl Operator {
             sleep(PAUSE).await;
             let recovery = self.examine().await;
             let is_hopeless = |at: &usize| starts[*at] > STARTS_MAX;
-            if recovery.stuck.iter().all(is_hopeless) || Instant::now() > deadline {
+            let lacks_list = !recovery.writable.is_empty() && recovery.list.is_empty();
+            if recovery.stuck.iter().all(is_hopeless) && !lacks_list || Instant::now() > deadline {
                 let names = |members: &[usize]| self.names(members);
                 self.note(&format!(
                     "writable: {}; stuck: {}",
@@ -88,11 +89,14 @@ impl Operator {
                 (Listed::Yes, []) if !recovery.list.is_empty() && !host.is_retired => "is not listed",
                 (Listed::No, [_]) => "is still listed",
                 (Listed::Yes, [entry]) if entry.is_learner && !host.is_learner => "is a learner",
+                (Listed::Yes, [entry]) if !entry.is_learner && self.must_be_learner(at) => "is a voter",
                 (Listed::Yes, [entry]) if !self.is_current(at, &entry.peer_ur_ls[0]) => "has an old peer URL",
                 _ => continue,
             };
             wrong.push(format!("{} {problem}", host.name));
         }
+        let strangers = recovery.list.iter().filter(|entry| self.host_of(entry).is_none());
+        wrong.extend(strangers.map(|entry| format!("nobody has added {:?}", entry.peer_ur_ls)));
         wrong
     }
 
@@ -109,7 +113,7 @@ impl Operator {
 
     /// Does for a stuck member what its log advises.
     pub async fn follow(&mut self, at: usize, advice: Advice, recovery: &Recovery) -> Result<()> {
-        self.note(&format!("the operator follows the advice for {}: {advice:?}", self.hosts[at].name));
+        self.note(&format!("the operator follows the advice of {}", self.hosts[at].name));
         self.kill(at).await?;
         match advice {
             _ if recovery.writable.is_empty() => self.continue_from_sound_member().await,
@@ -120,18 +124,22 @@ impl Operator {
 
     /// Forces a new cluster from the member with the longest log among those that have kept their data.
     async fn continue_from_sound_member(&mut self) -> Result<()> {
-        let is_sound = |at: &usize| !self.emptied.contains(at) && !self.hosts[*at].is_retired;
+        let is_sound = |at: &usize| !self.copies.is_emptied(*at) && !self.hosts[*at].is_retired;
         let sound = self.all().into_iter().filter(is_sound);
         let Some(longest) = sound.max_by_key(|&at| log_end(&self.cluster[at].all_logs())) else {
             return Ok(());
         };
         // The advice is no excuse for a lost write.
-        let was_forked = self.is_forked;
-        let quorum_min = self.quorum_min;
+        let copies = self.copies.clone();
         self.force_new_cluster(longest).await?;
-        self.is_forked = was_forked;
-        self.quorum_min = quorum_min;
+        self.copies = copies;
         Ok(())
+    }
+
+    /// With `--auto-membership`, a learner asks for its own promotion.
+    fn must_be_learner(&self, at: usize) -> bool {
+        let host = &self.hosts[at];
+        host.is_learner && !host.may_be_promoted && !self.settings.has(Feature::AutoMembership)
     }
 
     /// Returns false if an acknowledged update has replaced this peer URL of a host.

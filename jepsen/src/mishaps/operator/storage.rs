@@ -77,8 +77,9 @@ impl Operator {
             return Ok(());
         }
         // The restored member of a cluster of one leads at once.
-        self.is_forked |=
-            !self.cluster[at].options().initial_cluster.as_ref().is_some_and(|list| list.contains(','));
+        if !self.cluster[at].options().initial_cluster.as_ref().is_some_and(|list| list.contains(',')) {
+            self.copies.fork();
+        }
         self.lose_disk(at).await?;
         self.restore(at).await?;
         self.start(at).await
@@ -89,7 +90,7 @@ impl Operator {
         let is_voter = |at: &usize| self.hosts[*at].listed == Listed::Yes && !self.hosts[*at].is_learner;
         let voters: Vec<usize> = self.all().into_iter().filter(is_voter).collect();
         let list = self.initial_cluster(&voters);
-        self.is_forked = true;
+        self.copies.fork();
         for at in self.all() {
             self.retire(at).await?;
             self.hosts[at].listed = Listed::No;
@@ -127,7 +128,7 @@ impl Operator {
             disk.heal();
         }
         if self.cluster[at].data_dir().exists() {
-            self.emptied.insert(at);
+            self.copies.empty(at);
         }
         Ok(())
     }
