@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   all other members of --initial-cluster would found the same cluster    found it, or restore it
+//!   `etcdctl member add` has added it as a voter, and it has never run     join under that id
 //!   one of them belongs to a cluster                                       the leader removes any member with this
 //!                                                                          member's URL, and adds a learner
 //!   otherwise                                                              wait, and ask again
@@ -72,7 +73,7 @@ pub async fn found_or_join(
     http.set_empty(true);
     let logged = Repeats::every(REPEAT);
     loop {
-        match attempt(config, &founding, dialer, obstacle.as_deref(), dir.has_set_aside()).await {
+        match attempt(config, members, &founding, dialer, obstacle.as_deref(), dir.has_set_aside()).await {
             Ok(beginning) => {
                 http.set_empty(false);
                 return Ok(beginning);
@@ -118,6 +119,7 @@ fn obstacle(config: &Config, dir: &DataDir) -> Option<String> {
 
 async fn attempt(
     config: &Config,
+    members: &Named,
     new: &Founding,
     dialer: &Dialer,
     obstacle: Option<&str>,
@@ -146,6 +148,13 @@ async fn attempt(
         info!("no member has data: founding a new cluster");
         return Ok(Beginning::Member(new.clone()));
     }
+    // The new id needs no leader, which the cluster may lack until this voter runs.
+    if !was_removed
+        && running.iter().all(|cluster| awaits_voter(config, cluster))
+        && let Ok(founding) = bootstrap::create_or_join(config, members, dialer).await
+    {
+        return Ok(Beginning::Member(founding));
+    }
     // The list of one member may be out of date. And a member that serves no clients may have a rival.
     running.sort_by_key(|cluster| !cluster.is_serving);
     let mut joined = Err(anyhow!("no cluster"));
@@ -166,6 +175,17 @@ async fn attempt(
         }
     }
     joined.map(Beginning::Member)
+}
+
+/// Returns true if `etcdctl member add` has added a voter with this member's URLs, which has never started, and if this member
+/// has the flag that the command prints. A member that has joined by itself is a learner until it has published its name.
+fn awaits_voter(config: &Config, cluster: &RunningCluster) -> bool {
+    let own_urls = config.peer_urls();
+    let is_own = |member: &&Member| member.peer_urls.iter().any(|url| own_urls.contains(url));
+    let is_new_voter = |member: &Member| !member.is_learner && member.name.is_empty();
+    config.flags.initial_cluster_state == ClusterState::Existing
+        && cluster.quorate
+        && cluster.members.iter().find(is_own).is_some_and(is_new_voter)
 }
 
 /// The cluster of another member. `None`: it has no data, and makes the same [`offer`].

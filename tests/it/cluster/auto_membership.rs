@@ -63,6 +63,23 @@ fn etcdctl(member: &Member, words: &str) -> Result<Output> {
     Ok(command.args(words.split(' ')).args(["--endpoints", &member.client_url()]).output()?)
 }
 
+/// Regression: the new member asked for another id, which needs the leader that only its own vote could elect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_was_added_by_hand_joins_without_a_leader() -> Result<()> {
+    let mut cluster = used(shape(3)).await?;
+    cluster.remove(cluster.id(2).await?, 0).await?;
+    cluster[2].wait_exit(Duration::from_secs(60)).await?;
+    cluster[2].wipe()?;
+    let added = cluster.add(2, false, 0).await?;
+    // The list without a name for the new voter must be applied at the member that remains.
+    eventually("the new voter is listed", || async { Ok(cluster.client(0).members(true).await?) }).await?;
+    cluster[1].kill().await?;
+    cluster[2].spawn()?;
+    put_eventually(&cluster, 2, "later", "value").await?;
+    ensure!(cluster.id(2).await? == added, "it has the id that `member add` gave it");
+    cluster.finish().await
+}
+
 /// Regression: the replica used up `--max-learners`, so the voter was removed and never added again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_returns_beside_a_replica() -> Result<()> {
