@@ -138,7 +138,7 @@ impl Consensus {
         {
             Some(index) if !mutants::breaks(mutants::Rule::SameHistory) => {
                 Err(Status::failed_precondition(format!(
-                    "it has another history, without this member's entry {index}: the others have probably started on empty disks"
+                    "it has another history, without this member's entry {index}: the others have started on empty disks, or one side was restored"
                 )))
             }
             _ => Ok(()),
