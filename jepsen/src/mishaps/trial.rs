@@ -131,7 +131,8 @@ async fn follow_advice(
     outcome: &mut Outcome,
 ) -> Result<Recovery> {
     let mut claimed = None;
-    for _ in 0..outcome.stuck {
+    // The answer to one advice may be another one.
+    for _ in 0..2 * outcome.stuck {
         let Some((at, exception)) = operator.find_exception(&recovery) else { break };
         operator.follow(at, exception.advice, &recovery).await?;
         recovery = operator.recover().await?;
@@ -141,8 +142,8 @@ async fn follow_advice(
     if recovery.stuck.is_empty() && !recovery.writable.is_empty() {
         outcome.exception = Some(claimed.to_owned());
         note_list(operator, &recovery, outcome);
-    } else if outcome.stuck == 1 {
-        // With further stuck members, the advice may lack the healthy majority that it needs.
+    } else if outcome.stuck == 1 && !operator.lacks_member() {
+        // If further members are stuck or gone, the advice may lack the healthy majority that it needs.
         outcome.costs.insert(Cost::FailedAdvice, format!("the advice for \"{claimed}\" does not work"));
     }
     Ok(recovery)

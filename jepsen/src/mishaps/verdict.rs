@@ -43,7 +43,11 @@ impl Pair {
         let is_ours_only = self.etcd.as_ref().is_some_and(|etcd| self.ours.is_worse_by(cost, etcd));
         let is_refusal = matches!(
             cost,
-            Cost::Standstill | Cost::StuckMember | Cost::StandstillDuringFaults | Cost::LostSession
+            Cost::Standstill
+                | Cost::StuckMember
+                | Cost::Crash
+                | Cost::StandstillDuringFaults
+                | Cost::LostSession
         );
         is_ours_only && !(is_refusal && self.ours.exception.is_some())
     }

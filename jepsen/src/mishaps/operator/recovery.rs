@@ -100,6 +100,13 @@ impl Operator {
         wrong
     }
 
+    /// Returns true if the cluster may list a member that nobody starts.
+    pub fn lacks_member(&self) -> bool {
+        self.hosts
+            .iter()
+            .any(|host| host.listed == Listed::Unknown || host.listed == Listed::Yes && host.is_retired)
+    }
+
     /// The names of these members.
     pub fn names(&self, members: &[usize]) -> String {
         members.iter().map(|&at| self.hosts[at].name.to_string()).collect::<Vec<_>>().join(", ")
