@@ -65,7 +65,7 @@ impl Operator {
     /// Starts a member, and waits until it is ready, has ended, or has taken too long.
     pub async fn start_and_wait(&mut self, at: usize) -> Result<()> {
         self.start(at).await?;
-        timeout(START_TIME_MAX, self.cluster[at].ready()).await.ok();
+        self.wait_until_ready(at).await;
         Ok(())
     }
 
@@ -95,6 +95,7 @@ impl Operator {
             options.args.extend([FORCE.to_owned(), format!("--listen-client-urls={hidden}")]);
         })
         .await?;
+        self.wait_until_ready(at).await;
         self.hosts[at].is_retired = true;
         self.copies.empty(at);
         Ok(())
@@ -173,6 +174,10 @@ impl Operator {
         if own_signals.contains(&status.signal()) || PANICS.map(Some).contains(&status.code()) {
             self.crashed.insert(self.hosts[at].name);
         }
+    }
+
+    async fn wait_until_ready(&mut self, at: usize) {
+        timeout(START_TIME_MAX, self.cluster[at].ready()).await.ok();
     }
 
     pub(super) fn signal(&mut self, at: usize, signal: Signal) {

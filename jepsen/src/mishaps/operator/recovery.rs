@@ -16,6 +16,8 @@ use crate::mishaps::script::Feature;
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// The time between two starts of a member that keeps exiting.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// How long the members must serve. A member may be about to stop for a fault that has just ended.
+const STEADY_FOR: Duration = Duration::from_secs(2);
 /// A member that has exited so often is given up.
 const STARTS_MAX: u32 = 10;
 
@@ -54,6 +56,7 @@ impl Operator {
         let deadline = Instant::now() + RECOVERY_MAX;
         let mut starts = vec![0; self.hosts.len()];
         let mut next_start = Instant::now();
+        let mut settled_at: Option<Instant> = None;
         loop {
             if Instant::now() >= next_start {
                 for at in self.all() {
@@ -66,7 +69,12 @@ impl Operator {
             let recovery = self.examine().await;
             let is_hopeless = |at: &usize| starts[*at] > STARTS_MAX;
             let lacks_list = !recovery.writable.is_empty() && recovery.list.is_empty();
-            if recovery.stuck.iter().all(is_hopeless) && !lacks_list || Instant::now() > deadline {
+            if lacks_list || !recovery.stuck.iter().all(is_hopeless) {
+                settled_at = None;
+            } else {
+                settled_at.get_or_insert_with(Instant::now);
+            }
+            if settled_at.is_some_and(|at| at.elapsed() > STEADY_FOR) || Instant::now() > deadline {
                 let names = |members: &[usize]| self.names(members);
                 self.note(&format!(
                     "writable: {}; stuck: {}",
