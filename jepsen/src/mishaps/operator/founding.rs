@@ -1,12 +1,14 @@
 //! Starts the cluster that the settings of a script describe.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use proto::etcdserverpb::LeaseGrantRequest;
 use tests::{Caller, Client, Cluster, Program, Shape, eventually};
 
+use super::probes::PAUSE;
 use super::{Change, Copies, Host, Listed, Operator, Patience};
 use crate::client::ask;
 use crate::disk::{Disk, NameSync};
@@ -21,6 +23,8 @@ const FOUNDER: char = 'F';
 const OLD_ENTRIES: usize = 1_300;
 /// How many of these entries are proposed at the same time.
 const AT_ONCE: usize = 100;
+/// How long the leadership may take to reach A, on a busy machine.
+const LEAD_TIME_MAX: Duration = Duration::from_secs(60);
 
 impl Operator {
     /// Starts a cluster, and waits until A leads it.
@@ -165,11 +169,13 @@ impl Operator {
     }
 
     async fn let_lead(&mut self, at: usize) -> Result<()> {
-        for _ in 0..10 {
+        let deadline = Instant::now() + LEAD_TIME_MAX;
+        while Instant::now() < deadline {
             if self.leader().await == Some(at) {
                 return Ok(());
             }
             self.change(at, Change::Lead, Patience::Waits).await;
+            tokio::time::sleep(PAUSE).await;
         }
         anyhow::bail!("{} does not become the leader", self.hosts[at].name)
     }

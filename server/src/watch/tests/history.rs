@@ -88,10 +88,19 @@ fn a_header_does_not_go_back_when_the_dispatcher_skips_older_revisions() {
     let mut bench = Bench::new(Options::default());
     bench.apply(&put("k", "v"));
     bench.shared.replaced();
-    (0..3).for_each(|_| bench.apply(&put("k", "v")));
+    // The inbox keeps changes only while a stream is open.
     let mut client = Client::new(&bench.shared);
+    (0..3).for_each(|_| bench.apply(&put("k", "v")));
     client.create(of_k(3));
-    assert_eq!(responses(&mut bench, &mut client), [(3, 5)]);
+    bench.dispatcher.step().unwrap();
+    bench.catch_up();
+    assert!(matches!(client.next(), Some(Item::Created { revision: 5, .. })));
+    let events = client.next();
+    // With `separate`, each revision would be a response with its own header.
+    assert!(
+        matches!(events, Some(Item::Events { revision: 5, count: 3, separate: false, .. })),
+        "{events:?}"
+    );
     client.stream.ask_progress();
     assert_eq!(client.next(), Some(Item::Progress { id: -1, revision: 5 }), "it has caught up");
 }
