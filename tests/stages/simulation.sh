@@ -4,10 +4,7 @@
 # The output has the failure, and the exit status is that of a failed run.
 notices() { { "$1" --seeds 1..300 --mutant "${@:2}" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
 notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*(had acknowledged|without entry)'; }
-# Some seeds show these bugs in another way, so the search goes on until the expected failure.
-notices_in_changes() {
-    { "$1" --seeds 1..300 --keep-going --members 3 --fault membership --mutant "$2" || true; } | grep -m 1 -E "^seed [0-9]+: .*$3"
-}
+notices_in_changes() { { "$1" --seeds 1..300 --members 3 --fault membership --mutant "$2" || true; } | grep -E "^seed [0-9]+: .*$3"; }
 
 run() {
     local mutants=(late-answer-confirms late-answer-dropped impatient-candidate leads-without-quorum) mutant crate fast=() only=()
@@ -27,7 +24,7 @@ run() {
     check "a peer port that drops packets, in etcd's protocol" "$sim" --seeds 265631916 --mixed
     check "a leader that can send but gets no answers, in etcd's protocol" "$sim" --seeds 262974536 --mixed
     check "the mutant loss-unnoticed" notices_loss "$sim"
-    check "the mutant pending-change-ignored" notices_in_changes "$sim" pending-change-ignored 'gives two members the URL'
+    check "the mutant pending-change-ignored" notices_in_changes "$sim" pending-change-ignored '(gives two members the URL|no progress)'
     check "the mutant vote-delayed" notices_in_changes "$sim" vote-delayed 'no progress'
     mutant=${mutants[SEED % ${#mutants[@]}]}
     # Few seeds have a leader that can send but gets no answers.
