@@ -30,6 +30,7 @@ use crate::history::{
 use crate::watcher::{Plan, all_keys};
 
 pub use probes::probing_load;
+pub(crate) use users::administrator::first_changes;
 
 /// All workloads.
 pub const NAMES: [&str; 11] =

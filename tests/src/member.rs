@@ -127,10 +127,15 @@ impl Member {
 
     /// The command that restores a snapshot into this member's directory, as the only member of its cluster.
     pub fn restore(&self, etcdutl: &Path, snapshot: &Path) -> Command {
+        self.restore_in_cluster(etcdutl, snapshot, &format!("{}={}", self.name(), self.peer_url()))
+    }
+
+    /// Like [`Member::restore`], as one member of this `--initial-cluster`.
+    pub fn restore_in_cluster(&self, etcdutl: &Path, snapshot: &Path, initial_cluster: &str) -> Command {
         let mut command = Command::new(etcdutl);
         command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(self.data_dir());
         command.args(["--name", self.name(), "--initial-cluster-token", &self.options.token]);
-        command.arg("--initial-cluster").arg(format!("{}={}", self.name(), self.peer_url()));
+        command.arg("--initial-cluster").arg(initial_cluster);
         command.arg("--initial-advertise-peer-urls").arg(self.peer_url());
         command
     }
@@ -368,7 +373,7 @@ impl Member {
 
     /// The output of all starts.
     pub fn all_logs(&self) -> String {
-        let read = |start| std::fs::read(self.dir.path().join(format!("log.{start}"))).unwrap_or_default();
+        let read = |start| std::fs::read(self.log_path_of(start)).unwrap_or_default();
         String::from_utf8_lossy(&(1..=self.starts).flat_map(read).collect::<Vec<u8>>()).into_owned()
     }
 
@@ -419,7 +424,11 @@ impl Member {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.dir.path().join(format!("log.{}", self.starts))
+        self.log_path_of(self.starts)
+    }
+
+    fn log_path_of(&self, start: u32) -> PathBuf {
+        self.dir.path().join(format!("log.{start}"))
     }
 
     fn scheme(&self) -> &'static str {

@@ -85,17 +85,17 @@ impl Network {
     /// Starts a proxy in front of the next member's peer port, and returns the proxy's port.
     pub(crate) async fn attach(&self, process: Arc<AtomicI32>, peer_port: u16) -> Result<u16> {
         let port = free_port();
-        let listener = TcpListener::bind(("127.0.0.1", port)).await?;
-        let mut processes = self.processes.lock().expect("the lock is not poisoned");
-        let to = processes.len();
-        processes.push(process);
-        drop(processes);
-        tokio::spawn(self.clone().serve(listener, to, peer_port));
+        let to = {
+            let mut processes = self.processes.lock().expect("the lock is not poisoned");
+            processes.push(process);
+            processes.len() - 1
+        };
+        self.listen(port, to, peer_port).await?;
         Ok(port)
     }
 
-    /// Starts one more proxy in front of a member's peer port, for a new peer URL.
-    pub async fn also_listen(&self, port: u16, to: usize, peer_port: u16) -> Result<()> {
+    /// Starts a proxy on this port, in front of a member's peer port. A member with a new peer URL needs a second one.
+    pub async fn listen(&self, port: u16, to: usize, peer_port: u16) -> Result<()> {
         let listener = TcpListener::bind(("127.0.0.1", port)).await?;
         tokio::spawn(self.clone().serve(listener, to, peer_port));
         Ok(())

@@ -102,8 +102,7 @@ pub static KINDS: &[Kind] = &[
     }),
     // Members
     kind!(2, Nothing, "add N, and start it", |op, _, _| {
-        op.add_newcomer(false, Patience::Waits).await?;
-        op.start_and_wait(op.newcomer()).await?;
+        op.add_and_start_newcomer(false, Patience::Waits).await?;
     }),
     kind!(2, Nothing, "add N, which starts late", |op, _, _| op.add_newcomer(false, Patience::Waits).await?),
     kind!(2, Nothing, "add N, which never starts", |op, _, _| {
@@ -111,16 +110,13 @@ pub static KINDS: &[Kind] = &[
         op.retire(op.newcomer()).await?;
     }),
     kind!(2, Nothing, "add N as a learner, and start it", |op, _, _| {
-        op.add_newcomer(true, Patience::Waits).await?;
-        op.start_and_wait(op.newcomer()).await?;
+        op.add_and_start_newcomer(true, Patience::Waits).await?;
     }),
     kind!(2, Nothing, "add N, abandon the call, repeat it, and start N", |op, _, _| {
-        op.add_newcomer(false, Patience::Abandons).await?;
-        op.start_and_wait(op.newcomer()).await?;
+        op.add_and_start_newcomer(false, Patience::Abandons).await?;
     }),
     kind!(2, Nothing, "add N as a learner, abandon the call, repeat it, and start N", |op, _, _| {
-        op.add_newcomer(true, Patience::Abandons).await?;
-        op.start_and_wait(op.newcomer()).await?;
+        op.add_and_start_newcomer(true, Patience::Abandons).await?;
     }),
     kind!(2, Nothing, "promote the learners", |op, _, _| op.promote_learners(Patience::Waits).await),
     kind!(1, Nothing, "promote the learners, abandon the calls, and repeat them", |op, _, _| {

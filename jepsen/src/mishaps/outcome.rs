@@ -21,15 +21,24 @@ pub struct Outcome {
     pub exception: Option<String>,
 }
 
-/// A change that the operator has asked for. If it is neither done nor refused, it got no answer.
+/// A change that the operator has asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskedChange {
     /// The change and its member.
     pub words: String,
-    /// True if the cluster has acknowledged it.
-    pub is_done: bool,
-    /// True if it has certainly had no effect.
-    pub is_refused: bool,
+    /// The cluster's reply.
+    pub reply: Reply,
+}
+
+/// The result of a change, after all repetitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The cluster has acknowledged it.
+    Done,
+    /// It has certainly had no effect.
+    Refused,
+    /// A call got no answer. It may take effect at any time.
+    Unknown,
 }
 
 /// A kind of cost. The worst kind comes first.
@@ -77,8 +86,9 @@ impl Outcome {
             Cost::RefusedChange => {
                 // After their first difference, the two clusters are in different states.
                 let difference = self.changes.iter().zip(&other.changes).find(|(own, other)| own != other);
-                difference
-                    .is_some_and(|(own, other)| own.words == other.words && own.is_refused && other.is_done)
+                difference.is_some_and(|(own, other)| {
+                    own.words == other.words && own.reply == Reply::Refused && other.reply == Reply::Done
+                })
             }
             _ => !other.has(cost),
         }

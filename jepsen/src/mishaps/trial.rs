@@ -11,7 +11,7 @@ use tests::Program;
 use super::clients::{Clients, LOAD, session_has_ended};
 use super::kinds::Needs;
 use super::operator::{Operator, Recovery};
-use super::outcome::{Cost, Outcome};
+use super::outcome::{Cost, Outcome, Reply};
 use super::script::Script;
 use crate::check::{self, Anomaly};
 use crate::driver::Driver;
@@ -111,7 +111,7 @@ fn note_recovery(operator: &mut Operator, recovery: &Recovery, outcome: &mut Out
         outcome.costs.insert(Cost::Crash, format!("crashed: {}", crashed.join(", ")));
     }
     outcome.changes = operator.changes().to_vec();
-    if let Some(change) = outcome.changes.iter().find(|change| change.is_refused) {
+    if let Some(change) = outcome.changes.iter().find(|change| change.reply == Reply::Refused) {
         outcome.costs.insert(Cost::RefusedChange, format!("refused: {}", change.words));
     }
 }

@@ -106,7 +106,7 @@ impl fmt::Display for Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mishaps::outcome::AskedChange;
+    use crate::mishaps::outcome::{AskedChange, Reply};
     use Cost::{LostSession, LostWrites, Standstill, StuckMember, Violation};
 
     fn outcome(costs: &[Cost]) -> Outcome {
@@ -172,8 +172,10 @@ mod tests {
     #[test]
     fn a_refusal_counts_only_as_the_first_difference() {
         let changes = |done: [bool; 2]| {
-            let change =
-                |is_done: bool| AskedChange { words: "remove A".to_owned(), is_done, is_refused: !is_done };
+            let change = |is_done: bool| AskedChange {
+                words: "remove A".to_owned(),
+                reply: if is_done { Reply::Done } else { Reply::Refused },
+            };
             Outcome { changes: done.map(change).to_vec(), ..outcome(&[Cost::RefusedChange]) }
         };
         assert!(changes([false, true]).is_worse_by(Cost::RefusedChange, &changes([true, false])));

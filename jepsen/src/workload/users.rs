@@ -4,7 +4,7 @@
 //! in again when their token has ended, as etcd's own client does. They do not know their rights, so some of their
 //! requests are refused.
 
-mod administrator;
+pub(super) mod administrator;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -12,10 +12,11 @@ use super::probes::PAUSE;
 use super::{Change, Copies, Host, Listed, Operator, Patience};
 use crate::client::ask;
 use crate::disk::{Disk, NameSync};
-use crate::history::{AccessChange, Action};
+use crate::history::Action;
 use crate::mishaps::kinds::Needs;
 use crate::mishaps::script::{Feature, LEARNER, Script};
 use crate::stopwatch::Stopwatch;
+use crate::workload::first_changes;
 
 /// The name of the member that founds an old cluster, and is then removed.
 const FOUNDER: char = 'F';
@@ -182,12 +183,7 @@ impl Operator {
 
     /// Enables authentication. The certificate of the clients identifies them as `root`.
     async fn enable_users(&self) -> Result<()> {
-        let root = || "root".to_owned();
-        for change in [
-            AccessChange::AddUser { user: root(), password: root() },
-            AccessChange::GrantRole { user: root(), role: root() },
-            AccessChange::Enable,
-        ] {
+        for change in first_changes() {
             ask(self.hosts[0].client.channel.clone(), &Caller::nobody(), &Action::Access(change)).await?;
         }
         Ok(())

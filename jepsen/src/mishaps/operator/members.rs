@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::processes::{EXISTING, with_port};
 use super::{Listed, Operator};
-use crate::mishaps::outcome::AskedChange;
+use crate::mishaps::outcome::{AskedChange, Reply};
 use crate::mishaps::script::Feature;
 
 /// How long the operator repeats a change. A cluster refuses changes until its members have been connected for 5 s.
@@ -40,18 +40,14 @@ pub enum Patience {
     Abandons,
 }
 
-/// The result of a change, after all repetitions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reply {
-    Done,
-    Refused,
-    /// A call got no answer. It may take effect at any time.
-    Unknown,
-}
-
 impl Operator {
     pub async fn add_newcomer(&mut self, is_learner: bool, patience: Patience) -> Result<()> {
         self.add(self.newcomer(), is_learner, patience).await
+    }
+
+    pub async fn add_and_start_newcomer(&mut self, is_learner: bool, patience: Patience) -> Result<()> {
+        self.add_newcomer(is_learner, patience).await?;
+        self.start_and_wait(self.newcomer()).await
     }
 
     /// Adds a host that is no member, and prepares its first start on an empty directory.
@@ -196,11 +192,7 @@ impl Operator {
             Reply::Refused => format!("    {words}: refused: {last}"),
             Reply::Unknown => format!("    {words}: may have happened: {last}"),
         });
-        self.changes.push(AskedChange {
-            words,
-            is_done: reply == Reply::Done,
-            is_refused: reply == Reply::Refused,
-        });
+        self.changes.push(AskedChange { words, reply });
         reply
     }
 

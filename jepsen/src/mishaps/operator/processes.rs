@@ -57,7 +57,7 @@ impl Operator {
         }
         self.notice_crash(at);
         for port in std::mem::take(&mut self.hosts[at].new_ports) {
-            self.network().also_listen(port, at, self.cluster[at].peer_port()).await?;
+            self.network().listen(port, at, self.cluster[at].peer_port()).await?;
         }
         self.cluster[at].spawn()
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use proto::etcdserverpb as pb;
+use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use super::probes::PAUSE;
@@ -133,7 +134,9 @@ impl Operator {
         match advice {
             _ if recovery.writable.is_empty() => self.continue_from_sound_member().await,
             Advice::Replace => self.replace(at).await,
-            Advice::Repair => run(self.etcdutl(at).arg("repair").arg(self.cluster[at].data_dir())).await,
+            Advice::Repair => {
+                run(Command::new(self.etcdutl(at)).arg("repair").arg(self.cluster[at].data_dir())).await
+            }
         }
     }
 

@@ -105,19 +105,15 @@ impl Operator {
         self.start_all().await
     }
 
-    /// Runs the `etcdutl` beside the server.
-    pub(super) fn etcdutl(&self, at: usize) -> Command {
-        Command::new(self.cluster[at].options().program.path().with_file_name("etcdutl"))
+    /// The `etcdutl` beside the server.
+    pub(super) fn etcdutl(&self, at: usize) -> PathBuf {
+        self.cluster[at].options().program.path().with_file_name("etcdutl")
     }
 
     async fn restore(&self, at: usize) -> Result<()> {
         let member = &self.cluster[at];
         let list = member.options().initial_cluster.as_deref().context("the member has no list")?;
-        let mut restore = self.etcdutl(at);
-        restore.args(["snapshot", "restore"]).arg(self.snapshot()).arg("--data-dir").arg(member.data_dir());
-        restore.args(["--name", member.name(), "--initial-advertise-peer-urls", &member.peer_url()]);
-        restore.args(["--initial-cluster", list, "--initial-cluster-token", &member.options().token]);
-        run(&mut restore).await
+        run(&mut member.restore_in_cluster(&self.etcdutl(at), &self.snapshot(), list).into()).await
     }
 
     /// Ends a member whose data the next step destroys. The faults of its disk end too.

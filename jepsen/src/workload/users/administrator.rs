@@ -38,7 +38,7 @@ pub(super) struct Administrator {
 }
 
 /// The changes that enable authentication.
-fn first_changes() -> [AccessChange; 3] {
+pub(crate) fn first_changes() -> [AccessChange; 3] {
     [
         AccessChange::AddUser { user: ROOT.to_owned(), password: ROOT.to_owned() },
         AccessChange::GrantRole { user: ROOT.to_owned(), role: ROOT.to_owned() },
