@@ -1,5 +1,6 @@
 //! Runs the clients and the watchers until they are told to stop.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
@@ -102,6 +103,11 @@ impl Driver {
         let operations = Vec::new();
         let watchers = Vec::new();
         Driver { load, endpoints, clock, rng, until, stop, clients, observers, operations, watchers }
+    }
+
+    /// The numbers of the members whose addresses the clients have.
+    pub fn members(&self) -> Range<usize> {
+        0..self.endpoints.len()
     }
 
     /// Stops all clients after their current operations. Watchers continue.

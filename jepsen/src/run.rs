@@ -296,7 +296,8 @@ async fn heal(
     workload: &dyn workload::Workload,
 ) -> Result<Vec<End>> {
     cluster.heal_all().await?;
-    driver.finish(&workload.finish(), 0..cluster.endpoints().len()).await;
+    // The clients do not know a member that the nemesis has added.
+    driver.finish(&workload.finish(), driver.members()).await;
     cluster.finish().await
 }
 

@@ -45,6 +45,17 @@ struct Shared {
     /// A copy of the value in `closed`, which each request can read without a lock.
     is_closed: AtomicBool,
     closed: watch::Sender<bool>,
+    /// The value of `closed` after the last `check`, which has logged it.
+    was_closed_at_check: AtomicBool,
+}
+
+/// A change of the fence, for the log.
+#[derive(Debug, PartialEq)]
+enum Change {
+    Closed,
+    /// The member is damaged, and serves because no other one can.
+    OpenedAsLast,
+    Opened,
 }
 
 impl Fence {
@@ -155,6 +166,18 @@ impl Fence {
 
     /// Decides whether this member serves clients. `is_disputed`: its fingerprint differs from the leader's.
     pub(crate) fn check(&self, is_alone: bool, is_disputed: bool, others_serve: bool) {
+        match self.decide(is_alone, is_disputed, others_serve) {
+            None => {}
+            Some(Change::Closed) => warn!("this member is fenced: it refuses clients, but still votes"),
+            Some(Change::OpenedAsLast) => {
+                warn!("no other member can serve clients: this one serves the data that it can read")
+            }
+            Some(Change::Opened) => info!("this member serves clients again"),
+        }
+    }
+
+    /// Closes or opens the fence. Returns the change since the last check, if there is one.
+    fn decide(&self, is_alone: bool, is_disputed: bool, others_serve: bool) -> Option<Change> {
         self.shared.is_alone.store(is_alone, Ordering::Relaxed);
         let mut cause = None;
         let mut is_closed = false;
@@ -177,14 +200,14 @@ impl Fence {
             is_closed || cause.is_none() || !others_serve,
             "a damaged member serves only if no other one does"
         );
-        match (has_changed, is_closed, cause) {
-            (false, ..) => {}
-            (true, true, _) => warn!("this member is fenced: it refuses clients, but still votes"),
-            (true, false, Some(_)) => {
-                warn!("no other member can serve clients: this one serves the data that it can read")
-            }
-            (true, false, None) => info!("this member serves clients again"),
-        }
+        // `open`, `raise` and `keep_closed` also close the fence. The log tells of that at the next check.
+        let was_closed = self.shared.was_closed_at_check.swap(is_closed, Ordering::Relaxed);
+        let change = match (is_closed, cause) {
+            (true, _) => Change::Closed,
+            (false, Some(_)) => Change::OpenedAsLast,
+            (false, None) => Change::Opened,
+        };
+        (has_changed || is_closed != was_closed).then_some(change)
     }
 
     /// Ends the process for good, because a leader knows of an acknowledged entry that the log lacks.
@@ -257,6 +280,17 @@ mod tests {
         assert_eq!(closes(Some(Cause::Damage)), [true, false]);
         assert_eq!(closes(Some(Cause::Outvoted)), [true, true]);
         assert!(must_close(None, true, false));
+    }
+
+    /// Regression: a member that found damage during its start refused clients, and its log did not say so.
+    #[test]
+    fn a_check_reports_a_fence_that_the_start_has_closed() {
+        let fence = Fence::default();
+        fence.raise(Cause::Damage, &"a wrong checksum");
+        fence.keep_closed(true);
+        assert_eq!(fence.decide(false, false, true), Some(Change::Closed));
+        fence.keep_closed(false);
+        assert_eq!(fence.decide(false, false, true), None);
     }
 
     /// Regression: a check that began before `raise` opened the fence again, so a member with other data served clients.
