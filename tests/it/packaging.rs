@@ -1,4 +1,6 @@
-//! The Debian package: installs it, and starts the member as its systemd unit does.
+//! The packages: installs them on a copy of the system, and starts the member as its systemd unit does.
+
+mod hosts;
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
@@ -27,19 +29,42 @@ mount --bind .. root/mnt
 exec chroot root "$@"
 "#;
 
-/// Installs the package. Then runs the command of its unit as the user of the unit, with the settings in /etc/etcd.
+/// Shell functions that read the installed unit.
+const UNIT: &str = include_str!("packaging/unit.sh");
+
+/// Installs the package and the settings as `server/docs/three-hosts.md` does. Then runs the commands of the unit.
 const INSTALL_AND_START: &str = r#"set -e
 dpkg --install --no-triggers --force-unsafe-io /mnt/quorate.deb
 cp /mnt/settings/* /etc/etcd
-unit() { sed -n "s/^$1=+*//p" /usr/lib/systemd/system/etcd.service; }
-user=$(unit User)
-install --directory --owner="$user" --mode=700 /var/lib/etcd /var/log/etcd
-$(unit ExecStartPre)
-set -a
-eval "$(unit Environment | sed 's/%H/host/')"
-. /etc/etcd/etcd.env
-eval "exec setpriv --reuid=$user --regid=$user --init-groups --pdeathsig KILL $(unit ExecStart)"
+chgrp etcd /etc/etcd/server.key && chmod 640 /etc/etcd/server.key
+install --directory --owner=etcd --mode=700 /var/lib/etcd /var/log/etcd
+as_unit ExecStartPre
+load_settings
+eval "exec $(command_of ExecStart)"
 "#;
+
+/// A command that runs `script` on a copy of the system, in which `dir` is `/mnt`.
+fn on_a_copy(dir: &Path, script: &str) -> Result<Command> {
+    let copy = dir.join("copy");
+    fs::create_dir_all(&copy)?;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", ON_A_COPY]).arg(copy).args([
+        "sh",
+        "-c",
+        &format!("{UNIT}\n{script}"),
+    ]);
+    Ok(command)
+}
+
+/// Returns true if the test can run. Otherwise it reports the skip.
+fn can_install(dir: &Path, test: &str, tools: &str) -> Result<bool> {
+    let search = format!("for tool in systemd-sysusers {tools}; do command -v $tool || exit; done");
+    let can_install = program().is_ours() && on_a_copy(dir, &search)?.output()?.status.success();
+    if !can_install {
+        skipped(test, &format!("needs root, overlayfs, systemd-sysusers and {tools}"));
+    }
+    Ok(can_install)
+}
 
 /// A running process that is killed at the end of the test.
 struct Running(Child);
@@ -52,20 +77,24 @@ impl Drop for Running {
     }
 }
 
-/// Makes the package in `dir`, from the programs of these tests.
-fn make_package(dir: &Path) -> Result<()> {
+/// Makes a folder with the programs of these tests.
+fn link_programs(dir: &Path) -> Result<PathBuf> {
     let programs = dir.join("programs");
     fs::create_dir(&programs)?;
     symlink(program().path(), programs.join("etcd"))?;
     symlink(Program::etcdctl(), programs.join("etcdctl"))?;
     symlink(Program::etcdutl(), programs.join("etcdutl"))?;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/packaging/build");
-    let mut build = Command::new(script);
-    build.arg("deb").arg(&programs).env("CARGO_TARGET_DIR", dir).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
-    let output = build.output()?;
-    ensure!(output.status.success(), "{output:?}");
-    ensure!(dir.join("quorate.deb").exists(), "{output:?}");
-    Ok(())
+    Ok(programs)
+}
+
+/// Makes the package `quorate.KIND` in `dir`. It contains `programs`, and `native` writes its manual pages.
+fn make_package(dir: &Path, kind: &str, programs: &Path, native: &Path) -> Result<PathBuf> {
+    let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../server/packaging/build"));
+    build.arg(kind).arg(programs).env("NATIVE", native);
+    let output = build.env("CARGO_TARGET_DIR", dir).env("DPKG_DEB_COMPRESSOR_TYPE", "none").output()?;
+    let package = dir.join("quorate").with_extension(kind);
+    ensure!(output.status.success() && package.exists(), "{output:?}");
+    Ok(package)
 }
 
 /// Writes certificates and an `etcd.env` like those of `server/docs/three-hosts.md`. Only root can read the keys.
@@ -106,24 +135,15 @@ fn access(system: &Path, file: &str) -> Result<String> {
     Ok(format!("{user} {group} {:o}", metadata.mode() & 0o7777))
 }
 
-/// The member of the package runs as the user `etcd`, reads keys that root has copied, and writes only to its own
-/// directories.
+/// The member of the package runs as the user `etcd`, and writes only to its own directories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_debian_package_runs_a_member_as_its_own_user() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let copy = dir.path().join("copy");
-    fs::create_dir(&copy)?;
-    let on_a_copy = |command: &[&str]| {
-        let mut all = Command::new("unshare");
-        all.args(["--mount", "sh", "-c", ON_A_COPY]).arg(&copy).args(command);
-        all
-    };
-    let needed = "command -v dpkg dpkg-shlibdeps systemd-sysusers systemd-tmpfiles";
-    if !program().is_ours() || !on_a_copy(&["sh", "-c", needed]).output()?.status.success() {
-        skipped("the Debian package", "needs root, overlayfs, dpkg-dev and systemd's programs");
+    if !can_install(dir.path(), "the Debian package", "dpkg dpkg-shlibdeps")? {
         return Ok(());
     }
-    make_package(dir.path())?;
+    let programs = link_programs(dir.path())?;
+    make_package(dir.path(), "deb", &programs, &programs)?;
     let settings = dir.path().join("settings");
     let client_port = free_port();
     let files = write_settings(&settings, client_port)?;
@@ -132,7 +152,7 @@ async fn the_debian_package_runs_a_member_as_its_own_user() -> Result<()> {
     let listener = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&socket)?)?;
     let log = dir.path().join("log");
     let output = fs::File::create(&log)?;
-    let mut command = on_a_copy(&["sh", "-c", INSTALL_AND_START]);
+    let mut command = on_a_copy(dir.path(), INSTALL_AND_START)?;
     command.env("NOTIFY_SOCKET", format!("@{socket}")).stdout(output.try_clone()?).stderr(output);
     let mut member = Running(command.spawn()?);
     until_ready(&listener).with_context(|| fs::read_to_string(&log).unwrap_or_default())?;
@@ -151,7 +171,6 @@ async fn the_debian_package_runs_a_member_as_its_own_user() -> Result<()> {
         ("usr/share/quorate/server/docs/emergencies.md", "root root 644"),
         ("usr/share/quorate/server/docs/images/ui-disk.png", "root root 644"),
         ("etc/etcd", "root etcd 2750"),
-        ("etc/etcd/server.key", "root etcd 640"),
         ("var/lib/etcd/default", "etcd etcd 700"),
         ("var/log/etcd/audit.log", "etcd etcd 600"),
     ] {
