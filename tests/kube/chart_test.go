@@ -143,6 +143,22 @@ func TestChartRefusesWrongValues(t *testing.T) {
 	}
 }
 
+// requiredSecrets lists each use of a Secret without which a kubelet does not start the pod.
+func requiredSecrets(pod corev1.PodSpec) (names []string) {
+	isRequired := func(optional *bool) bool { return optional == nil || !*optional }
+	for _, volume := range pod.Volumes {
+		if volume.Secret != nil && isRequired(volume.Secret.Optional) {
+			names = append(names, volume.Secret.SecretName)
+		}
+	}
+	for _, variable := range pod.Containers[0].Env {
+		if from := variable.ValueFrom; from != nil && from.SecretKeyRef != nil && isRequired(from.SecretKeyRef.Optional) {
+			names = append(names, from.SecretKeyRef.Name)
+		}
+	}
+	return names
+}
+
 func TestChartFitsPlatforms(t *testing.T) {
 	objects, err := render(t, secure(values{"user": nil, "env": values{"ETCD_DATA_DIR": "/var/lib/etcd/own"}}))
 	must(t, err)
@@ -151,11 +167,17 @@ func TestChartFitsPlatforms(t *testing.T) {
 	if len(dirs) != 1 || dirs[0].Value != "/var/lib/etcd/own" {
 		t.Error("env does not replace the variable:", dirs)
 	}
+	if secrets := requiredSecrets(members); len(secrets) != 4 {
+		t.Error("the members wait only for", secrets)
+	}
 	pods := []corev1.PodSpec{members}
 	for _, job := range ofKind[batchv1.Job](t, objects, "Job") {
 		pods = append(pods, job.Spec.Template.Spec)
 		if !slices.Contains(job.Spec.Template.Spec.Containers[0].Args, "--best-effort") {
 			t.Error("the first sync of Argo CD fails at", job.Name)
+		}
+		if secrets := requiredSecrets(job.Spec.Template.Spec); len(secrets) != 0 {
+			t.Error("the first sync of Argo CD waits for", secrets)
 		}
 	}
 	for _, pod := range pods {
@@ -172,5 +194,19 @@ func TestChartIsASubchart(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(parent, "Chart.yaml"), []byte(dependency), 0o644))
 	if !bytes.Contains(run(t, helm, "template", parent, "--set=quorate.enabled=true,quorate.image=a"), []byte("kind: StatefulSet")) {
 		t.Error("the members are missing")
+	}
+}
+
+func TestChartRefusesTwoClustersInOneRelease(t *testing.T) {
+	helm, parent := binary(t, "HELM_BIN"), t.TempDir()
+	must(t, os.CopyFS(filepath.Join(parent, "charts/quorate"), os.DirFS(chart)))
+	dependencies := `{apiVersion: v2, name: app, version: 1.0.0, dependencies: [
+  {name: quorate, version: ">=0.0.0-0", alias: orders}, {name: quorate, version: ">=0.0.0-0", alias: events, condition: events.enabled}]}`
+	must(t, os.WriteFile(filepath.Join(parent, "Chart.yaml"), []byte(dependencies), 0o644))
+	given := "--set=orders.image=a,orders.name=orders,events.image=a,events.name=events,events.enabled="
+	run(t, helm, "template", parent, given+"false")
+	output, err := exec.Command(helm, "template", parent, given+"true").CombinedOutput()
+	if err == nil || !bytes.Contains(output, []byte("two clusters in one release")) {
+		t.Errorf("%v: %s", err, output)
 	}
 }

@@ -1,10 +1,14 @@
 package pods
 
 import (
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
 )
+
+// releasedChart names the chart of the last release for git.
+const releasedChart = "da18c1c6:server/packaging/helm"
 
 func TestChart(t *testing.T) {
 	startKubernetes(t)
@@ -76,10 +80,44 @@ func rescueFive(t *testing.T) {
 	r.check()
 }
 
+// TestUpkeep installs the chart of the last release, and upgrades it. Then it grows the volumes, and drains a node.
+func TestUpkeep(t *testing.T) {
+	startKubernetes(t)
+	r := newRelease(t, "upkeep", 4)
+	must(t, exec.Command("git", "-C", "../..", "archive", "--output", shared("upkeep/released.tar"), releasedChart).Run())
+	r.run("mkdir released; tar -C released -xf released.tar")
+	r.run(r.block("kubectl create secret", "server/packaging/helm", "released", " --wait", " --wait"+cheapLogins))
+	r.check()
+	// The volumes of these hosts are folders, so the claims change and no disk does.
+	r.run(`kubectl patch storageclass local -p '{"allowVolumeExpansion": true}'`)
+	node := r.run("kubectl get pods " + members + " -o jsonpath={..nodeName} | xargs -n 1 | grep -vx n1 | head -n 1")
+	r.writing(func() {
+		r.run(upgrade + "--wait")
+		r.settle()
+		r.run(r.block("persistence.size=16Gi"))
+		r.settle()
+		r.run(r.block("kubectl drain", "NODE", node))
+		r.run("kubectl uncordon " + node)
+		r.settle()
+	})
+	r.check()
+	if len(r.failures) != 0 {
+		t.Errorf("%d requests have passed, and these have failed:\n%s", len(r.acknowledged), strings.Join(r.failures, "\n"))
+	}
+	sizes := r.run("kubectl get statefulset,pvc -o jsonpath={..requests.storage}")
+	if sizes != "16Gi 16Gi 16Gi 16Gi" {
+		t.Error("the template and the claims request", sizes)
+	}
+}
+
 func turnOnTLS(t *testing.T) {
 	r := newRelease(t, "tls", 3)
 	r.run("kubectl label namespace tls pod-security.kubernetes.io/enforce=restricted\n" + r.block("kubectl create secret"))
 	r.check()
+	t.Log("the hook runs before its Secret exists")
+	r.run(`helm template shop server/packaging/helm --set tls.clientSecret=later,auth.secret=later,image=` + image + ` -s templates/hooks.yaml |
+		kubectl create -f - -o name | xargs kubectl wait --for=condition=complete --timeout=4m
+		kubectl delete jobs --all`)
 	r.run(`for name in clients peers; do
 		openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /O=$name -keyout ca.key -out ca.crt -config /dev/null \
 			-addext basicConstraints=critical,CA:TRUE

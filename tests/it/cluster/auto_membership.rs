@@ -302,5 +302,7 @@ async fn member_keep_refuses_a_typo_and_may_find_no_cluster() -> Result<()> {
     cluster[0].kill().await?;
     let absent = etcdctl(&cluster[0], "member keep m0 --best-effort --dial-timeout=200ms")?;
     ensure!(absent.status.success() && absent.stdout.starts_with(b"No member is removed"), "{absent:?}");
+    let early = etcdctl(&cluster[0], "member keep m0 --best-effort --cacert=/missing/ca.crt")?;
+    ensure!(early.status.success() && early.stdout.starts_with(b"No member is removed"), "{early:?}");
     cluster.finish().await
 }

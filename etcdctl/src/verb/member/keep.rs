@@ -36,7 +36,7 @@ pub async fn run(globals: Globals, names: &[String], best_effort: bool) -> Resul
     }
     let settings = globals.into_settings(&[])?;
     let _quiet = gocli::log::quiet();
-    if best_effort && let Some(error) = obstacle(&settings).await? {
+    if best_effort && let Some(error) = obstacle(&settings).await {
         return output::print_line(format!(
             "No member is removed, because the members cannot be listed: {error}"
         ));
@@ -76,15 +76,19 @@ pub async fn run(globals: Globals, names: &[String], best_effort: bool) -> Resul
     }
 }
 
-/// The error of a cluster that does not run, has no leader, or refuses the login.
-async fn obstacle(settings: &Settings) -> Result<Option<CallError>, Failure> {
-    let client = Client::without_login(settings, &settings.endpoints)?;
+/// The error of a cluster that does not run, has no leader, or refuses the login. A missing certificate counts too: a hook of
+/// Helm runs before the Secrets of its release exist.
+async fn obstacle(settings: &Settings) -> Option<String> {
+    let client = match Client::without_login(settings, &settings.endpoints) {
+        Ok(client) => client,
+        Err(failure) => return Some(failure.message.unwrap_or_default()),
+    };
     let deadline = Some(tokio::time::Instant::now() + settings.dial_timeout);
     let asking = async {
         client.log_in(deadline).await?;
         client.member_list(deadline, pb::MemberListRequest { linearizable: true }).await
     };
-    Ok(asking.await.err())
+    asking.await.err().map(|error| error.to_string())
 }
 
 /// The ids of the members to remove.

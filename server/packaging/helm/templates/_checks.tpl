@@ -3,6 +3,13 @@
 {{- $name := include "quorate.name" . }}
 {{- $installed := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" $name)).data | default dict }}
 
+{{- /* The labels name only the release, and those of running pods must stay. All charts of a release share the map .Release. */}}
+{{- $first := .Release.quorateChart | default .Template.BasePath }}
+{{- $_ := set .Release "quorateChart" $first }}
+{{- if ne $first .Template.BasePath }}
+{{- fail (printf "%s and %s are two clusters in one release, whose Services would select each other's pods: give each cluster a release of its own" (dir $first) (dir .Template.BasePath)) }}
+{{- end }}
+
 {{- if not (has (lower (toString (.Values.env.ETCD_FORCE_NEW_CLUSTER | default "false"))) (list "false" "f" "0")) }}
 {{- fail "env.ETCD_FORCE_NEW_CLUSTER would make a cluster of each pod: name one pod in the value `survivor`" }}
 {{- end }}

@@ -33,5 +33,5 @@
 {{- end }}
 # For `kubectl exec`. The pod's own entry in /etc/hosts has this name, so it needs no DNS.
 - { name: ETCDCTL_ENDPOINTS, value: "{{ $client }}://{{ $host }}:2379" }
-{{- include "quorate.etcdctlEnv" . }}
+{{- include "quorate.etcdctlEnv" (dict "values" .Values "isOptional" false) }}
 {{- end }}

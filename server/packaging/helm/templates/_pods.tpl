@@ -42,21 +42,22 @@ securityContext:
 {{- end }}{{ end }}
 {{- end }}
 
-{{/* The variables of etcdctl, without its endpoints. */}}
+{{/* The variables of etcdctl, without its endpoints. Takes `values`, and `isOptional`: the Secret may be missing. */}}
 {{- define "quorate.etcdctlEnv" -}}
-{{- if .Values.tls.clientSecret }}
+{{- if .values.tls.clientSecret }}
 - { name: ETCDCTL_CACERT, value: /run/etcd/client-tls/ca.crt }
 - { name: ETCDCTL_CERT, value: /run/etcd/client-tls/tls.crt }
 - { name: ETCDCTL_KEY, value: /run/etcd/client-tls/tls.key }
 {{- end }}
-{{- with .Values.auth.secret }}
+{{- with .values.auth.secret }}
 - { name: ETCDCTL_USER, value: root }
-- { name: ETCDCTL_PASSWORD, valueFrom: { secretKeyRef: { name: {{ quote . }}, key: {{ quote $.Values.auth.key }} } } }
+- { name: ETCDCTL_PASSWORD, valueFrom: { secretKeyRef: { name: {{ quote . }}, key: {{ quote $.values.auth.key }}{{ if $.isOptional }}, optional: true{{ end }} } } }
 {{- end }}
 {{- end }}
 
 {{/* A hook that removes surplus members. Takes `chart`, `name`, `hook`, `timeout`, and `isNeeded`: whether it
-fails if it cannot ask the cluster. */}}
+fails if it cannot ask the cluster. Its Secrets are optional: Helm and Argo CD create those of the same release only
+after the hook. */}}
 {{- define "quorate.keep" -}}
 {{- $values := .chart.Values }}
 {{- $secrets := dict "client-tls" $values.tls.clientSecret }}
@@ -92,7 +93,10 @@ spec:
             limits: { cpu: 500m, memory: 128Mi }
           env:
             - { name: ETCDCTL_ENDPOINTS, value: {{ include "quorate.endpoints" .chart | quote }} }
-            {{- include "quorate.etcdctlEnv" .chart | indent 12 }}
+            {{- include "quorate.etcdctlEnv" (dict "values" $values "isOptional" true) | indent 12 }}
           volumeMounts: {{- include "quorate.secretMounts" $secrets | indent 12 }}
-      volumes: {{- include "quorate.secretVolumes" $secrets | indent 8 }}
+      volumes:
+        {{- with $values.tls.clientSecret }}
+        - { name: client-tls, secret: { secretName: {{ quote . }}, defaultMode: 288, optional: true } }
+        {{- end }}
 {{- end }}
