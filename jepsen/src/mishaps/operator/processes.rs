@@ -116,6 +116,8 @@ impl Operator {
         self.stop(at).await?;
         self.correct_options(at);
         self.hosts[at].listed = Listed::Yes;
+        // The only member of a cluster must vote.
+        self.hosts[at].is_learner = false;
         self.copies.shrink_to(1);
         self.cluster[at].options_mut().args.push(FORCE.to_owned());
         self.start_and_wait(at).await?;
