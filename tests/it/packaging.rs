@@ -177,6 +177,11 @@ async fn the_debian_package_runs_a_member_as_its_own_user() -> Result<()> {
         assert_eq!(access(&system, file)?, expected, "{file}");
     }
 
+    let licences = fs::read_to_string(system.join("usr/share/quorate/LICENCES.txt"))?;
+    for text in ["Jason Evans", "The LevelDB Authors", "Yann Collet", ": NOTICE", "==== tonic-prost "] {
+        assert!(licences.contains(text), "the licences lack {text}");
+    }
+
     let pid = Pid::from_raw(member.0.id().try_into()?).context("a process")?;
     kill_process(pid, Signal::TERM)?;
     assert_eq!(member.0.wait()?.signal(), Some(Signal::TERM.as_raw()));
