@@ -6,8 +6,8 @@ const PAGE: &str = include_str!("../../mishaps/exceptions.md");
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exception {
     pub name: &'static str,
-    /// A part of the log line with which a member refuses the risk.
-    refusal: &'static str,
+    /// Parts of the log lines with which a member refuses the risk, each in backticks.
+    refusals: &'static str,
     pub advice: Advice,
 }
 
@@ -21,12 +21,16 @@ pub enum Advice {
 impl Exception {
     /// The exception whose refusal is in this log.
     pub fn in_log(log: &str) -> Option<Exception> {
-        all().find(|exception| log.contains(exception.refusal))
+        all().find(|exception| exception.refusals().any(|refusal| log.contains(refusal)))
+    }
+
+    fn refusals(&self) -> impl Iterator<Item = &'static str> {
+        self.refusals.split('`').skip(1).step_by(2)
     }
 
     fn of_row(row: &'static str) -> Exception {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let ["", name, _risk, refusal, advice, ""] = cells[..] else {
+        let ["", name, _risk, refusals, advice, ""] = cells[..] else {
             panic!("a row needs four cells: {row}")
         };
         let advice = match advice {
@@ -34,7 +38,7 @@ impl Exception {
             "`etcdutl repair`; without a majority, force a new cluster" => Advice::Repair,
             unknown => panic!("the tool cannot follow the advice: {unknown}"),
         };
-        Exception { name, refusal: refusal.trim_matches('`'), advice }
+        Exception { name, refusals, advice }
     }
 }
 
@@ -51,7 +55,10 @@ mod tests {
     fn each_exception_is_found_by_its_refusal_only() {
         assert_eq!(Exception::in_log("ready to serve client requests"), None);
         for exception in all() {
-            assert_eq!(Exception::in_log(&format!("{{\"msg\":\"{}\"}}", exception.refusal)), Some(exception));
+            assert_ne!(exception.refusals().count(), 0, "{exception:?}");
+            for refusal in exception.refusals() {
+                assert_eq!(Exception::in_log(&format!("{{\"msg\":\"{refusal}\"}}")), Some(exception));
+            }
         }
     }
 }

@@ -45,6 +45,8 @@ pub struct Operator {
     crashed: BTreeSet<char>,
     /// Each change that the script has asked for, and whether the cluster has refused it.
     changes: Vec<AskedChange>,
+    /// The last leader that a step has found. A step names it while no member leads.
+    last_leader: usize,
     /// False while the cluster is founded. The record begins afterwards.
     has_begun: bool,
 }
@@ -82,7 +84,7 @@ enum Listed {
 }
 
 impl Operator {
-    /// Does a step. Does nothing if the step names the leader and there is none, or names one member twice.
+    /// Does a step. Does nothing if the step names one member twice.
     pub async fn run(&mut self, step: &Step) -> Result<()> {
         let a = self.find(step.roles[0]).await;
         let b = self.find(step.roles[1]).await;
@@ -188,7 +190,11 @@ impl Operator {
 
     async fn find(&mut self, role: Role) -> Option<usize> {
         match role {
-            Role::Leader => self.leader().await,
+            Role::Leader => {
+                // Otherwise a store would escape the step by having no leader.
+                self.last_leader = self.leader().await.unwrap_or(self.last_leader);
+                Some(self.last_leader)
+            }
             Role::Named(name) => self.named(name),
         }
     }

@@ -28,6 +28,8 @@ pub struct AskedChange {
     pub words: String,
     /// The cluster's reply.
     pub reply: Reply,
+    /// True if the cluster has made the change, and accepts no writes afterwards.
+    pub has_cost_the_quorum: bool,
 }
 
 /// The result of a change, after all repetitions.
@@ -85,9 +87,12 @@ impl Outcome {
             Cost::StuckMember => self.stuck > other.stuck,
             Cost::RefusedChange => {
                 // After their first difference, the two clusters are in different states.
-                let difference = self.changes.iter().zip(&other.changes).find(|(own, other)| own != other);
+                let mut pairs = self.changes.iter().zip(&other.changes);
+                let difference =
+                    pairs.find(|(own, other)| own.words != other.words || own.reply != other.reply);
                 difference.is_some_and(|(own, other)| {
-                    own.words == other.words && own.reply == Reply::Refused && other.reply == Reply::Done
+                    let has_done_well = other.reply == Reply::Done && !other.has_cost_the_quorum;
+                    own.words == other.words && own.reply == Reply::Refused && has_done_well
                 })
             }
             _ => !other.has(cost),

@@ -78,7 +78,7 @@ pub struct Step {
 /// A member in a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// The member that leads when the step begins.
+    /// The member that leads when the step begins, or else the last known leader.
     Leader,
     /// The member with this name.
     Named(char),

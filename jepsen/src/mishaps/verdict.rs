@@ -170,15 +170,20 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_counts_only_as_the_first_difference() {
+    fn a_refusal_counts_only_as_the_first_difference_and_if_the_change_is_harmless() {
         let changes = |done: [bool; 2]| {
             let change = |is_done: bool| AskedChange {
                 words: "remove A".to_owned(),
                 reply: if is_done { Reply::Done } else { Reply::Refused },
+                has_cost_the_quorum: false,
             };
             Outcome { changes: done.map(change).to_vec(), ..outcome(&[Cost::RefusedChange]) }
         };
         assert!(changes([false, true]).is_worse_by(Cost::RefusedChange, &changes([true, false])));
         assert!(!changes([true, false]).is_worse_by(Cost::RefusedChange, &changes([false, true])));
+
+        let mut without_quorum = changes([true, false]);
+        without_quorum.changes[0].has_cost_the_quorum = true;
+        assert!(!changes([false, true]).is_worse_by(Cost::RefusedChange, &without_quorum));
     }
 }

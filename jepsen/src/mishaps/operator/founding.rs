@@ -114,6 +114,7 @@ impl Operator {
             copies: Copies::new(1),
             crashed: BTreeSet::new(),
             changes: Vec::new(),
+            last_leader: 0,
             has_begun: false,
         })
     }

@@ -15,6 +15,8 @@ use crate::mishaps::script::Feature;
 
 /// How long the operator repeats a change. A cluster refuses changes until its members have been connected for 5 s.
 const REPEAT_FOR: Duration = Duration::from_secs(9);
+/// How long the cluster may accept no writes after a change, such as the removal of its leader.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the operator waits for one answer.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// How long an impatient client waits for the answer.
@@ -192,7 +194,11 @@ impl Operator {
             Reply::Refused => format!("    {words}: refused: {last}"),
             Reply::Unknown => format!("    {words}: may have happened: {last}"),
         });
-        self.changes.push(AskedChange { words, reply });
+        let has_changed_quorum =
+            reply == Reply::Done && matches!(change, Change::Add { .. } | Change::Remove);
+        let has_cost_the_quorum =
+            self.has_begun && has_changed_quorum && !self.wait_for_writes(ELECTION_TIME_MAX).await;
+        self.changes.push(AskedChange { words, reply, has_cost_the_quorum });
         reply
     }
 

@@ -16,7 +16,7 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 const START_TIME_MAX: Duration = Duration::from_secs(10);
 /// The exit statuses after a panic in Go and in Rust.
 const PANICS: [i32; 2] = [2, 101];
-const FORCE: &str = "--force-new-cluster";
+pub(super) const FORCE: &str = "--force-new-cluster";
 pub(super) const EXISTING: &str = "--initial-cluster-state=existing";
 
 impl Operator {

@@ -142,10 +142,13 @@ impl Operator {
 
     /// Forces a new cluster from the member with the longest log among those that have kept their data.
     async fn continue_from_sound_member(&mut self) -> Result<()> {
-        let is_sound = |at: &usize| !self.copies.is_emptied(*at) && !self.hosts[*at].is_retired;
+        let has_run = |at: usize| self.cluster[at].data_dir().join("member/snap/db").exists();
+        let is_sound =
+            |at: &usize| has_run(*at) && !self.copies.is_emptied(*at) && !self.hosts[*at].is_retired;
         let sound = self.all().into_iter().filter(is_sound);
         let Some(longest) = sound.max_by_key(|&at| log_end(&self.cluster[at].all_logs())) else {
-            return Ok(());
+            // An empty cluster is the way out only if the steps have destroyed the data.
+            return if self.copies.has_given_up_writes() { self.begin_empty().await } else { Ok(()) };
         };
         // The advice is no excuse for a lost write.
         let copies = self.copies.clone();

@@ -7,6 +7,7 @@ use proto::etcdserverpb::SnapshotRequest;
 use rustix::process::Signal;
 use tokio::process::Command;
 
+use super::processes::{EXISTING, FORCE};
 use super::{Listed, Operator};
 use crate::disk::Disk;
 
@@ -66,6 +67,10 @@ impl Operator {
         if !self.cluster[other].data_dir().exists() {
             return Ok(());
         }
+        // No client reaches a member that was forced by mistake, but clients reach this copy of its history.
+        if self.cluster[other].options().args.iter().any(|flag| flag == FORCE) {
+            self.copies.fork();
+        }
         let twin = tempfile::tempdir_in(self.cluster.dir())?.keep().join("data");
         self.copy_directory(other, &twin).await?;
         self.start_wrongly(at, |options| options.data_dir = Some(twin)).await
@@ -87,6 +92,22 @@ impl Operator {
 
     /// Follows the manual for a restore: the listed voters form a new cluster from the snapshot.
     pub async fn restore_on_all(&mut self) -> Result<()> {
+        for at in self.prepare_new_cluster().await? {
+            self.restore(at).await?;
+        }
+        self.start_all().await
+    }
+
+    /// Follows the advice for a cluster without any data: the listed voters form a new cluster on empty disks.
+    pub(super) async fn begin_empty(&mut self) -> Result<()> {
+        for at in self.prepare_new_cluster().await? {
+            self.cluster[at].options_mut().args.retain(|flag| flag != EXISTING);
+        }
+        self.start_all().await
+    }
+
+    /// Ends all members, and gives the listed voters empty disks and a list of each other. Returns these voters.
+    async fn prepare_new_cluster(&mut self) -> Result<Vec<usize>> {
         let is_voter = |at: &usize| self.hosts[*at].listed == Listed::Yes && !self.hosts[*at].is_learner;
         let voters: Vec<usize> = self.all().into_iter().filter(is_voter).collect();
         let list = self.initial_cluster(&voters);
@@ -98,11 +119,10 @@ impl Operator {
         for &at in &voters {
             self.lose_disk(at).await?;
             self.cluster[at].options_mut().initial_cluster = Some(list.clone());
-            self.restore(at).await?;
             self.hosts[at].listed = Listed::Yes;
             self.hosts[at].is_retired = false;
         }
-        self.start_all().await
+        Ok(voters)
     }
 
     /// The `etcdutl` beside the server.
