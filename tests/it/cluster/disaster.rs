@@ -107,6 +107,8 @@ async fn members_on_empty_disks_do_not_replace_a_longer_history() -> Result<()> 
     fill(&cluster.client(0), ENTRIES).await?;
     cluster[2].spawn()?;
     cluster[2].logs("belongs to another history").await?;
+    // A member that was restored alone logs the same line, so the advice must not assume that its data counts.
+    cluster[2].logs("Either this member or the leader has started on a restore").await?;
 
     for at in 0..3 {
         cluster[at].kill().await?;
