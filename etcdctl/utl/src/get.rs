@@ -121,7 +121,7 @@ fn is_folder(path: &Path) -> bool {
 
 /// Returns true if the path is a folder, and not an object whose name has no extension.
 fn is_archive(path: &Path) -> bool {
-    is_folder(path) && !object::url(path).is_some_and(object::exists)
+    is_folder(path) && !object::url(path).is_some_and(object::has_content)
 }
 
 /// Adds the advice for an archive if the path is no file or object.

@@ -47,8 +47,8 @@ impl List {
         if let Some(text) = archive::periods(&store, format)? {
             return output::write(&text);
         }
-        let mut found = object::wait(async || store.list("").await)?.map_err(Failure::general)?;
-        found.retain(|object| object.name.ends_with(".db") && !object.name.contains('/'));
+        let mut found = object::wait(async || store.list_folder("").await)?.map_err(Failure::general)?;
+        found.retain(|object| object.name.ends_with(".db"));
         output::write(&text(format, &found)?)
     }
 }

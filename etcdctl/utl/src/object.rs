@@ -26,10 +26,11 @@ pub(crate) fn url(path: &Path) -> Option<&str> {
     path.to_str().filter(|text| objects::is_url(text))
 }
 
-/// Returns true if the store confirms that it has an object with this URL.
-pub(crate) fn exists(url: &str) -> bool {
+/// Returns true if the store has an object with this URL, and the object is not empty. Some stores show a folder as an
+/// empty object.
+pub(crate) fn has_content(url: &str) -> bool {
     let Ok((store, name)) = Store::of_object(url) else { return false };
-    wait(async || store.head(&name).await.is_ok()).unwrap_or(false)
+    wait(async || store.head(&name).await.is_ok_and(|object| object.len > 0)).unwrap_or(false)
 }
 
 /// The URL from which a copy must be made: the path itself, or with keys that of an encrypted file.

@@ -92,7 +92,7 @@ impl Verify {
 /// Returns true for a directory, and for a URL that names no snapshot.
 fn is_archive(path: &Path) -> bool {
     match object::url(path) {
-        Some(url) => !url.ends_with(".db") && !object::exists(url),
+        Some(url) => !url.ends_with(".db") && !object::has_content(url),
         None => path.is_dir(),
     }
 }

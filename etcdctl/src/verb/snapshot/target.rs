@@ -180,7 +180,7 @@ async fn cluster_id(client: &Client) -> Result<u64, String> {
 
 /// The names of the cluster's snapshots in a folder.
 async fn snapshots(store: &Store, names: &Names) -> Result<Vec<String>, String> {
-    let objects = store.list(names.prefix()).await.map_err(|error| error.to_string())?;
+    let objects = store.list_folder(names.prefix()).await.map_err(|error| error.to_string())?;
     let found = objects.into_iter().map(|object| object.name);
     Ok(found.filter(|name| names.time(name, ".db").is_some()).collect())
 }

@@ -88,7 +88,9 @@ pub(crate) fn name(branch: Branch, index: u64) -> String {
 pub async fn list(store: &Store) -> Result<Vec<(Branch, u64)>, objects::Error> {
     let parse = |object: objects::Object| {
         let (branch, index) = object.name.strip_prefix(HASHES)?.strip_suffix(".hash")?.split_once('/')?;
-        Some((branch.parse().ok()?, index.parse().ok()?))
+        let branch = branch.parse().ok()?;
+        let index = index.parse().ok()?;
+        (name(branch, index) == object.name).then_some((branch, index))
     };
     Ok(store.list(HASHES).await?.into_iter().filter_map(parse).collect())
 }

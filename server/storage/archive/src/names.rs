@@ -7,6 +7,8 @@
 //!
 //! BASE is the index of the newest state when the entries were written, or 0 while the state before them was not complete
 //! yet. So a new leader does not need to list all entries.
+//!
+//! Each number has a fixed width. A name such as `base/a-b/1-2-3.db` belongs to a foreign object.
 
 use std::fmt;
 use std::str::FromStr;
@@ -81,7 +83,8 @@ impl Base {
     pub fn parse(name: &str) -> Option<Self> {
         let (branch, numbers) = name.strip_prefix(BASES)?.strip_suffix(".db")?.split_once('/')?;
         let [index, revision, time] = split(numbers)?;
-        Some(Self { branch: branch.parse().ok()?, at: moment(index, revision, time)? })
+        let base = Self { branch: branch.parse().ok()?, at: moment(index, revision, time)? };
+        (base.to_string() == name).then_some(base)
     }
 }
 
@@ -113,7 +116,8 @@ impl Log {
         let (base, numbers) = rest.split_once('/')?;
         let [first, last, revision, time] = split(numbers)?;
         let end = moment(last, revision, time)?;
-        Some(Self { branch: branch.parse().ok()?, base: base.parse().ok()?, first, end })
+        let log = Self { branch: branch.parse().ok()?, base: base.parse().ok()?, first, end };
+        (log.to_string() == name).then_some(log)
     }
 }
 
@@ -149,5 +153,12 @@ mod tests {
         {
             assert_eq!(Base::parse(other), None, "{other}");
         }
+    }
+
+    /// Regression: such an object counted as a state of another cluster, so the leader refused the archive.
+    #[test]
+    fn a_name_that_only_resembles_ours_is_foreign() {
+        assert_eq!(Base::parse("base/db-1/2026-12-31.db"), None);
+        assert_eq!(Log::parse("log/db-1/2026/12-31-23-59.log"), None);
     }
 }

@@ -8,11 +8,11 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt as _};
 
 use crate::Error;
-use crate::error::is_refusal;
-use crate::limits::Limits;
+use crate::error::{failure, is_denied, is_refusal};
+use crate::page::{End, IsList};
 use crate::providers::{Client, Clients};
 use crate::retry::Retries;
-use crate::store::Object;
+use crate::store::{Depth, Object};
 use crate::variables::{Variables, check_text};
 
 /// The greatest length of the name of an object, with its prefix, at all three providers.
@@ -26,7 +26,6 @@ pub(crate) struct Bucket {
     prefix: String,
     pub(crate) clients: Arc<Clients>,
     pub(crate) rules: Arc<Rules>,
-    pub(crate) limits: Limits,
     pub(crate) retries: Retries,
 }
 
@@ -52,9 +51,8 @@ impl Bucket {
         let clients = Arc::new(Clients::new(scheme, bucket, &Variables::read(variables)).map_err(invalid)?);
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let rules = Arc::default();
-        let limits = Limits::of(scheme);
         let retries = Retries::default();
-        let bucket = Self { scheme: scheme.to_owned(), prefix, clients, rules, limits, retries };
+        let bucket = Self { scheme: scheme.to_owned(), prefix, clients, rules, retries };
         bucket.path("", url)?;
         Ok(bucket)
     }
@@ -74,45 +72,89 @@ impl Bucket {
 
     pub(crate) fn failed(&self, url: String) -> impl Fn(object_store::Error) -> Error + use<> {
         let scheme = self.scheme.clone();
-        move |error| Error::new(&error, &scheme, url.clone())
+        let sas = self.clients.sas;
+        move |error| Error::new(&error, &scheme, sas, url.clone())
     }
 
     /// [`Store::head`](crate::Store::head)
     pub(crate) async fn head(&self, name: &str, url: String) -> Result<Object, Error> {
         let path = self.path(name, &url)?;
-        let found = match self.retries.repeat(|| self.client().head(&path)).await {
-            // Only the answer to GET has a body with the reason.
-            Err(error) if is_refusal(&error) => {
-                self.retries.repeat(|| self.client().get(&path)).await.map(|found| found.meta)
-            }
-            found => found,
-        };
-        let found = found.map_err(self.failed(url))?;
-        Ok(object(name.to_owned(), &found))
+        let found = self.or_missing(&path, self.describe(&path).await).await;
+        Ok(object(name.to_owned(), &found.map_err(self.failed(url))?))
     }
 
-    /// [`Store::list`](crate::Store::list), in any order.
-    pub(crate) async fn list(&self, prefix: &str, url: String) -> Result<Vec<Object>, Error> {
-        // Some stores list only folders.
-        let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let folder = Some(format!("{}/", self.path(folder, &url)?)).filter(|folder| folder != "/");
+    /// As [`Bucket::head`], but a missing object may give [`Error::Denied`]. This saves a list.
+    pub(crate) async fn probe(&self, name: &str, url: String) -> Result<Object, Error> {
+        let found = self.describe(&self.path(name, &url)?).await;
+        Ok(object(name.to_owned(), &found.map_err(self.failed(url))?))
+    }
+
+    async fn describe(&self, path: &Path) -> object_store::Result<ObjectMeta> {
+        match self.retries.repeat(|| self.client().head(path)).await {
+            // Only the answer to GET has a body with the reason.
+            Err(error) if is_refusal(&error) => {
+                self.retries.repeat(|| self.client().get(path)).await.map(|found| found.meta)
+            }
+            found => found,
+        }
+    }
+
+    /// Turns a refusal to read an object into "not found", if the list of its folder lacks the object.
+    ///
+    /// If a key may list only one folder, some stores answer 403 for a missing object, also in that folder.
+    pub(crate) async fn or_missing<T>(
+        &self,
+        path: &Path,
+        read: object_store::Result<T>,
+    ) -> object_store::Result<T> {
+        if !read.as_ref().is_err_and(is_denied) {
+            return read;
+        }
+        match self.list_beside(path.as_ref(), Depth::Folder).await {
+            Ok(listed) if listed.iter().all(|meta| meta.location != *path) => {
+                let source = "the list of its folder lacks it".into();
+                Err(object_store::Error::NotFound { path: path.to_string(), source })
+            }
+            _ => read,
+        }
+    }
+
+    /// The objects whose names begin with `prefix`, in any order.
+    pub(crate) async fn list(&self, prefix: &str, depth: Depth, url: String) -> Result<Vec<Object>, Error> {
+        self.path(prefix, &url)?;
+        let listed = self.list_beside(&format!("{}{prefix}", self.prefix), depth).await;
+        let wanted = |meta: &ObjectMeta| {
+            let name = meta.location.as_ref().strip_prefix(&self.prefix)?;
+            depth.includes(prefix, name).then(|| object(name.to_owned(), meta))
+        };
+        Ok(listed.map_err(self.failed(url))?.iter().filter_map(wanted).collect())
+    }
+
+    /// Lists the folder in which a full name lies. Some stores list only whole folders.
+    async fn list_beside(&self, name: &str, depth: Depth) -> object_store::Result<Vec<ObjectMeta>> {
+        let folder = name.rfind('/').map(|slash| &name[..=slash]);
+        let delimiter = (depth == Depth::Folder).then_some("/".into());
+        let mut options = PaginatedListOptions { delimiter, ..PaginatedListOptions::default() };
+        options.extensions.insert(IsList);
         let mut objects = Vec::new();
-        let mut options = PaginatedListOptions::default();
         loop {
-            let page =
-                self.retries.repeat(|| self.client().list_paginated(folder.as_deref(), options.clone()));
-            let page = page.await.map_err(self.failed(url.clone()))?;
-            objects.extend(page.result.objects.iter().filter_map(|meta| {
-                let name = meta.location.as_ref().strip_prefix(&self.prefix)?;
-                name.starts_with(prefix).then(|| object(name.to_owned(), meta))
-            }));
-            match page.page_token.filter(|token| !token.is_empty()) {
-                None => return Ok(objects),
-                token if token == options.page_token => {
-                    let reason = "the store sends the same page of its list again and again".to_owned();
-                    return Err(Error::Failed { url, reason });
-                }
-                token => options.page_token = token,
+            let mut page =
+                self.retries.repeat(|| self.client().list_paginated(folder, options.clone())).await?;
+            objects.append(&mut page.result.objects);
+            let end: End = page.result.extensions.remove().unwrap_or_default();
+            let token = page.page_token.filter(|token| !token.is_empty());
+            if !end.is_truncated.unwrap_or(token.is_some()) {
+                return Ok(objects);
+            }
+            if token.is_some() && token != options.page_token {
+                options.page_token = token;
+            } else if token.is_none() && end.last_name > options.offset {
+                options.page_token = None;
+                options.offset = end.last_name;
+            } else {
+                return Err(failure(
+                    "the store does not send the next page of its list: it must support ListObjectsV2",
+                ));
             }
         }
     }

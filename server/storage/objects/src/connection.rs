@@ -38,6 +38,7 @@ use tower_service::Service;
 use trust::{Roots, Verifier};
 
 use crate::idle::Idle;
+use crate::page::{self, IsList};
 
 /// How long the name lookup, the connection, a proxy's tunnel and the TLS handshake may take together. That is two lost
 /// lookups of five seconds, and 30 round trips of 300 ms.
@@ -115,6 +116,7 @@ impl object_store::client::HttpConnector for Http {
 impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let endpoint = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let is_list = request.extensions().get::<IsList>().is_some();
         let response = self.send(request).await.map_err(|(kind, reason)| {
             let advice = match kind {
                 HttpErrorKind::Interrupted => "and the network",
@@ -132,7 +134,13 @@ impl HttpService for Http {
             head.status = StatusCode::PARTIAL_CONTENT;
         }
         let body = body.map_err(|error| interrupted(reason(&error)));
-        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
+        let mut body = HttpResponseBody::new(body);
+        if is_list && head.status.is_success() {
+            let (page, end) = page::prepare(&body.bytes().await?);
+            head.extensions.insert(end);
+            body = page.into();
+        }
+        Ok(HttpResponse::from_parts(head, body))
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 
 use crate::Error;
-use crate::store::{Content, Created, Object};
+use crate::store::{Content, Created, Depth, Object};
 
 /// The end of the names of unfinished files.
 const PART: &str = ".part";
@@ -85,12 +85,12 @@ impl Directory {
     }
 
     /// [`Store::list`](crate::Store::list), in any order.
-    pub(crate) async fn list(&self, prefix: &str, url: String) -> Result<Vec<Object>, Error> {
+    pub(crate) async fn list(&self, prefix: &str, depth: Depth, url: String) -> Result<Vec<Object>, Error> {
         let root = self.0.clone();
         let prefix = prefix.to_owned();
         let found = blocking(move || {
             let mut objects = Vec::new();
-            add(&root, "", &prefix, &mut objects)?;
+            add(&root, "", &prefix, depth, &mut objects)?;
             Ok(objects)
         });
         found.await.map_err(|error| self.failed(&error, url))
@@ -112,15 +112,15 @@ impl Directory {
 }
 
 /// Adds the objects below a folder whose names begin with `prefix`. `folder` is empty or ends with a slash.
-fn add(root: &Path, folder: &str, prefix: &str, objects: &mut Vec<Object>) -> io::Result<()> {
+fn add(root: &Path, folder: &str, prefix: &str, depth: Depth, objects: &mut Vec<Object>) -> io::Result<()> {
     for entry in fs::read_dir(root.join(folder))? {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else { continue };
         let name = format!("{folder}{name}");
         if entry.file_type()?.is_dir() {
             let below = format!("{name}/");
-            if below.starts_with(prefix) || prefix.starts_with(&below) {
-                add(root, &below, prefix, objects)?;
+            if depth.includes(prefix, &below) || prefix.starts_with(&below) {
+                add(root, &below, prefix, depth, objects)?;
             }
         } else if name.starts_with(prefix) && !name.ends_with(PART) {
             match entry.metadata() {

@@ -19,7 +19,8 @@ type Pieces = BoxStream<'static, object_store::Result<Bytes>>;
 pub(crate) async fn begin(bucket: &Bucket, name: &str, url: String) -> Result<(u64, Content), Error> {
     let path = bucket.path(name, &url)?;
     let failed = bucket.failed(url);
-    let found = bucket.retries.repeat(|| bucket.client().get(&path)).await.map_err(&failed)?;
+    let found = bucket.retries.repeat(|| bucket.client().get(&path)).await;
+    let found = bucket.or_missing(&path, found).await.map_err(&failed)?;
     let object = found.meta.clone();
     let len = found.meta.size;
     let response = Some((0, found.into_stream()));

@@ -98,7 +98,7 @@ impl Draft {
         self.len += bytes.len() as u64;
         while !bytes.is_empty() {
             if self.buffer.len() == self.part_bytes {
-                if self.count + 1 == self.bucket.limits.parts_max {
+                if self.count + 1 == self.bucket.clients.limits.parts_max {
                     let reason = "it is longer than announced, and needs more parts than the store takes";
                     return Err(Error::Failed { url: self.url.clone(), reason: reason.to_owned() });
                 }
@@ -186,7 +186,7 @@ impl Draft {
                 }
             }
             Err(error) if lacks_upload(&error) => {
-                let reason = "the store no longer knows the upload (NoSuchUpload), but the object may have been \
+                let reason = "the store no longer knows the parts of the upload, but the object may have been \
                               saved: check it, or try again";
                 Err(Error::Failed { url: self.url.clone(), reason: reason.to_owned() })
             }
@@ -214,6 +214,7 @@ impl Draft {
                 Some(Err(error)) if is_passing(&error) => return Err(error),
                 // Without a condition, this is the last moment for a check.
                 Some(Ok(_)) if if_new => return Ok(Created::AlreadyThere),
+                Some(found) if !if_new => Some(self.bucket.or_missing(&self.path, found).await),
                 before => before,
             };
             match self.last_request(content.clone(), has_condition).await {
@@ -303,8 +304,10 @@ impl Drop for Draft {
     }
 }
 
+/// Returns true if the store does not know the parts. Azure has no uploads, but a completion uses up its blocks.
 fn lacks_upload(error: &object_store::Error) -> bool {
-    cause(error).to_string().contains("<Code>NoSuchUpload</Code>")
+    let text = cause(error).to_string();
+    text.contains("<Code>NoSuchUpload</Code>") || text.contains("<Code>InvalidBlockList</Code>")
 }
 
 /// The text of a refusal with the status 400, in lower case. Empty for other errors.

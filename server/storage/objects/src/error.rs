@@ -6,9 +6,12 @@ use std::path::PathBuf;
 use object_store::client::{HttpError, HttpErrorKind};
 
 use crate::connection::{Lost, NotImplemented};
+use crate::providers::Sas;
 
 /// The codes by which S3 and Azure refuse to read an object in cold storage.
 const COLD: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
+/// The advice if the store refuses the time in a request.
+const CLOCK: &str = "set the clock of this host, which differs too much from the store's";
 
 /// The reason why an operation on a store failed. All texts begin with the URL of the store or object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -114,7 +117,7 @@ pub enum Error {
 
 impl Error {
     /// Converts an error of the crate `object_store`. Its own texts contain whole responses, in XML.
-    pub(crate) fn new(error: &object_store::Error, scheme: &str, url: String) -> Self {
+    pub(crate) fn new(error: &object_store::Error, scheme: &str, sas: Option<Sas>, url: String) -> Self {
         let cause = cause(error);
         if let Some(NoCredentials(reason)) = cause.downcast_ref() {
             return Self::Denied { url, reason: reason.clone(), advice: credentials(scheme) };
@@ -123,11 +126,11 @@ impl Error {
             return Self::Failed { url, reason: cause.to_string() };
         }
         let missing = matches!(error, object_store::Error::NotFound { .. });
-        Self::from_response(&cause.to_string(), missing, scheme, url)
+        Self::from_response(&cause.to_string(), missing, scheme, sas, url)
     }
 
     /// Explains a text with the status and the body of a response. `missing` tells that the status was 404.
-    fn from_response(text: &str, missing: bool, scheme: &str, url: String) -> Self {
+    fn from_response(text: &str, missing: bool, scheme: &str, sas: Option<Sas>, url: String) -> Self {
         let code = element(text, "Code").unwrap_or_default();
         let reason = reason_in(text);
         if COLD.contains(&code) {
@@ -137,6 +140,10 @@ impl Error {
         }
         match code {
             "NoSuchBucket" | "ContainerNotFound" => return Self::NoBucket { url, reason },
+            "RequestTimeTooSkewed" => return Self::Denied { url, reason, advice: CLOCK },
+            "AuthenticationFailed" if text.contains("Request date header") => {
+                return Self::Denied { url, reason, advice: CLOCK };
+            }
             "InvalidAccessKeyId" => return Self::Denied { url, reason, advice: "check AWS_ACCESS_KEY_ID" },
             "SignatureDoesNotMatch" if scheme == "s3" => {
                 return Self::Denied { url, reason, advice: "check AWS_SECRET_ACCESS_KEY" };
@@ -153,6 +160,21 @@ impl Error {
             _ => {}
         }
         match status(text) {
+            401 | 403 if sas.is_some_and(Sas::has_expired) => Self::Denied {
+                url,
+                reason,
+                advice: "the shared access signature has expired: make a new one",
+            },
+            401 | 403 if sas.is_some() => {
+                let advice =
+                    "check that the shared access signature is valid now, and may list, read and write blobs";
+                Self::Denied { url, reason, advice }
+            }
+            // The token of a service account has the time of this host, and Google does not say why it refuses one.
+            401 if scheme == "gs" => {
+                let advice = "check GOOGLE_APPLICATION_CREDENTIALS, and the clock of this host";
+                Self::Denied { url, reason, advice }
+            }
             401 => Self::Denied { url, reason, advice: credentials(scheme) },
             403 => Self::Denied { url, reason, advice: permissions(scheme) },
             status if missing || status == 404 => Self::Missing { url },
@@ -306,7 +328,7 @@ mod tests {
             "<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code><Message>{message}</Message></Error>"
         );
         let text = format!("Server returned non-2xx status code: {status}: {body}");
-        Error::from_response(&text, false, "s3", "s3://b/a".to_owned())
+        Error::from_response(&text, false, "s3", None, "s3://b/a".to_owned())
     }
 
     #[test]
@@ -352,7 +374,7 @@ mod tests {
             ("s3", s3, "a: it is in cold storage (DEEP_ARCHIVE): InvalidObjectState: bring it back"),
             ("az", azure, "a: it is in cold storage (Archive): BlobArchived: bring it back"),
         ] {
-            let error = Error::from_response(text, false, scheme, "a".to_owned()).to_string();
+            let error = Error::from_response(text, false, scheme, None, "a".to_owned()).to_string();
             assert!(error.starts_with(expected), "{error}");
         }
     }
@@ -360,7 +382,7 @@ mod tests {
     #[test]
     fn a_response_without_a_body_gives_its_status() {
         let text = "Server returned non-2xx status code: 500 Internal Server Error: ";
-        let error = Error::from_response(text, false, "s3", "s3://b".to_owned()).to_string();
+        let error = Error::from_response(text, false, "s3", None, "s3://b".to_owned()).to_string();
         assert_eq!(error, "s3://b: the store answers 500 Internal Server Error");
         assert_eq!(status("Bulk delete request failed for key a: The server is busy. (code: 503)"), 503);
     }

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | [`Store`] | the operations, the same for all stores |
 //! | `bucket` | the stores that are reached over HTTP, by the crate `object_store` |
+//! | `page` | removes foreign names from the pages of a list |
 //! | `retry` | repeats requests, for a time that counts from the last progress |
 //! | `download` | reads an object from a bucket, and continues after a broken connection |
 //! | `limits` | the providers' limits for the size of an object |
@@ -30,6 +31,7 @@
 //!  3. A store with keys writes and reads only encrypted objects.
 //!  4. No value from a variable, a file or a service reaches the crate `object_store` unchecked. It would panic.
 //!  5. Each operation on a bucket ends, unless bytes keep moving.
+//!  6. A list is complete, or it fails. No name of a foreign object fails it.
 
 mod bucket;
 mod connection;
@@ -42,6 +44,7 @@ mod error;
 mod idle;
 mod keys;
 mod limits;
+mod page;
 mod providers;
 mod retry;
 mod service;

@@ -15,7 +15,9 @@ use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
 use object_store::{ObjectStore, RetryConfig};
 
+pub(crate) use self::azure::Sas;
 use crate::error::credentials;
+use crate::limits::Limits;
 use crate::variables::{Setting, Variables};
 
 /// How long the store may take to accept a TCP connection.
@@ -42,6 +44,9 @@ pub(crate) struct Clients {
     pub(crate) usual: Writer,
     /// Sends a checksum with each object. `None`: the provider demands none.
     pub(crate) with_checksums: Option<Writer>,
+    pub(crate) limits: Limits,
+    /// `None`: the clients have other credentials.
+    pub(crate) sas: Option<Sas>,
 }
 
 impl Clients {
@@ -60,9 +65,10 @@ impl Clients {
         }
     }
 
-    fn of(client: impl Client) -> Self {
+    fn of(client: impl Client, limits: Limits) -> Self {
         let client: Arc<dyn Client> = Arc::new(client);
-        Self { usual: Writer { completer: Arc::clone(&client), client, if_new: None }, with_checksums: None }
+        let usual = Writer { completer: Arc::clone(&client), client, if_new: None };
+        Self { usual, with_checksums: None, limits, sas: None }
     }
 }
 
@@ -90,6 +96,13 @@ fn build<K: Clone, T>(
             None => format!("{reason}: {}", credentials(scheme)),
         }
     })
+}
+
+/// Removes the final slashes of the endpoints. The crate `object_store` would add another one.
+fn trim_endpoints<K: PartialEq>(settings: &mut [Setting<K>], keys: &[K]) {
+    for setting in settings.iter_mut().filter(|setting| keys.contains(&setting.key)) {
+        setting.value = setting.value.trim_end_matches('/').to_owned();
+    }
 }
 
 /// The value of a setting. If several variables have this meaning, the last one counts, as in the builders.

@@ -50,6 +50,22 @@ pub(crate) enum Place {
     Directory(Directory),
 }
 
+/// How far a list reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// Only the folder of the prefix.
+    Folder,
+    /// Also all folders below it.
+    Tree,
+}
+
+impl Depth {
+    /// Returns true if the list for `prefix` has this name.
+    pub(crate) fn includes(self, prefix: &str, name: &str) -> bool {
+        name.strip_prefix(prefix).is_some_and(|rest| self == Self::Tree || !rest.contains('/'))
+    }
+}
+
 /// The content of an object, in pieces.
 pub type Content = BoxStream<'static, Result<Bytes, Error>>;
 
@@ -195,7 +211,11 @@ impl Store {
     /// # Errors
     /// If the content cannot be read, or the object cannot be written. The object does not exist then.
     pub async fn create(&self, name: &str, content: impl AsyncRead + Send) -> Result<Created, Error> {
-        match self.head(name).await {
+        let found = match &self.place {
+            Place::Bucket(bucket) => bucket.probe(name, self.url_of(name)).await,
+            Place::Directory(_) => self.head(name).await,
+        };
+        match found {
             Ok(_) => return Ok(Created::AlreadyThere),
             // A store may refuse to tell whether an object exists, and still accept a new one.
             Err(Error::Missing { .. } | Error::Denied { .. }) => {}
@@ -275,14 +295,27 @@ impl Store {
         }
     }
 
-    /// The objects whose names begin with `prefix`, sorted by name. All of them for an empty prefix.
+    /// The objects whose names begin with `prefix`, sorted by name. All of them for an empty prefix. Leaves
+    /// out objects that a store cannot name, such as `a//b` in a bucket.
     ///
     /// # Errors
     /// If the bucket or directory does not exist or cannot be read.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, Error> {
+        self.list_to(prefix, Depth::Tree).await
+    }
+
+    /// As [`Store::list`], without the names that have a slash after the prefix. Does not read the folders below.
+    ///
+    /// # Errors
+    /// As [`Store::list`].
+    pub async fn list_folder(&self, prefix: &str) -> Result<Vec<Object>, Error> {
+        self.list_to(prefix, Depth::Folder).await
+    }
+
+    async fn list_to(&self, prefix: &str, depth: Depth) -> Result<Vec<Object>, Error> {
         let mut objects = match &self.place {
-            Place::Bucket(bucket) => bucket.list(prefix, self.url.clone()).await?,
-            Place::Directory(directory) => directory.list(prefix, self.url.clone()).await?,
+            Place::Bucket(bucket) => bucket.list(prefix, depth, self.url.clone()).await?,
+            Place::Directory(directory) => directory.list(prefix, depth, self.url.clone()).await?,
         };
         objects.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(objects)

@@ -49,7 +49,7 @@ impl Upload {
     }
 
     /// Tells the length of the content, before the first [`Upload::write`]. Without it, an object in a bucket may be
-    /// limited to 83 GB.
+    /// limited to 8 GB.
     ///
     /// # Errors
     /// If the store takes no object of this length.
@@ -57,7 +57,7 @@ impl Upload {
         if let Place::Bucket(bucket) = &self.store.place {
             let len = if self.store.has_keys() { sealed_len(len) } else { len };
             let too_large = |reason| Error::Failed { url: self.store.url_of(&self.name), reason };
-            self.part_bytes = bucket.limits.part_bytes(len).map_err(too_large)?;
+            self.part_bytes = bucket.clients.limits.part_bytes(len).map_err(too_large)?;
         }
         Ok(())
     }

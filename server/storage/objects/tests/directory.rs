@@ -44,6 +44,10 @@ async fn lists_by_prefix() {
         let found = store.list(prefix).await.unwrap();
         assert_eq!(found.iter().map(|object| &object.name).collect::<Vec<_>>(), expected, "{prefix}");
     }
+    for (prefix, expected) in [("", &["b"][..]), ("b", &["b"]), ("base/", &["base/10", "base/2"])] {
+        let found = store.list_folder(prefix).await.unwrap();
+        assert_eq!(found.iter().map(|object| &object.name).collect::<Vec<_>>(), expected, "{prefix}");
+    }
     store.remove("b").await.unwrap();
     store.remove("b").await.unwrap();
     assert_eq!(store.head("base/10").await.unwrap().len, 7);

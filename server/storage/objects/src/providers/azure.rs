@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use chrono::{DateTime, NaiveDateTime, Utc};
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzureBuilder};
 
-use super::{CONNECT_MAX, Clients, build, no_retry, value};
+use super::{CONNECT_MAX, Clients, build, no_retry, trim_endpoints, value};
 use crate::connection::{Http, Tls};
 use crate::credentials::Checked;
+use crate::limits::Limits;
 use crate::service::Service;
 use crate::variables::{Setting, Variables, check};
 
@@ -19,6 +21,42 @@ const USUAL: [(&str, Key); 4] = [
     ("AZURE_STORAGE_SERVICE_ENDPOINT", Key::Endpoint),
     ("IDENTITY_ENDPOINT", Key::MsiEndpoint),
 ];
+
+/// The builder would prefer these credentials to a shared access signature.
+const RIVALS: [Key; 5] =
+    [Key::AccessKey, Key::ClientId, Key::CredentialType, Key::FabricSessionToken, Key::Token];
+
+/// A shared access signature.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sas {
+    /// `None`: a policy of the container has the time.
+    expiry: Option<DateTime<Utc>>,
+}
+
+impl Sas {
+    /// Returns true if the signature has expired, by the clock of this host.
+    pub(crate) fn has_expired(self) -> bool {
+        self.expiry.is_some_and(|expiry| expiry < Utc::now())
+    }
+
+    /// The signature that the requests will have.
+    fn of(settings: &[Setting<Key>]) -> Option<Self> {
+        let query = value(settings, Key::SasKey)?.trim_start_matches('?');
+        if settings.iter().any(|it| RIVALS.contains(&it.key)) {
+            return None;
+        }
+        let expiry = url::form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "se");
+        Some(Self { expiry: expiry.and_then(|(_, time)| parse_time(&time)) })
+    }
+}
+
+/// Reads a time in UTC. It may lack the seconds, or have only a date.
+fn parse_time(text: &str) -> Option<DateTime<Utc>> {
+    let text = if text.contains('T') { text.to_owned() } else { format!("{text}T00:00Z") };
+    let parse = |form| NaiveDateTime::parse_from_str(&text, form).ok();
+    let time = parse("%Y-%m-%dT%H:%M:%S%.fZ").or_else(|| parse("%Y-%m-%dT%H:%MZ"))?;
+    Some(time.and_utc())
+}
 
 pub(super) fn clients(container: &str, variables: &Variables) -> Result<Clients, String> {
     let settings = settings(variables)?;
@@ -36,7 +74,8 @@ pub(super) fn clients(container: &str, variables: &Variables) -> Result<Clients,
         .with_credentials(Arc::new(Checked { source: Arc::clone(first.credentials()), token_file: None }))
         .with_http_connector(Http::new(Tls::default(), CONNECT_MAX))
         .with_retry(no_retry());
-    Ok(Clients::of(client.build().map_err(|error| error.to_string())?))
+    let client = client.build().map_err(|error| error.to_string())?;
+    Ok(Clients { sas: Sas::of(&settings), ..Clients::of(client, Limits::AZURE) })
 }
 
 /// The settings for the builder. A later one replaces an earlier one.
@@ -56,10 +95,7 @@ fn settings(variables: &Variables) -> Result<Vec<Setting<Key>>, String> {
         Some(_) => settings = [string, settings].concat(),
         None => {
             if string.iter().any(|it| matches!(it.key, Key::AccessKey | Key::SasKey)) {
-                // The builder would prefer these credentials.
-                use Key::{AccessKey, ClientId, CredentialType, FabricSessionToken, Token};
-                let rivals = [AccessKey, ClientId, CredentialType, FabricSessionToken, Token];
-                settings.retain(|it| !rivals.contains(&it.key));
+                settings.retain(|it| !RIVALS.contains(&it.key));
             }
             settings.extend(string);
         }
@@ -73,6 +109,7 @@ fn settings(variables: &Variables) -> Result<Vec<Setting<Key>>, String> {
         let value = account.to_owned();
         settings.push(Setting { variable, key: Key::AccountName, value });
     }
+    trim_endpoints(&mut settings, &[Key::Endpoint]);
     Ok(settings)
 }
 

@@ -6,9 +6,10 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use serde_json::Value;
 
 use super::federation::ExternalAccount;
-use super::{CONNECT_MAX, Clients, build, no_retry, value};
+use super::{CONNECT_MAX, Clients, build, no_retry, trim_endpoints, value};
 use crate::connection::{Http, Tls};
 use crate::credentials::{Checked, Renewed};
+use crate::limits::Limits;
 use crate::service::Service;
 use crate::variables::{Setting, Variables, check_url};
 
@@ -34,7 +35,10 @@ pub(super) fn clients(bucket: &str, variables: &Variables) -> Result<Clients, St
     let (name, file) = key_file(&settings, variables).unwrap_or_default();
     if let Some(url) = file["gcs_base_url"].as_str() {
         check_url(url).map_err(|reason| format!("gcs_base_url in {name} {reason}"))?;
+        // A later setting replaces an earlier one.
+        settings.insert(0, Setting { variable: name.clone(), key: Key::BaseUrl, value: url.to_owned() });
     }
+    trim_endpoints(&mut settings, &[Key::BaseUrl]);
     let source = if file["type"] == "external_account" && value(&settings, Key::BearerToken).is_none() {
         let account = ExternalAccount::new(&file, service).map_err(|reason| format!("{name}: {reason}"))?;
         settings.retain(|setting| !matches!(setting.key, Key::ServiceAccount | Key::ServiceAccountKey));
@@ -49,7 +53,7 @@ pub(super) fn clients(bucket: &str, variables: &Variables) -> Result<Clients, St
         .with_credentials(Arc::new(Checked { source, token_file: None }))
         .with_http_connector(Http::new(Tls::default(), CONNECT_MAX))
         .with_retry(no_retry());
-    Ok(Clients::of(client.build().map_err(|error| error.to_string())?))
+    Ok(Clients::of(client.build().map_err(|error| error.to_string())?, Limits::GOOGLE))
 }
 
 /// The name and the content of the file with the credentials. `None`: there is none, or the builder reports its fault.

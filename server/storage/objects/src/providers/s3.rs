@@ -10,10 +10,11 @@ use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
-use super::{CONNECT_MAX, Client, Clients, Writer, build, no_retry, value};
+use super::{CONNECT_MAX, Client, Clients, Writer, build, no_retry, trim_endpoints, value};
 use crate::connection::{Http, Tls};
 use crate::credentials::{Checked, Container, Renewed};
 use crate::error::credentials;
+use crate::limits::Limits;
 use crate::service::Service;
 use crate::variables::{Setting, Variables, check_url};
 
@@ -70,7 +71,8 @@ pub(super) fn clients(bucket: &str, variables: &Variables) -> Result<Clients, St
     let key = customer_key(variables)?;
     let with_checksums = Some(writer(usual.clone().with_checksum_algorithm(Checksum::SHA256), key.clone())?);
     let usual = writer(usual, if has(Key::Checksum) { key } else { HeaderMap::new() })?;
-    Ok(Clients { usual, with_checksums })
+    let endpoint = value(&settings, Key::S3Endpoint).or(value(&settings, Key::Endpoint));
+    Ok(Clients { usual, with_checksums, limits: Limits::of_s3(endpoint), sas: None })
 }
 
 /// The settings for the builder, with the endpoints that Amazon's own tools would choose. Unlike there,
@@ -108,6 +110,7 @@ fn settings(bucket: &str, variables: &Variables) -> Result<Vec<Setting<Key>>, St
         add(METADATA_ENDPOINT, Key::MetadataEndpoint, url.trim_end_matches('/').to_owned());
     }
     settings.extend(given);
+    trim_endpoints(&mut settings, &[Key::Endpoint, Key::S3Endpoint]);
     Ok(settings)
 }
 

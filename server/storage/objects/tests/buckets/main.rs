@@ -4,10 +4,11 @@
 //! address of a cloud.
 
 mod credentials;
+mod lists;
 mod mock;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use objects::{Created, Seal, Store};
 
@@ -20,6 +21,20 @@ fn open(url: &str, variables: &[(&'static str, &str)]) -> Result<Store, objects:
 fn s3(server: &Server) -> Store {
     let keys = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
     open("s3://bucket/a", &[keys[0], keys[1], ("AWS_ENDPOINT_URL_S3", &server.url)]).expect("a store")
+}
+
+fn azure(endpoint: &str) -> Store {
+    azure_with(endpoint, ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"))
+}
+
+fn azure_with(endpoint: &str, secret: (&'static str, &str)) -> Store {
+    let variables = [("AZURE_STORAGE_ACCOUNT_NAME", "account"), secret, ("AZURE_STORAGE_ENDPOINT", endpoint)];
+    open("az://bucket/a", &variables).expect("a store")
+}
+
+fn google(endpoint: &str) -> Store {
+    open("gs://bucket/a", &[("GOOGLE_BEARER_TOKEN", "token"), ("GOOGLE_BASE_URL", endpoint)])
+        .expect("a store")
 }
 
 fn refusal(status: u16, code: &str, message: &str) -> (u16, String) {
@@ -132,6 +147,101 @@ async fn an_unknown_upload_may_be_complete() {
     upload.write(&content).await.expect("written");
     let error = upload.replace().await.expect_err("unknown").to_string();
     assert!(error.contains("may have been saved"), "{error}");
+}
+
+/// Regression: a lost answer failed a complete save in Azure, and in S3 with a key for one folder.
+#[tokio::test]
+async fn a_save_succeeds_if_only_its_last_answer_is_lost() {
+    const LEN: usize = (8 << 20) + 1;
+    for (is_azure, has_effect) in [(true, true), (true, false), (false, true), (false, false)] {
+        let is_saved = AtomicBool::new(false);
+        let server = Server::start(move |request| {
+            let is_last = request.has("comp=blocklist") || request.has("post /bucket/a/b?uploadid=");
+            if is_last {
+                is_saved.store(has_effect, Ordering::Relaxed);
+            }
+            let reads = request.has("head /bucket/a/b") || request.has("get /bucket/a/b");
+            match () {
+                () if is_last && is_azure => refusal(400, "InvalidBlockList", "unknown block"),
+                () if is_last => refusal(404, "NoSuchUpload", "gone"),
+                () if reads && is_saved.load(Ordering::Relaxed) => (200, "0".repeat(LEN)),
+                () if reads && !is_azure => refusal(403, "AccessDenied", ""),
+                () if request.has("list-type") => (200, "<ListBucketResult/>".to_owned()),
+                () => accept(request),
+            }
+        });
+        let store = if is_azure { azure(&server.url) } else { s3(&server) };
+        match store.replace("b", &vec![0; LEN][..]).await {
+            Ok(()) => assert!(has_effect, "{}", store.url()),
+            Err(error) => {
+                assert!(!has_effect && error.to_string().contains("may have been saved"), "{error}")
+            }
+        }
+    }
+}
+
+/// Regression: a wrong clock and an expired signature got the advice to check the keys.
+#[tokio::test]
+async fn a_refusal_for_the_time_names_the_clock_or_the_signature() {
+    async fn error_of(store: Store) -> String {
+        store.head("b").await.expect_err("refused").to_string()
+    }
+    let skewed = Server::start(|_| refusal(403, "RequestTimeTooSkewed", "too large"));
+    let dated = Server::start(|_| {
+        let detail =
+            "<AuthenticationErrorDetail>Request date header too old: 'Sun'</AuthenticationErrorDetail>";
+        (403, format!("<Error><Code>AuthenticationFailed</Code>{detail}</Error>"))
+    });
+    let unknown = Server::start(|_| refusal(401, "AuthenticationRequired", ""));
+    for store in [s3(&skewed), azure(&dated.url), google(&unknown.url)] {
+        let error = error_of(store).await;
+        assert!(error.contains("the clock of this host") && !error.contains("_KEY"), "{error}");
+    }
+
+    // Azurite gives no reason.
+    let silent = Server::start(|_| refusal(403, "AuthorizationFailure", ""));
+    for (signature, advice) in [
+        ("se=2020-01-01T00%3A00%3A00Z&sig=1", "signature has expired"),
+        ("?se=2020-01-01T00:00Z&sig=1", "signature has expired"),
+        ("sig=1&se=2020-01-01", "signature has expired"),
+        ("se=2999-01-01T00%3A00%3A00Z&sig=1", "check that the shared access signature"),
+        ("si=policy&sig=1", "check that the shared access signature"),
+    ] {
+        let error = error_of(azure_with(&silent.url, ("AZURE_STORAGE_SAS_TOKEN", signature))).await;
+        assert!(error.contains(advice) && !error.contains("_KEY"), "{signature}: {error}");
+    }
+    let error = error_of(azure(&silent.url)).await;
+    assert!(error.contains("check AZURE_STORAGE_ACCOUNT_KEY"), "{error}");
+}
+
+/// Regression: the requests had two slashes after such an endpoint, and Azure's list lacked the "field `Blobs`".
+#[tokio::test]
+async fn an_endpoint_may_end_with_a_slash() {
+    let server = Server::start(|_| (200, String::new()));
+    let endpoint = format!("{}/path/", server.url);
+    let string = format!("AccountName=account;AccountKey=a2V5;BlobEndpoint={endpoint}");
+    let file = format!(
+        r#"{{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true, "gcs_base_url": "{endpoint}"}}"#
+    );
+    let with_bucket = format!("{endpoint}bucket/");
+    let hosted = [
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ("AWS_ENDPOINT_URL_S3", &with_bucket),
+        ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true"),
+    ];
+    for store in [
+        azure(&endpoint),
+        open("az://bucket/a", &[("AZURE_STORAGE_CONNECTION_STRING", &string)]).expect("a store"),
+        google(&endpoint),
+        open("gs://bucket/a", &[("GOOGLE_SERVICE_ACCOUNT_KEY", &file)]).expect("a store"),
+        open("s3://bucket/a", &hosted).expect("a store"),
+    ] {
+        store.head("b").await.expect("found");
+        let request = server.requests("head /").pop().expect("a request");
+        let path = request.head.replace("%2f", "/");
+        assert!(path.starts_with("head /path/bucket/a/b "), "{path}");
+    }
 }
 
 /// Regression: with SSE-C, the completion of an upload with checksums lacked the key.
