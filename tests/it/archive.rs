@@ -1,10 +1,12 @@
 //! The continuous archive: `--archive`, and `etcdutl snapshot restore` to a revision.
 
 mod bad_link;
+mod buckets;
 mod duties;
 mod losses;
 mod progress;
 mod proof;
+mod real_stores;
 mod tools;
 
 use std::collections::BTreeSet;

@@ -10,7 +10,9 @@
 //! | `REAL_ETCD_BIN` | etcd's own server; without it, comparisons with etcd print `SKIPPED` |
 //! | `S3_SERVER_BIN` | the program `moto_server`; without it, tests of object stores print `SKIPPED` |
 //! | `SEAWEEDFS_BIN` | the program `weed`; without it, the test with a real S3 server prints `SKIPPED` |
+//! | `AZURITE_BIN` | the program `azurite-blob`, for the ignored tests that `tests/run buckets` runs |
 
+mod azurite;
 mod breaking;
 pub mod bucket;
 mod caller;
@@ -31,6 +33,7 @@ pub mod unruly;
 
 use std::io::Write;
 
+pub use azurite::Azurite;
 pub use breaking::BreakingLink;
 pub use caller::Caller;
 pub use client::Client;

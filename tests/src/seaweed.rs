@@ -23,6 +23,7 @@ const USERS: &str = r#"{"identities": [{"name": "tests", "actions": ["Admin", "R
 pub struct Seaweed {
     process: Child,
     port: u16,
+    filer: u16,
     ca: PathBuf,
     dir: TempDir,
 }
@@ -52,7 +53,7 @@ impl Seaweed {
         });
         let log = File::create(dir.path().join("log"))?;
         let process = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        let mut server = Self { process, port, ca: tls.ca, dir };
+        let mut server = Self { process, port, filer, ca: tls.ca, dir };
         let start = Instant::now();
         // A bucket is a folder of the filer, which needs no signature.
         let has_bucket = || {
@@ -74,6 +75,14 @@ impl Seaweed {
     /// The port of the interface of S3.
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Creates an empty object, as another program would. The name is written as in a URL.
+    pub fn create_foreign(&self, name: &str) -> Result<()> {
+        let path = format!("/buckets/bucket/{name}");
+        let (status, _, body) = http_with(self.filer, "PUT", &path, "Content-Length: 0\r\n")?;
+        ensure!(status == 201, "{name}: {status} {body}");
+        Ok(())
     }
 
     /// The environment variables by which clients use the server.

@@ -1,13 +1,12 @@
-//! `snapshot verify` and `snapshot list` on an archive, in a directory and in a real S3 server.
+//! `snapshot verify` and `snapshot list` on an archive in a directory.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use archive::checksum::{self, Checksum};
-use objects::{Created, Store};
+use objects::Store;
 use serde_json::Value;
-use tests::{Member, Options, Program, Seaweed, eventually};
+use tests::{Member, eventually};
 
 use super::tools::{damage, newest, utl, verify};
 use super::{archived, archiving, put};
@@ -80,66 +79,4 @@ async fn verify_compares_the_hash_and_finds_each_loss() -> Result<()> {
     let (is_sound, out, _) = utl("verify", archive, &[])?;
     ensure!(is_sound && out.contains("note: the cluster has recorded no hash"), "{out}");
     eventually("the archive is too old", || async { fails(&["--max-age=1ms"], "--max-age") }).await
-}
-
-/// A state in several parts, encryption, a new leader, and the removal of old objects.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_archive_works_in_a_real_s3_server() -> Result<()> {
-    const URL: &str = "s3://bucket/archive";
-    if !program().is_ours() {
-        return Ok(());
-    }
-    let Some(s3) = Seaweed::start("the archive in a real S3 server")? else { return Ok(()) };
-    let store = Store::with_variables("s3://bucket/other", s3.variables())?;
-    eventually("the server stores", || async { Ok(store.replace("a", &b"1"[..]).await?) }).await?;
-    ensure!(store.upload("a").create().await? == Created::AlreadyThere);
-    let stranger = Store::with_variables(
-        URL,
-        s3.variables().into_iter().chain([("AWS_SECRET_ACCESS_KEY", "x".into())]),
-    )?;
-    let refused = stranger.list("").await;
-    ensure!(matches!(refused, Err(objects::Error::Denied { .. })), "{refused:?}");
-
-    let file = tempfile::NamedTempFile::new()?;
-    fs::write(&file, format!("key {}", "5a".repeat(32)))?;
-    let keys = format!("--archive-key-file={}", file.path().display());
-    let mut options = Options::new(program()).arg(format!("--archive={URL}")).arg(&keys);
-    options.env = s3.variables().map(|(name, value)| (name.to_owned(), value)).to_vec();
-    let mut member =
-        Member::start_with(options.arg("--archive-interval=200ms").arg("--archive-keep=1s")).await?;
-    let is_verified = async |revision: i64| {
-        eventually("the archive is verified", || async {
-            let mut command = Command::new(Program::etcdutl());
-            let output = command
-                .args(["snapshot", "verify", URL, &keys, "-w", "json"])
-                .envs(s3.variables())
-                .output()?;
-            let report: Value = serde_json::from_slice(&output.stdout).context(format!("{output:?}"))?;
-            ensure!(output.status.success() && report["compared"]["revision"] == revision, "{report}");
-            Ok(())
-        })
-        .await
-    };
-    let client = member.connect().await?;
-    is_verified(put(&client, 5).await?).await?;
-    for at in 0..8 {
-        client.put(format!("large/{at}"), vec![at; 1 << 20]).await?;
-    }
-    member.kill().await?;
-    member.options_mut().args.push("--archive-base-interval=1s".into());
-    member.start_again().await?;
-    let client = member.connect().await?;
-    let states = Store::with_variables(URL, s3.variables())?;
-    eventually("only large states are left", || async {
-        put(&client, 1).await?;
-        let states = states.list("base/").await?;
-        ensure!(states.iter().all(|state| state.len > 8 << 20), "{states:?}\n{}", member.log_tail());
-        Ok(())
-    })
-    .await?;
-    member.logs("removed old objects").await?;
-    let revision = put(&client, 1).await?;
-    is_verified(revision).await?;
-    ensure!(member.log().matches("a new branch").count() == 0, "{}", member.log());
-    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Helpers for the tests of the archive.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,6 +8,16 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::{Member, Program, eventually};
+
+/// The environment variables for an object store.
+pub type Variables = [(&'static str, String)];
+
+/// Runs a `snapshot` command of a tool with an object store. It must succeed. Returns stdout.
+pub fn snapshot(tool: impl AsRef<OsStr>, args: &[&str], variables: &Variables) -> Result<String> {
+    let output = Command::new(tool).arg("snapshot").args(args).envs(variables.to_vec()).output()?;
+    ensure!(output.status.success(), "{args:?}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
 
 /// Runs a command of `etcdutl snapshot` on an archive. Returns whether it succeeded, stdout and stderr.
 pub fn utl(verb: &str, archive: &Path, args: &[&str]) -> Result<(bool, String, String)> {

@@ -19,6 +19,8 @@ pub struct Objects {
     serial: u64,
     /// The answer to a request for a range.
     pub ranges: Ranges,
+    /// A missing object gets the status 403, as in Ceph with a key for one folder.
+    pub hides_missing: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -119,6 +121,11 @@ impl Objects {
         );
     }
 
+    /// Removes an object.
+    pub fn remove(&mut self, name: &str) {
+        self.stored.remove(name);
+    }
+
     pub(super) fn serve(&mut self, request: &Request, body: Vec<u8>) -> Response {
         match (&request.method[..], request.field("uploadid")) {
             ("GET", _) if request.name.is_empty() => self.list(request),
@@ -137,7 +144,7 @@ impl Objects {
             ("DELETE", id) => {
                 match id {
                     Some(id) => drop(self.uploads.remove(id)),
-                    None => drop(self.stored.remove(&request.name)),
+                    None => self.remove(&request.name),
                 }
                 Response::ok(String::new())
             }
@@ -155,7 +162,11 @@ impl Objects {
 
     fn get(&self, request: &Request) -> Response {
         let Some(Stored { content, tag, written }) = self.stored.get(&request.name) else {
-            return Response::error(404, "NoSuchKey");
+            return if self.hides_missing {
+                Response::error(403, "AccessDenied")
+            } else {
+                Response::error(404, "NoSuchKey")
+            };
         };
         let headers = format!("ETag: \"{tag}\"\r\nLast-Modified: {}\r\n", written.to_rfc2822());
         let first = request
@@ -178,8 +189,12 @@ impl Objects {
     fn list(&self, request: &Request) -> Response {
         let [prefix, after] =
             ["prefix", "continuation-token"].map(|name| request.field(name).unwrap_or_default());
-        let mut found =
-            self.stored.iter().filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after);
+        // A real store would also name the folders.
+        let is_hidden =
+            |rest: &str| request.field("delimiter").is_some_and(|delimiter| rest.contains(delimiter));
+        let is_listed =
+            |name: &str| name > after && name.strip_prefix(prefix).is_some_and(|rest| !is_hidden(rest));
+        let mut found = self.stored.iter().filter(|(name, _)| is_listed(name));
         let mut text = String::new();
         let mut last = "";
         for (name, Stored { content, written, .. }) in found.by_ref().take(PAGE_LEN) {
