@@ -10,7 +10,7 @@ use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
-use super::{CONNECT_MAX, Client, Clients, Writer, build, no_retry, trim_endpoints, value};
+use super::{CONNECT_MAX, Client, Clients, Writer, build, no_retry, value};
 use crate::connection::{Http, Tls};
 use crate::credentials::{Checked, Container, Renewed};
 use crate::error::credentials;
@@ -110,7 +110,7 @@ fn settings(bucket: &str, variables: &Variables) -> Result<Vec<Setting<Key>>, St
         add(METADATA_ENDPOINT, Key::MetadataEndpoint, url.trim_end_matches('/').to_owned());
     }
     settings.extend(given);
-    trim_endpoints(&mut settings, &[Key::Endpoint, Key::S3Endpoint]);
+    // A virtual-hosted endpoint keeps a final slash. It is part of the names of the objects that were saved with it.
     Ok(settings)
 }
 

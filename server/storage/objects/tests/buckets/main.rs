@@ -223,19 +223,11 @@ async fn an_endpoint_may_end_with_a_slash() {
     let file = format!(
         r#"{{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true, "gcs_base_url": "{endpoint}"}}"#
     );
-    let with_bucket = format!("{endpoint}bucket/");
-    let hosted = [
-        ("AWS_ACCESS_KEY_ID", "id"),
-        ("AWS_SECRET_ACCESS_KEY", "secret"),
-        ("AWS_ENDPOINT_URL_S3", &with_bucket),
-        ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true"),
-    ];
     for store in [
         azure(&endpoint),
         open("az://bucket/a", &[("AZURE_STORAGE_CONNECTION_STRING", &string)]).expect("a store"),
         google(&endpoint),
         open("gs://bucket/a", &[("GOOGLE_SERVICE_ACCOUNT_KEY", &file)]).expect("a store"),
-        open("s3://bucket/a", &hosted).expect("a store"),
     ] {
         store.head("b").await.expect("found");
         let request = server.requests("head /").pop().expect("a request");
