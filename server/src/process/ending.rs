@@ -86,7 +86,7 @@ async fn hand_over(node: &Node) {
 pub(super) async fn without_signal(cluster: PeerView, dialer: &Dialer, survival: Option<Survival>) -> End {
     let needed = survivor::until_needed(&cluster, dialer, survival.unwrap_or(Survival::Done));
     tokio::select! {
-        () = removal::until_reported(&cluster.node) => End::Removed,
+        () = removal::until_reported(&cluster.node, dialer) => End::Removed,
         () = needed, if survival.is_some() => End::Survives,
     }
 }

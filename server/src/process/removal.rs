@@ -5,7 +5,7 @@
 
 mod evidence;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use datadir::{DataDir, IF_REMOVED};
@@ -17,7 +17,7 @@ use numbering::LogIndex;
 use prost::Message;
 use proto::peer::{Method, RemovalRequest, RemovalResponse};
 use state::{LogId, Removal};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{error, warn};
 
 use super::auto_membership::is_empty;
@@ -32,17 +32,47 @@ use evidence::{Answer, Verdict};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns once this member's state says that it was removed, or a peer does: the entry may never reach this member.
-pub(super) async fn until_reported(node: &Node) {
-    let mut refused = node.raft().refused();
+pub(super) async fn until_reported(node: &Node, dialer: &Dialer) {
+    tokio::select! {
+        () = until_applied(node) => {}
+        () = until_refused(node, dialer.request_time()) => {}
+    }
+}
+
+async fn until_applied(node: &Node) {
     let mut ticks = ticks::every(POLL_INTERVAL);
     loop {
         let applied = node.status().applied;
         if has_applied(node) {
             return;
         }
-        tokio::select! {
-            _ = ticks.tick().then(|_| node.raft().wait_applied(applied + 1)) => {}
-            refused = refused.wait_for(|refused| *refused) => if refused.is_ok() { return },
+        ticks.tick().then(|_| node.raft().wait_applied(applied + 1)).await.ok();
+    }
+}
+
+/// Returns at the first refusal of a voter. A learner's refusals count only if this member has no leader for `patience`.
+///
+/// A learner that has started with `--force-new-cluster` refuses all members. etcd's learner exits instead, so it must not stop
+/// a cluster that works.
+async fn until_refused(node: &Node, patience: Duration) {
+    let mut refusers = node.raft().refusers();
+    // A learner stays in this set after its removal, because its last refusal may arrive later.
+    let mut learners = BTreeSet::new();
+    let mut leaderless_since = None;
+    loop {
+        let all = refusers.borrow_and_update().clone();
+        let listed_learners = node.reader().members().into_iter().filter(|member| member.is_learner);
+        learners.extend(listed_learners.map(|member| member.id).filter(|id| all.contains(id)));
+        if !all.is_subset(&learners) {
+            return;
+        }
+        if all.is_empty() || node.status().leader != 0 {
+            leaderless_since = None;
+        } else if leaderless_since.get_or_insert_with(Instant::now).elapsed() > patience {
+            return;
+        }
+        if refusers.changed().await.is_err() {
+            return std::future::pending().await;
         }
     }
 }

@@ -7,6 +7,7 @@ mod repair;
 mod start;
 mod supervise;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,9 +106,9 @@ impl Raft {
         self.consensus().status.read_index_alone()
     }
 
-    /// Becomes true once a peer refuses this member as a removed one.
-    pub fn refused(&self) -> watch::Receiver<bool> {
-        self.consensus().peers.refused()
+    /// The peers that have refused this member as a removed one. Notifies of each such refusal.
+    pub fn refusers(&self) -> watch::Receiver<BTreeSet<u64>> {
+        self.consensus().peers.refusers()
     }
 
     /// `Some` while this member's data differs from its leader's, and no majority has said that it is right.

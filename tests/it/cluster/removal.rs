@@ -177,6 +177,27 @@ async fn five_members_are_rescued_while_a_second_one_has_its_data() -> Result<()
     cluster.finish().await
 }
 
+/// Regression: a learner that was forced by mistake stopped all voters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_learner_stops_only_a_member_without_a_leader() -> Result<()> {
+    let mut cluster = used(Shape::like(ours(), 3)).await?;
+    let learner = cluster.add_learner(Program::ours(), &[]).await?;
+    cluster[learner].start_again().await?;
+    cluster[learner].terminate().await?;
+    force(&mut cluster[learner]).await?;
+    cluster[learner].logs("rejected message from removed member").await?;
+    cluster[0].terminate().await?;
+    cluster[0].start_again().await?;
+    for at in 0..3 {
+        put_eventually(&cluster, at, "later", "").await?;
+    }
+    for at in [1, 2] {
+        cluster[at].kill().await?;
+    }
+    only_stops(&mut cluster[0], HAS_LATER_WRITES).await?;
+    cluster.finish().await
+}
+
 /// Regression: the status 403 of a proxy marked each caller as removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_refusal_of_a_proxy_stops_nobody() -> Result<()> {

@@ -82,7 +82,7 @@ async fn until_asked(peers: &Peers, link: &Link) {
         }
     };
     while let Err(status) = ask().await {
-        peers.note_refusal(&status);
+        peers.note_refusal(link, &status);
         let is_older_release = status.code() == Code::Unimplemented;
         sleep(if is_older_release { peers.timeouts().election } else { peers.timeouts().retry_pause() })
             .await;

@@ -3,7 +3,7 @@
 //! The connections run on the runtime of the raft thread, whichever thread uses them. Those for entries and for short messages
 //! may have [`Senders`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,8 +60,8 @@ struct Shared {
     roster: Mutex<Roster>,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
     links_changed: watch::Sender<()>,
-    /// True once a peer has refused this member as a removed one.
-    refused: watch::Sender<bool>,
+    /// See [`Peers::refusers`].
+    refusers: watch::Sender<BTreeSet<u64>>,
 }
 
 impl Peers {
@@ -95,7 +95,7 @@ impl Peers {
             roster: Mutex::default(),
             links: Mutex::default(),
             links_changed: watch::Sender::default(),
-            refused: watch::Sender::default(),
+            refusers: watch::Sender::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -145,15 +145,15 @@ impl Peers {
         }
     }
 
-    /// Becomes true once a peer refuses this member as a removed one.
-    pub fn refused(&self) -> watch::Receiver<bool> {
-        self.shared.refused.subscribe()
+    /// The peers that have refused this member as a removed one. Notifies of each such refusal.
+    pub fn refusers(&self) -> watch::Receiver<BTreeSet<u64>> {
+        self.shared.refusers.subscribe()
     }
 
     /// Records the error of a call, if it is that refusal.
-    pub fn note_refusal(&self, status: &Status) {
+    pub fn note_refusal(&self, link: &Link, status: &Status) {
         if is_refusal_of_removed(status, self.member_id()) {
-            self.shared.refused.send_replace(true);
+            self.shared.refusers.send_modify(|refusers| refusers.extend([link.id]));
         }
     }
 
@@ -220,7 +220,7 @@ impl Peers {
             return;
         }
         METRICS.network.peer_sent_failures.with_label_values(&[&link.name()]).inc();
-        self.note_refusal(status);
+        self.note_refusal(link, status);
         if status.code() == Code::Unavailable {
             self.mark_inactive(link, status);
         }

@@ -103,7 +103,7 @@ impl Etcd {
         let (head, mut body) =
             timeout(limit, self.client.open(link, head, Body::empty())).await??.into_parts();
         if head.status == StatusCode::GONE {
-            self.peers.note_refusal(&refusal_of_removed(self.peers.member_id()));
+            self.peers.note_refusal(link, &refusal_of_removed(self.peers.member_id()));
         }
         if head.status != StatusCode::OK {
             let text = timeout(limit, read(body)).await??;
