@@ -16,6 +16,7 @@ pub struct Exception {
 pub enum Advice {
     Replace,
     Repair,
+    FreeSpace,
 }
 
 impl Exception {
@@ -36,6 +37,7 @@ impl Exception {
         let advice = match advice {
             "replace the member" => Advice::Replace,
             "`etcdutl repair`; without a majority, force a new cluster" => Advice::Repair,
+            "free disk space" => Advice::FreeSpace,
             unknown => panic!("the tool cannot follow the advice: {unknown}"),
         };
         Exception { name, refusals, advice }

@@ -75,7 +75,8 @@ impl Operator {
             } else {
                 settled_at.get_or_insert_with(Instant::now);
             }
-            if settled_at.is_some_and(|at| at.elapsed() > STEADY_FOR) || Instant::now() > deadline {
+            // One good round at the deadline is no recovery.
+            if settled_at.map_or(Instant::now() > deadline, |at| at.elapsed() > STEADY_FOR) {
                 let names = |members: &[usize]| self.names(members);
                 self.note(&format!(
                     "writable: {}; stuck: {}",
@@ -127,11 +128,20 @@ impl Operator {
         recovery.stuck.iter().find_map(of)
     }
 
+    /// The listed exception whose advice the end of the faults has already followed, if a member has logged its refusal.
+    pub fn find_mended_exception(&self) -> Option<Exception> {
+        let mut claimed =
+            self.all().into_iter().filter_map(|at| Exception::in_log(&self.cluster[at].all_logs()));
+        claimed.find(|exception| exception.advice == Advice::FreeSpace)
+    }
+
     /// Does for a stuck member what its log advises.
     pub async fn follow(&mut self, at: usize, advice: Advice, recovery: &Recovery) -> Result<()> {
         self.note(&format!("the operator follows the advice of {}", self.hosts[at].name));
         self.kill(at).await?;
         match advice {
+            // The end of the faults has freed it.
+            Advice::FreeSpace => Ok(()),
             _ if recovery.writable.is_empty() => self.continue_from_sound_member().await,
             Advice::Replace => self.replace(at).await,
             Advice::Repair => {
@@ -142,7 +152,7 @@ impl Operator {
 
     /// Forces a new cluster from the member with the longest log among those that have kept their data.
     async fn continue_from_sound_member(&mut self) -> Result<()> {
-        let has_run = |at: usize| self.cluster[at].data_dir().join("member/snap/db").exists();
+        let has_run = |at: usize| self.cluster[at].data_dir().join("member/snap/state").exists();
         let is_sound =
             |at: &usize| has_run(*at) && !self.copies.is_emptied(*at) && !self.hosts[*at].is_retired;
         let sound = self.all().into_iter().filter(is_sound);
