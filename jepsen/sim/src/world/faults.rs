@@ -64,6 +64,8 @@ enum Event {
     PowerFails,
     /// The process is killed, and stays down until this time.
     Killed(Nanos),
+    /// The process is killed, and stays down for longer than a healthy majority may stand still.
+    Lost,
     /// Like [`Event::Killed`], or the process restarts and the next leader is killed. Writes may stop too.
     LeaderKilled(Nanos),
     /// The process is killed, and its log is damaged, as soon as it has recorded the log's end.
@@ -421,6 +423,11 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Kills a member at this time, and keeps it down for long.
+    pub(super) fn lose_at(&mut self, id: Id, at: Nanos) {
+        self.schedule.events.push((at, id, Event::Lost));
+    }
+
     fn host(&mut self, id: Id) -> &mut Host {
         self.hosts.get_mut(&id).expect("it is there")
     }
@@ -458,6 +465,10 @@ impl World<'_> {
                 Event::PowerFails if host.armed => self.crash(id, Death::PowerCut)?,
                 Event::PowerFails => {}
                 Event::Killed(until) => self.kill(id, until)?,
+                Event::Lost => {
+                    self.crash(id, Death::Kill)?;
+                    self.host(id).boots_at = Some(now + 2 * self.plan.election + self.plan.progress_max());
+                }
                 Event::LeaderKilled(until) => self.kill_leader(id, until)?,
                 Event::Damaged if host.has_recorded_its_log() => {
                     self.crash(id, Death::Kill)?;

@@ -53,8 +53,8 @@ impl World<'_> {
     /// Creates machines for new members, and removes those of removed members after a while.
     pub(super) fn follow_membership(&mut self) -> anyhow::Result<()> {
         let members = self.common.oracle.lock().membership.clone();
-        for (id, member) in members.iter().filter(|(id, _)| !self.founders.contains(id)) {
-            if self.known.insert(*id) {
+        for (id, member) in &members {
+            if !self.founders.contains(id) && self.known.insert(*id) {
                 let mut host = Host::new(*id, self.dir, self.plan.wanted.seed ^ (id << 32), self.now)?;
                 host.url.clone_from(&member.url);
                 self.common.net.set_url(&host.url, *id);
@@ -62,6 +62,7 @@ impl World<'_> {
                 host.slowness = self.plan.slowness;
                 host.mixed = !self.common.oracle.lock().is_native;
                 self.hosts.insert(*id, host);
+                self.disturb_replacement(*id);
             }
         }
         let now = self.now;

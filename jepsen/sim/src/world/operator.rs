@@ -43,6 +43,20 @@ impl World<'_> {
         }
     }
 
+    /// In every fourth replacement, a second voter is lost before the new one starts. The new one is then needed for a quorum.
+    pub(super) fn disturb_replacement(&mut self, new: Id) {
+        let voters = self.common.oracle.lock().voters();
+        let is_replacement = voters.len() == self.founders.len() && voters.contains(&new);
+        // etcd's protocol has no delayed vote. A damaged state may need each of the others.
+        let is_possible = !self.hosts[&new].mixed && self.hosts.values().all(|host| !host.has_damaged_state);
+        if !is_replacement || !is_possible || self.operator.urls % 4 != 1 {
+            return;
+        }
+        let Some(&second) = voters.iter().filter(|id| **id != new).choose(&mut self.random) else { return };
+        self.lose_at(second, self.now + self.plan.election);
+        self.hosts.get_mut(&new).expect("it is there").boots_at = Some(self.now + 2 * self.plan.election);
+    }
+
     /// The cluster keeps about its first size: it may have one member more, or one voter less.
     fn choose_change(&mut self, id: Id, until: Nanos) -> Option<Change> {
         let (members, voters, is_native) = {
