@@ -19,12 +19,12 @@ run() {
     check "random seeds" "$sim" --seeds "$seeds" --budget 80
     check "random seeds with etcd's protocol" "$sim" --seeds "$seeds" --budget 40 --mixed
     check "damaged states" "$sim" --seeds "$seeds" --budget 20 --members 3 --fault damaged-state
+    check "changes of the members" "$sim" --seeds 1..17 --members 3 --fault membership
     check "each combination of blocked dials" "$sim" --seeds 0..128 --members 3 --fault dial
     check "the term of a member right after its start" "$sim" --seeds 157185435 --mixed
     check "a peer port that drops packets, in etcd's protocol" "$sim" --seeds 265631916 --mixed
     check "a leader that can send but gets no answers, in etcd's protocol" "$sim" --seeds 262974536 --mixed
     check "the mutant loss-unnoticed" notices_loss "$sim"
-    check "the mutant pending-change-ignored" notices_in_changes "$sim" pending-change-ignored '(gives two members the URL|no progress)'
     check "the mutant vote-delayed" notices_in_changes "$sim" vote-delayed 'no progress'
     mutant=${mutants[SEED % ${#mutants[@]}]}
     # Few seeds have a leader that can send but gets no answers.

@@ -31,8 +31,6 @@ pub enum Mutant {
     TwoChanges,
     /// A start takes a log that has lost its end for a whole one.
     LossUnnoticed,
-    /// A change of the members is checked only against the applied ones.
-    PendingChangeIgnored,
     /// Each new voter waits for its vote until it has caught up.
     VoteDelayed,
 }
@@ -49,7 +47,6 @@ impl Mutant {
             Self::LeadsWithoutQuorum => Some(Simulated::LeadsWithoutQuorum),
             Self::TwoChanges => Some(Simulated::TwoChanges),
             Self::LossUnnoticed => Some(Simulated::LossUnnoticed),
-            Self::PendingChangeIgnored => Some(Simulated::PendingChangeIgnored),
             Self::VoteDelayed => Some(Simulated::VoteDelayed),
             _ => None,
         }

@@ -6,8 +6,11 @@
 //!  1. Every kind of call succeeds at each of these hosts within [`Plan::progress_max`]. There are two exceptions, as in
 //!     etcd: a host without a healthy link to a leader that still serves, and a leader whose links are too narrow.
 //!  2. A leader among them stays the leader.
+//!
+//! The members have no `--strict-reconfig-check`, so a removal may cost the quorum, as in etcd. Here it does so before it is
+//! committed. So the first rule needs a majority that outlasts each removal that the operator has asked for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 
@@ -40,13 +43,21 @@ pub struct Progress {
     served: BTreeMap<(Id, Call), Nanos>,
     /// The last event that may cause an election although hosts and links are healthy.
     disturbed: Nanos,
+    /// The members whose removal the operator has asked for.
+    leaving: BTreeSet<Id>,
 }
 
 impl Progress {
     /// Starts without any healthy host.
     pub fn new(plan: &Plan) -> Self {
         let time_max = plan.progress_max();
-        Self { time_max, healthy_since: BTreeMap::new(), served: BTreeMap::new(), disturbed: 0 }
+        Self {
+            time_max,
+            healthy_since: BTreeMap::new(),
+            served: BTreeMap::new(),
+            disturbed: 0,
+            leaving: BTreeSet::new(),
+        }
     }
 
     /// Records whether a link is healthy now. With `a == b`: whether the host is.
@@ -61,6 +72,11 @@ impl Progress {
     /// Records an event that may cause an election.
     pub fn disturb(&mut self, now: Nanos) {
         self.disturbed = now;
+    }
+
+    /// Records that the operator has asked to remove a member.
+    pub fn may_leave(&mut self, id: Id) {
+        self.leaving.insert(id);
     }
 
     /// Records that a call has succeeded at a host, or that no client wants to make it.
@@ -81,7 +97,11 @@ impl Progress {
                 }
             }
         }
-        for majority in majorities(members) {
+        let outlasts_removals = |majority: &Vec<Id>| {
+            let has_spare_member = 2 * (majority.len() - 1) > members.len() - 1;
+            has_spare_member || majority.iter().all(|id| !self.leaving.contains(id))
+        };
+        for majority in majorities(members).filter(outlasts_removals) {
             let Some(since) = self.healthy_since(&majority) else { continue };
             for (host, call) in majority.iter().flat_map(|host| CALLS.map(|call| (*host, call))) {
                 let waited = now - since.max(self.served.get(&(host, call)).copied().unwrap_or(0));

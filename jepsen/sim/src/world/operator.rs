@@ -26,6 +26,9 @@ impl World<'_> {
     pub(super) fn change_membership(&mut self, id: Id, until: Nanos) -> bool {
         let Some(leader) = self.leaders().next() else { return false };
         let Some(change) = self.choose_change(id, until) else { return false };
+        if let Change::Remove(id) = change {
+            self.progress.may_leave(id);
+        }
         let patience_max = [self.plan.link.latency, self.plan.election][self.random.random_range(0..2)];
         let patience = self.random.random_bool(0.5).then(|| self.random.random_range(0..4 * patience_max));
         self.operator.repeats.extend(patience.map(|patience| (self.now + patience, change.clone())));

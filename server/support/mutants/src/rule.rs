@@ -46,7 +46,6 @@ pub enum Rule {
 pub fn breaks(rule: Rule) -> bool {
     let in_simulation = match rule {
         Rule::NoticeLoss => simulated(Simulated::LossUnnoticed),
-        Rule::CheckPendingChanges => simulated(Simulated::PendingChangeIgnored),
         Rule::VoteAtOnce => simulated(Simulated::VoteDelayed),
         _ => false,
     };

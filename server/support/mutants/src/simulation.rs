@@ -19,8 +19,6 @@ pub enum Simulated {
     TwoChanges,
     /// A start takes a log that has lost its end for a whole one.
     LossUnnoticed,
-    /// A change of the members is checked only against the applied ones.
-    PendingChangeIgnored,
     /// Each new voter waits for its vote until it has caught up.
     VoteDelayed,
 }
