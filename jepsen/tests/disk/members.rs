@@ -151,6 +151,21 @@ async fn writes_wait_for_a_disk_that_hangs() -> Result<()> {
     Ok(())
 }
 
+/// Regression: the last flush failed, and the member aborted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_stops_normally_on_a_full_disk() -> Result<()> {
+    let Some(disk) = disk(NameSync::Posix) else { return Ok(()) };
+    let mut member = member_on(&disk, Program::ours()).await?;
+    let acknowledged = Acknowledged::default();
+    write_for(&member, &acknowledged, Duration::from_millis(300)).await?.end().await?;
+    disk.set_full(true);
+    member.terminate().await?;
+    member.logs("the next start replays the log").await?;
+    disk.set_full(false);
+    member.start_again().await?;
+    check(&member, &acknowledged).await
+}
+
 /// A member on a full disk may end. When there is space again, it starts with all acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_survives_a_full_disk() -> Result<()> {

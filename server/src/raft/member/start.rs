@@ -1,5 +1,6 @@
 //! Starts and stops the parts of consensus.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use datadir::Format;
@@ -101,7 +102,7 @@ impl Raft {
             // This ends openraft's tasks, which hold the last senders to the apply thread. That thread then ends after its
             // last queued job.
             drop(runtime);
-            thread.join().unwrap_or_else(|fault| fatal(&fault));
+            thread.join().unwrap_or_else(|fault| fatal_unless_full(&fault));
             ending.finish(done);
         })?;
         started.recv()?
@@ -265,6 +266,14 @@ async fn run(
     }
     consensus.core().shutdown().await.unwrap_or_else(|error| fatal(&error));
     done
+}
+
+/// Handles a failure of the last flush of the state. That flush only shortens the next start, so a full disk is no reason to abort.
+fn fatal_unless_full(error: &dyn Display) {
+    if !state::error::is_full_disk(error) {
+        fatal(error);
+    }
+    tracing::warn!(%error, "the disk is full: the next start replays the log; free disk space before it");
 }
 
 impl Ending {
