@@ -18,5 +18,5 @@ run() {
     use_azurite || skip buckets "micromamba and npm cannot install Azurite"
     export logs checkout
     # In a network of their own, the programs reach only each other.
-    programs | tests/own-network bash -c '. tests/stages/lib/results.sh && each --only archive::real_stores rust --ignored'
+    programs | tests/own-network bash -c '. tests/stages/lib/results.sh && each --only works_beside_foreign_objects --only azurite_takes_a_signature rust --ignored'
 }

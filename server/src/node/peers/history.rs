@@ -63,7 +63,7 @@ impl History {
             error!(
                 "the leader belongs to another history: its entry {} has term {}, but this member has applied entry {} in \
                  term {}. Either this member or the leader has started on a restore, an old copy or an empty disk. If only one \
-                 member has, replace it: see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member. If a majority has, stop \
+                 member has, replace it: see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member; if a majority has, stop \
                  all members, keep their directories, and see {GUIDES}/server/docs/emergencies.md#the-majority-is-lost",
                 other.index, other.term, applied.index, applied.term
             );
