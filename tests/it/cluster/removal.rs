@@ -28,12 +28,16 @@ async fn force(member: &mut Member) -> Result<()> {
     member.logs("forced a new cluster").await
 }
 
+/// A member that has joined gets format 6 a moment later. Until then, its mark lies outside `snap`.
+fn is_marked(member: &Member) -> bool {
+    ["member/snap/removed", "member/removed"].iter().any(|name| member.data_dir().join(name).exists())
+}
+
 /// Waits for the end of a member that keeps its data, and logs this text.
 async fn only_stops(member: &mut Member, text: &str) -> Result<()> {
     let status = member.wait_exit(EXIT_MAX).await?;
-    for name in ["member/snap/removed", "member.removed"] {
-        ensure!(!member.data_dir().join(name).exists(), "{name} exists");
-    }
+    ensure!(!is_marked(member), "it is marked as removed");
+    ensure!(!member.data_dir().join("member.removed").exists(), "it has set its data aside");
     ensure!(status.success() && member.log().contains(text), "{status}: {}", member.log_tail());
     Ok(())
 }
@@ -41,7 +45,7 @@ async fn only_stops(member: &mut Member, text: &str) -> Result<()> {
 /// Waits for the end of a member that has evidence, and starts it again.
 async fn sets_its_data_aside(member: &mut Member) -> Result<()> {
     member.wait_exit(EXIT_MAX).await?;
-    ensure!(member.data_dir().join("member/snap/removed").exists(), "{}", member.log_tail());
+    ensure!(is_marked(member), "{}", member.log_tail());
     member.spawn()?;
     member.logs("it has set its data aside").await
 }
@@ -166,7 +170,7 @@ async fn five_members_are_rescued_while_a_second_one_has_its_data() -> Result<()
     // As a kubelet does. At its first stop, another member may just be starting, and prove nothing.
     for _ in 0..5 {
         cluster[1].wait_exit(EXIT_MAX).await?;
-        if cluster[1].data_dir().join("member/snap/removed").exists() {
+        if is_marked(&cluster[1]) {
             break;
         }
         cluster[1].spawn()?;
