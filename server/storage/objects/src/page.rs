@@ -19,7 +19,7 @@ pub(crate) struct IsList;
 /// The end of a page. It is attached to the response.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct End {
-    /// Whether another page follows. `None`: only the token tells.
+    /// True if another page follows. `None`: the page has no `IsTruncated`, so the continuation token decides.
     pub(crate) is_truncated: Option<bool>,
     /// The greatest name on the page, including the removed ones.
     pub(crate) last_name: Option<String>,
