@@ -103,9 +103,10 @@ impl Content {
     }
 }
 
-/// Creates the log of a member.
+/// Creates the log of a member, for a directory of format 6.
 fn open(dir: &Path, member_id: u64) -> anyhow::Result<Log> {
-    Ok(Log::open(Arc::new(RealDisk::open(dir)?), log_options(member_id), Arc::new(NoObserver))?)
+    let options = raftlog::Options { keeps_old_names: false, ..log_options(member_id) };
+    Ok(Log::open(Arc::new(RealDisk::open(dir)?), options, Arc::new(NoObserver))?)
 }
 
 #[cfg(test)]

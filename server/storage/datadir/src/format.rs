@@ -94,7 +94,7 @@ impl Format {
             // Format 6 keeps `log-end` in `snap`, so the file is copied before the format changes. If it cannot be read,
             // the copy is empty, which `LogEnd::read` treats as missing.
             write(&snap, LOG_END_FILE, fs::read(self.member.join(LOG_END_FILE)).unwrap_or_default())?;
-            self.write(&format!("{FORMAT_6}{text}"))?;
+            self.write(&newest(&text))?;
             info!(dir = %self.member.display(), "the directory now has format {NEWEST}: earlier releases cannot open it");
         }
         for old in [identity_copy::FILE, LOG_END_FILE].map(|name| self.member.join(name)) {
@@ -199,6 +199,11 @@ impl Format {
 fn changing() -> MutexGuard<'static, ()> {
     static CHANGING: Mutex<()> = Mutex::new(());
     CHANGING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The text of the file `quorate-format` in format 6, from its text in an earlier format.
+pub(crate) fn newest(text: &str) -> String {
+    format!("{FORMAT_6}{text}")
 }
 
 /// Returns true if the text of the file `quorate-format` has format 6.

@@ -5,9 +5,9 @@
 //! mount point, so it is never renamed or removed.
 //!
 //! ```text
-//!   1. create     member/snap/taking-over/db              WAL/taking-over/*.log
+//!   1. create     member/snap/taking-over/db              WAL/taking-over/*.seg
 //!   2. record     member/quorate-format
-//!   3. move       member/snap/state/db                    WAL/*.log
+//!   3. move       member/snap/state/db                    WAL/*.seg
 //! ```
 //!
 //! Before the second step, etcd can still start on the directory. After it, only this server can. If the process is
@@ -30,8 +30,8 @@ use snapshot::directory::{LogEnd, Refusal, Restored, is_database};
 use tracing::warn;
 
 use super::{
-    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, forget_log_end, keeping, lock, make_dir, marker,
-    prepare, read_founding, runbooks, steps, sync_parent, to_text, write,
+    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, forget_log_end, format, keeping, lock, make_dir,
+    marker, prepare, read_founding, runbooks, steps, sync_parent, to_text, write,
 };
 
 /// The directory of the new files until they are moved.
@@ -211,7 +211,8 @@ impl DataDir {
         let new_files = self.member.join("snap").join(NEW_FILES);
         sync_parent(&new_files.join("db")).with_context(|| format!("sync {}", new_files.display()))?;
         forget_log_end(&self.member)?;
-        write(&self.member, IDENTITY_FILE, &pending_text(&founding)?)?;
+        // The segments of the new log have the names of format 6.
+        write(&self.member, IDENTITY_FILE, format::newest(&pending_text(&founding)?))?;
         finish(&self.member, &self.wal, &founding)?;
         prepare(&self.member.join("snap"))?;
         self.founding = Some(founding);
@@ -287,7 +288,8 @@ pub(super) fn finish(member: &Path, wal_dir: &Path, founding: &Founding) -> anyh
         );
     }
     move_state(&snap).with_context(|| format!("take over the state in {}", snap.display()))?;
-    write(member, IDENTITY_FILE, &to_text(founding)?)
+    let finished = to_text(founding)?;
+    write(member, IDENTITY_FILE, if format::is_newest(&text) { format::newest(&finished) } else { finished })
 }
 
 /// Replaces etcd's database by the marker, in one step.

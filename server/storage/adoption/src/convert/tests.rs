@@ -119,12 +119,16 @@ impl TestDir {
             names.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
         };
         let mut snap = names(&self.data.join("member/snap"));
+        snap.retain(|name| name != "identity-copy");
         snap.sort();
         // Only the database of a restore leaves a record of its conversion.
         let expected: &[&str] = if has_run { &["db", "state"] } else { &["converted", "db", "state"] };
         assert_eq!(snap, expected);
         let log = names(&self.wal);
-        assert!(log.iter().any(|name| name.ends_with(".log")), "{log:?}");
+        // A job that clears log files would delete a segment `*.log`.
+        assert!(log.iter().any(|name| name.ends_with(".seg")), "{log:?}");
+        assert!(!log.iter().any(|name| name.ends_with(".log")), "{log:?}");
+        assert!(opened.format().is_newest());
         assert!(!log.iter().any(|name| name.ends_with(".wal") || name == "taking-over"), "{log:?}");
     }
 }
