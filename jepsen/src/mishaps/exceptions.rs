@@ -2,6 +2,9 @@
 
 const PAGE: &str = include_str!("../../mishaps/exceptions.md");
 
+/// The refusal of the page's last paragraph.
+const FULL_DISK: &str = "the disk is full: this member refuses writes";
+
 /// A row of the page's table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exception {
@@ -16,7 +19,6 @@ pub struct Exception {
 pub enum Advice {
     Replace,
     Repair,
-    FreeSpace,
 }
 
 impl Exception {
@@ -37,11 +39,15 @@ impl Exception {
         let advice = match advice {
             "replace the member" => Advice::Replace,
             "`etcdutl repair`; without a majority, force a new cluster" => Advice::Repair,
-            "free disk space" => Advice::FreeSpace,
             unknown => panic!("the tool cannot follow the advice: {unknown}"),
         };
         Exception { name, refusals, advice }
     }
+}
+
+/// Returns true if the member of this log has refused writes for a full disk.
+pub fn refuses_for_space(log: &str) -> bool {
+    log.contains(FULL_DISK)
 }
 
 fn all() -> impl Iterator<Item = Exception> {
@@ -56,6 +62,8 @@ mod tests {
     #[test]
     fn each_exception_is_found_by_its_refusal_only() {
         assert_eq!(Exception::in_log("ready to serve client requests"), None);
+        assert!(PAGE.contains(FULL_DISK));
+        assert_eq!(Exception::in_log(FULL_DISK), None);
         for exception in all() {
             assert_ne!(exception.refusals().count(), 0, "{exception:?}");
             for refusal in exception.refusals() {

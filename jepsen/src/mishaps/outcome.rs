@@ -19,6 +19,8 @@ pub struct Outcome {
     pub without_writes: Duration,
     /// The listed exception that Quorate has claimed, if its advice made all members serve again.
     pub exception: Option<String>,
+    /// True if a member of Quorate has refused writes for a full disk.
+    pub has_refused_for_space: bool,
 }
 
 /// A change that the operator has asked for.

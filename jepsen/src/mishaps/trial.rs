@@ -131,9 +131,7 @@ async fn follow_advice(
     outcome: &mut Outcome,
 ) -> Result<Recovery> {
     let mut claimed = None;
-    if recovery.stuck.is_empty() {
-        claimed = operator.find_mended_exception().map(|exception| exception.name);
-    }
+    outcome.has_refused_for_space = operator.has_refused_for_space();
     // The answer to one advice may be another one.
     for _ in 0..2 * outcome.stuck {
         let Some((at, exception)) = operator.find_exception(&recovery) else { break };

@@ -41,15 +41,13 @@ impl Pair {
             return self.ours.has(cost);
         }
         let is_ours_only = self.etcd.as_ref().is_some_and(|etcd| self.ours.is_worse_by(cost, etcd));
-        let is_refusal = matches!(
-            cost,
-            Cost::Standstill
-                | Cost::StuckMember
-                | Cost::Crash
-                | Cost::StandstillDuringFaults
-                | Cost::LostSession
-        );
-        is_ours_only && !(is_refusal && self.ours.exception.is_some())
+        let is_claimed = self.ours.exception.is_some();
+        let is_excused = match cost {
+            Cost::Standstill | Cost::StuckMember | Cost::Crash => is_claimed,
+            Cost::StandstillDuringFaults | Cost::LostSession => is_claimed || self.ours.has_refused_for_space,
+            _ => false,
+        };
+        is_ours_only && !is_excused
     }
 }
 
@@ -160,6 +158,19 @@ mod tests {
         assert_eq!(claimed(&[Standstill]), Some(Verdict::Exception));
         assert_eq!(claimed(&[Standstill, LostWrites]), Some(Verdict::Fault(LostWrites)));
         assert_eq!(claimed(&[Violation]), Some(Verdict::Fault(Violation)));
+    }
+
+    #[test]
+    fn a_full_disk_excuses_nothing_after_its_end() {
+        let refused = |cost: Cost| {
+            let mut pair = pair(&[cost], &[]);
+            pair.ours.has_refused_for_space = true;
+            Verdict::of(&[pair.clone(), pair.clone(), pair])
+        };
+        assert_eq!(refused(Cost::StandstillDuringFaults), Some(Verdict::Exception));
+        for cost in [Standstill, StuckMember, Cost::Crash] {
+            assert_eq!(refused(cost), Some(Verdict::Fault(cost)));
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::probes::PAUSE;
 use super::storage::run;
 use super::{Listed, Operator};
-use crate::mishaps::exceptions::{Advice, Exception};
+use crate::mishaps::exceptions::{self, Advice, Exception};
 use crate::mishaps::script::Feature;
 
 /// How long members may take to recover: 30 election timeouts.
@@ -128,11 +128,9 @@ impl Operator {
         recovery.stuck.iter().find_map(of)
     }
 
-    /// The listed exception whose advice the end of the faults has already followed, if a member has logged its refusal.
-    pub fn find_mended_exception(&self) -> Option<Exception> {
-        let mut claimed =
-            self.all().into_iter().filter_map(|at| Exception::in_log(&self.cluster[at].all_logs()));
-        claimed.find(|exception| exception.advice == Advice::FreeSpace)
+    /// Returns true if a member has refused writes for a full disk.
+    pub fn has_refused_for_space(&self) -> bool {
+        self.all().into_iter().any(|at| exceptions::refuses_for_space(&self.cluster[at].all_logs()))
     }
 
     /// Does for a stuck member what its log advises.
@@ -140,8 +138,6 @@ impl Operator {
         self.note(&format!("the operator follows the advice of {}", self.hosts[at].name));
         self.kill(at).await?;
         match advice {
-            // The end of the faults has freed it.
-            Advice::FreeSpace => Ok(()),
             _ if recovery.writable.is_empty() => self.continue_from_sound_member().await,
             Advice::Replace => self.replace(at).await,
             Advice::Repair => {
