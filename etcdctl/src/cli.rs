@@ -58,6 +58,9 @@ enum KeyValue {
     Watch(verb::watch::Watch),
     /// Grants, revokes, renews and shows leases
     Lease(verb::lease::Group),
+    /// Puts deleted keys, or a deleted namespace of Kubernetes, back
+    #[command(long_about = verb::undo::ABOUT)]
+    Undo(verb::undo::Undo),
 }
 
 #[derive(Debug, Subcommand)]
@@ -106,6 +109,7 @@ enum Authentication {
     /// Shows and changes roles and their permissions
     Role(verb::role::Group),
     /// Shows and changes users
+    #[command(alias = "u")]
     User(verb::user::Group),
 }
 
@@ -162,6 +166,7 @@ pub async fn run(args: Vec<OsString>) -> Result<(), Failure> {
         Verb::KeyValue(KeyValue::Lease(verb)) => verb.run(globals).await,
         Verb::KeyValue(KeyValue::Put(verb)) => verb.run(globals).await,
         Verb::KeyValue(KeyValue::Txn(verb)) => verb.run(globals).await,
+        Verb::KeyValue(KeyValue::Undo(verb)) => verb.run(globals).await,
         Verb::KeyValue(KeyValue::Watch(verb)) => verb.run(globals, &args).await,
         Verb::Maintenance(Maintenance::Alarm(verb)) => verb.run(globals).await,
         Verb::Maintenance(Maintenance::Defrag(verb)) => verb.run(globals).await,

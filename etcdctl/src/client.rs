@@ -53,6 +53,8 @@ use crate::log;
 
 /// The maximum number of attempts for a call.
 const ATTEMPTS_MAX: usize = 100;
+/// The number of timeouts after which a long command gives up.
+const PATIENT_ATTEMPTS_MAX: usize = 4;
 /// The pause after every `quorum` attempts.
 const PAUSE: Duration = Duration::from_millis(25);
 /// The server's timeout is this much longer than the client's. So the client reports the timeout, with its own text.
@@ -245,6 +247,18 @@ impl Client {
     /// The deadline for a short command that starts now.
     pub fn deadline(&self) -> Option<Instant> {
         Some(Instant::now() + self.settings.command_timeout)
+    }
+
+    /// Runs a transaction that may run twice. Also retries after a timeout, so that it outlasts the election of a leader.
+    pub async fn txn_patiently(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, CallError> {
+        for _ in 1..PATIENT_ATTEMPTS_MAX {
+            match self.txn_idempotent(self.deadline(), request.clone()).await {
+                Err(CallError::DeadlineExceeded) => self.disconnect(),
+                Err(CallError::Status(status)) if status.code() == Code::Unavailable => {}
+                reply => return reply,
+            }
+        }
+        self.txn_idempotent(self.deadline(), request).await
     }
 
     /// Reads a range as a stream, and joins the parts to one response.

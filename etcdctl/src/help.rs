@@ -10,7 +10,7 @@ use crate::output;
 
 /// The top-level commands by group.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Key-value commands", &["compaction", "del", "get", "lease", "put", "txn", "watch"]),
+    ("Key-value commands", &["compaction", "del", "get", "lease", "put", "txn", "undo", "watch"]),
     (
         "Cluster maintenance commands",
         &[

@@ -24,6 +24,7 @@ pub mod role;
 pub mod snapshot;
 pub mod top;
 pub mod txn;
+pub mod undo;
 pub mod user;
 pub mod watch;
 

@@ -56,6 +56,7 @@ mod traces;
 mod transport;
 mod ui;
 mod undecoded;
+mod undo;
 mod unread;
 mod unruly;
 mod upgrade;

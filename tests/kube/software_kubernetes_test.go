@@ -25,12 +25,7 @@ func startControlPlane(t *testing.T, s *site) *controlPlane {
 	t.Setenv("APISERVER_BIN", s.program("kube-apiserver"))
 	// The network of this test has no route from which the apiserver could take its address.
 	s.startAPIServer(t, s.urls, "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none")
-	settings := s.settings(t, "kubeconfig", values{
-		"apiVersion": "v1", "kind": "Config", "current-context": "test",
-		"clusters": []values{{"name": "test", "cluster": values{"server": s.config.Host, "insecure-skip-tls-verify": true}}},
-		"users":    []values{{"name": "test", "user": values{"token": s.config.BearerToken}}},
-		"contexts": []values{{"name": "test", "context": values{"cluster": "test", "user": "test"}}},
-	})
+	settings := s.kubeconfig(t)
 	p := &controlPlane{client: kubernetes.NewForConfigOrDie(s.config)}
 	p.launch = func(name, program string, flags ...string) *process {
 		// The test kills members faster than a real site loses them. A program ends if it cannot renew its lease.
@@ -44,6 +39,16 @@ func startControlPlane(t *testing.T, s *site) *controlPlane {
 	_, err := p.client.CoreV1().Nodes().Create(t.Context(), &node, metav1.CreateOptions{})
 	must(t, err)
 	return p
+}
+
+// kubeconfig writes the settings for clients of the apiserver, and returns their path.
+func (s *site) kubeconfig(t *testing.T) string {
+	return s.settings(t, "kubeconfig", values{
+		"apiVersion": "v1", "kind": "Config", "current-context": "test",
+		"clusters": []values{{"name": "test", "cluster": values{"server": s.config.Host, "insecure-skip-tls-verify": true}}},
+		"users":    []values{{"name": "test", "user": values{"token": s.config.BearerToken}}},
+		"contexts": []values{{"name": "test", "context": values{"cluster": "test", "user": "test"}}},
+	})
 }
 
 func (p *controlPlane) work(t *testing.T, number int) {

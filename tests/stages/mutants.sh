@@ -13,11 +13,12 @@ run() {
     for crate in server state raftlog; do
         unchecked+=(--config "profile.dev.package.$crate.debug-assertions=false")
     done
-    cargo build --workspace --bin etcd --bin etcdutl --examples --features server/mutants "${unchecked[@]}"
+    cargo build --workspace --bin etcd --bin etcdctl --bin etcdutl --examples --features server/mutants "${unchecked[@]}"
     cp "$target/debug/etcd" "$target/debug/etcd-mutants"
     cp "$target/debug/etcdutl" "$target/debug/etcdutl-mutants"
-    cargo build --workspace --bin etcd --bin etcdutl --examples
-    export MUTANT_ETCDUTL_BIN=$target/debug/etcdutl-mutants
+    cp "$target/debug/etcdctl" "$target/debug/etcdctl-mutants"
+    cargo build --workspace --bin etcd --bin etcdctl --bin etcdutl --examples
+    export MUTANT_ETCDCTL_BIN=$target/debug/etcdctl-mutants MUTANT_ETCDUTL_BIN=$target/debug/etcdutl-mutants
     export MUTANT_ETCD_BIN=${UNDER_TEST:-$target/debug/etcd-mutants}
     programs | each --only the_mutant_other_value --only catches_its_mutant --only mutants_trip_assertions --only a_long_history rust --ignored
     check mutants "$target/debug/jepsen" mutants --seed "$SEED" --program "$MUTANT_ETCD_BIN" --out "${logs:?}/runs"

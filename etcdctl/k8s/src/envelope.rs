@@ -59,6 +59,30 @@ pub fn decode(value: &[u8]) -> Result<Decoded, DecodeError> {
     if value.starts_with(compressed::PREFIX) { plain(&compressed::unpack(value)?) } else { plain(value) }
 }
 
+/// Returns true if the value has one of the formats in which an apiserver stores objects.
+pub fn is_stored_object(value: &[u8]) -> bool {
+    if [PROTOBUF, ENCRYPTED, compressed::PREFIX].iter().any(|prefix| value.starts_with(prefix)) {
+        return true;
+    }
+    let has_fields = |object: &Json| {
+        [&object["apiVersion"], &object["kind"], &object["metadata"]["uid"]].into_iter().all(Json::is_string)
+    };
+    value.starts_with(b"{") && serde_json::from_slice(value).is_ok_and(|object| has_fields(&object))
+}
+
+/// The provider and the key of an encrypted value, such as `aesgcm:v1:key1`. With KMS v2, the key's ID follows.
+pub fn encryption_key(value: &[u8]) -> Option<String> {
+    let rest = value.strip_prefix(ENCRYPTED)?;
+    let Form::Encrypted { provider, version, key } = encrypted(rest) else { return None };
+    let name = format!("{provider}:{version}:{key}");
+    if !name.starts_with("kms:v2:") {
+        return Some(name);
+    }
+    // The second field of the message `EncryptedObject`.
+    let id = wire::last_bytes(rest.get(name.len() + 1..).unwrap_or_default(), 2).unwrap_or_default();
+    Some(format!("{name}:{}", String::from_utf8_lossy(id)))
+}
+
 /// Decodes a value that is not compressed.
 fn plain(value: &[u8]) -> Result<Decoded, DecodeError> {
     if let Some(envelope) = value.strip_prefix(PROTOBUF) {
@@ -155,6 +179,8 @@ mod tests {
         assert_eq!(form(b"k8s:enc:aescbc:v1:key1:\x17::\xff"), of("aescbc", "v1", "key1"));
         assert_eq!(form(b"k8s:enc:kms:v2:vault:\n\x01"), of("kms", "v2", "vault"));
         assert_eq!(form(b"k8s:enc:\xff"), of("", "", ""));
+        assert_eq!(encryption_key(b"k8s:enc:aescbc:v1:key1:\x17").unwrap(), "aescbc:v1:key1");
+        assert_eq!(encryption_key(b"k8s:enc:kms:v2:vault:\n\x01x\x12\x02id").unwrap(), "kms:v2:vault:id");
     }
 
     #[test]

@@ -22,6 +22,7 @@ mod compressed;
 mod dump;
 mod entry;
 mod envelope;
+pub mod namespace;
 mod object;
 mod schema;
 mod special;
@@ -30,8 +31,9 @@ mod wire;
 mod yaml;
 
 pub use self::entry::{Entry, Options};
-pub use self::envelope::{Decoded, Form, decode};
+pub use self::envelope::{Decoded, Form, decode, encryption_key, is_stored_object};
 pub use self::wire::DecodeError;
+pub use self::yaml::document as yaml_document;
 
 /// The maximum nesting depth of messages. Kubernetes' own messages are far below it.
 const DEPTH_MAX: usize = 64;

@@ -44,6 +44,13 @@ impl CallError {
             || self.says(proto::refusal::STOPPED)
     }
 
+    /// True if the request or its response has too many bytes or operations.
+    pub fn is_too_large(&self) -> bool {
+        self.says("etcdserver: request is too large")
+            || self.says("etcdserver: too many operations in txn request")
+            || self.to_string().contains("message larger than max")
+    }
+
     /// True if the server refused the call because it is a learner.
     pub fn is_from_learner(&self) -> bool {
         self.says(proto::refusal::NOT_FOR_LEARNER)

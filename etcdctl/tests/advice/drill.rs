@@ -100,14 +100,37 @@ impl Drill {
               printf '\0\377\n\n' | etcdctl put /shop/bytes; etcdctl put /shop/price 2",
         );
         self.data = self.hosts.run(1, DATA);
-        self.hosts
-            .run(1, "etcdctl put /shop/price 1; etcdctl del --prefix /shop/; etcdctl put /shop/price 2");
         let chapter = "keys-were-deleted-by-mistake";
-        let found = self.hosts.until(1, &self.guide.block(chapter, 0), |ran| ran.stdout.lines().count() == 4);
-        let revision = found.stdout.split_whitespace().last().expect("a revision");
-        self.hosts
-            .run(1, &self.guide.block(chapter, 1).replace("deleted=42", &format!("deleted={revision}")));
+        let mistake = "etcdctl put /shop/price 1; etcdctl del --prefix /shop/; etcdctl put /shop/price 2";
+        let lines = |number| self.guide.block(chapter, number).lines().map(str::to_owned).collect::<Vec<_>>();
+        let run_last_line = |output: &str, like: &str| {
+            let printed = output.lines().last().expect("a command");
+            let without_numbers = |line: &str| line.replace(|c: char| c.is_ascii_digit(), "");
+            assert!(
+                without_numbers(printed).ends_with(&without_numbers(like)),
+                "{printed} is not like {like}"
+            );
+            self.hosts.run(1, printed)
+        };
+
+        let from_history = lines(0);
+        self.hosts.run(1, mistake);
+        let listing = self.hosts.run(1, &from_history[0]);
+        let plan = run_last_line(&listing, &from_history[1]);
+        run_last_line(&plan, &from_history[2]);
         self.check(3);
+
+        let from_archive = lines(1);
+        self.hosts.run(1, &format!("etcdctl put /shop/new new; {mistake}; etcdctl put /shop/new mark"));
+        self.hosts.repeat(1, "etcdutl snapshot get file:///archive /shop/new --to-time=now | grep -q mark");
+        self.hosts.run(1, &format!("etcdctl del /shop/new; {}", from_archive[0]));
+        let plan = self.hosts.run(1, &from_archive[1]);
+        run_last_line(&plan, &from_archive[2]);
+        self.hosts.run(1, "etcdctl del /shop/new; rm before.db");
+        self.check(3);
+
+        // `TestUndo` in `tests/kube` runs these commands.
+        lines(2);
     }
 
     fn lose_all_members(&mut self) {

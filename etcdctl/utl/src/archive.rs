@@ -22,7 +22,7 @@ pub struct PastState {
     to_revision: Option<u64>,
     #[arg(long, value_name = "string")]
     #[arg(
-        help = "take the last state before this time from an archive, such as 2026-12-20T22:50:00Z (\"now\": the newest state)"
+        help = "take the last state before this time from an archive, such as 2026-12-20T22:50:00Z or -10m (\"now\": the newest state)"
     )]
     to_time: Option<String>,
     #[arg(
@@ -138,6 +138,7 @@ pub(crate) mod commands {
     use objects::{Keys, Store};
 
     use super::{Fetched, PastState};
+    use crate::deletion::Search;
     use crate::keys::KeyFile;
     use crate::workspace::Workspace;
     use crate::{file, object, print};
@@ -147,13 +148,23 @@ pub(crate) mod commands {
             match (self.to_revision, self.to_time.as_deref()) {
                 (Some(revision), _) => Ok(Target::Revision(revision.try_into().unwrap_or(i64::MAX))),
                 (None, None | Some("now")) => Ok(Target::Newest),
-                (None, Some(text)) => time::parse(text).map(Target::Time).ok_or_else(|| {
+                (None, Some(text)) => parse_time(text).map(Target::Time).ok_or_else(|| {
                     Failure::args(format!(
-                        "--to-time needs a time such as 2026-12-20T22:50:00Z, not {text:?}"
+                        "--to-time needs a time such as 2026-12-20T22:50:00Z or -10m, not {text:?}"
                     ))
                 }),
             }
         }
+
+        fn branch(&self) -> Result<Option<Branch>, Failure> {
+            self.branch.as_deref().map(str::parse).transpose().map_err(Failure::args)
+        }
+    }
+
+    /// Reads a time, or a duration before now such as `-10m`.
+    fn parse_time(text: &str) -> Option<u64> {
+        let Some(age) = text.strip_prefix('-') else { return time::parse(text) };
+        time::now().checked_sub(gotext::parse_duration(age).ok()?.as_millis().try_into().ok()?)
     }
 
     /// [`PastState::fetch`]
@@ -165,7 +176,7 @@ pub(crate) mod commands {
         finish: fn(archive::Replayed) -> Result<T, archive::Error>,
     ) -> Result<Fetched<T>, Failure> {
         let target = past.target()?;
-        let branch = past.branch.as_deref().map(str::parse::<Branch>).transpose().map_err(Failure::args)?;
+        let branch = past.branch()?;
         let store = open(archive)?.with_keys(keys);
         let dir = workspace(parent)?;
         let (restored, content) = object::wait(async || {
@@ -306,13 +317,20 @@ pub(crate) mod commands {
     /// The help text of `snapshot export`.
     pub const ABOUT_EXPORT: &str =
         "Writes a state of the archive to a snapshot file. Then \"snapshot get\" shows keys of this file, also of
-earlier revisions. The first argument is the URL of \"etcd --archive\".";
+earlier revisions. The first argument is the URL of \"etcd --archive\".
+
+With --before-deletion-of or --before-deletion-of-namespace, the command finds the deletion itself, and
+writes the state from just before it, for \"etcdctl undo --from\". It searches backwards from the newest
+state, or from --to-time or --to-revision. Of several deletions below a prefix, it takes the one with the
+most keys that are still missing.";
 
     /// The flags and arguments of `snapshot export`.
     #[derive(Debug, clap::Args)]
     pub struct Export {
         #[command(flatten)]
         past: PastState,
+        #[command(flatten)]
+        search: Search,
         #[command(flatten)]
         keys: KeyFile,
         #[arg(value_name = "<url> <filename>")]
@@ -334,7 +352,19 @@ earlier revisions. The first argument is the URL of \"etcd --archive\".";
             }
             let parent =
                 to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            let past = self.past.fetch(file::path(archive), parent, self.keys.read()?)?;
+            let archive = file::path(archive);
+            let keys = self.keys.read()?;
+            let mut past = self.past;
+            if let Some(subject) = self.search.subject()? {
+                if past.to_revision.is_some() {
+                    past.check()?;
+                }
+                let store = open(archive)?.with_keys(keys.clone());
+                let (branch, revision) = subject.find(&store, past.branch()?, past.target()?, parent)?;
+                let to_revision = Some(revision.unsigned_abs());
+                past = PastState { to_revision, to_time: None, branch: Some(branch.to_string()) };
+            }
+            let past = past.fetch(archive, parent, keys)?;
             snapshot::file::append_digest(&past.content)
                 .and_then(|()| fs::rename(&past.content, to))
                 .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))

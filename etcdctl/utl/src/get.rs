@@ -120,7 +120,7 @@ fn is_folder(path: &Path) -> bool {
 }
 
 /// Returns true if the path is a folder, and not an object whose name has no extension.
-fn is_archive(path: &Path) -> bool {
+pub fn is_archive(path: &Path) -> bool {
     is_folder(path) && !object::url(path).is_some_and(object::has_content)
 }
 

@@ -1,6 +1,6 @@
 //! `--archive-key-file`: the keys of encrypted objects.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use gocli::failure::Failure;
 use gocli::log::{Value, console};
@@ -14,6 +14,11 @@ pub struct KeyFile {
 }
 
 impl KeyFile {
+    /// The value of the flag.
+    pub fn path(&self) -> Option<&Path> {
+        self.archive_key_file.as_deref()
+    }
+
     /// Reads the keys. `None`: the flag is missing.
     ///
     /// # Errors

@@ -33,6 +33,8 @@ mod console;
 #[cfg(feature = "state")]
 pub mod defrag;
 #[cfg(feature = "state")]
+mod deletion;
+#[cfg(feature = "state")]
 pub mod directory;
 pub mod file;
 pub mod get;
@@ -55,7 +57,7 @@ pub mod snapshot;
 pub mod undo_adoption;
 pub mod verify;
 
-pub use object::log_retries;
+pub use object::{log_retries, temporary_directory};
 #[cfg(feature = "state")]
 mod workspace;
 

@@ -44,7 +44,7 @@ pub(crate) fn source(path: &Path, keys: Option<&Keys>) -> Option<String> {
 }
 
 /// The directory for copies that no other place is better for: `TMPDIR`, or `/var/tmp`, because `/tmp` may be in memory.
-pub(crate) fn temporary_directory() -> PathBuf {
+pub fn temporary_directory() -> PathBuf {
     let large = Path::new("/var/tmp");
     if env::var_os("TMPDIR").is_none() && large.is_dir() { large.to_owned() } else { env::temp_dir() }
 }

@@ -21,6 +21,7 @@
 //! | [`mod@expire`] | removes old objects |
 //! | [`save`] | writes objects |
 //! | [`restore`], `replay` | make a snapshot file of the state at a revision or time |
+//! | [`changes`] | reads the changes of keys |
 //! | [`verify`] | restores the newest state, and compares its hash with the cluster's |
 //! | `clocks` | finds the cases in which a time does not select one state |
 //! | [`time`] | times as text |
@@ -32,6 +33,7 @@
 //!     some of them. Then a new state follows the gap.
 
 pub mod catalog;
+pub mod changes;
 pub mod checksum;
 mod clocks;
 mod error;

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use objects::Store;
 use snapshot::bbolt::Database;
 use state::snapshot::ImportError;
-use state::{Fault, HashKv, Options, Reader, State};
+use state::{Block, Fault, HashKv, Options, Reader, State, View};
 
 use crate::error::BaseError;
 use crate::restore::{Phase, Progress};
@@ -22,6 +22,9 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// How long to wait for the end of a compaction. It deletes more than 100,000 records in a second.
 const COMPACTION_MAX: Duration = Duration::from_secs(3600);
+
+/// Is called with the changes of applied entries, and with the time by which the cluster had made them.
+pub(crate) type Observer<'a> = &'a mut dyn FnMut(&[Block], u64);
 
 /// The state.
 pub(crate) struct Replay {
@@ -69,6 +72,15 @@ impl Replay {
         self.reader.view().revision()
     }
 
+    pub(crate) fn view(&self) -> View {
+        self.reader.view()
+    }
+
+    /// Lets the replay end at this revision.
+    pub(crate) fn end_at(&mut self, revision: i64) {
+        self.revision = revision;
+    }
+
     /// Returns true if the state has this entry, or the revision at which the replay ends.
     pub(crate) fn has_reached(&self, index: u64) -> bool {
         self.applied() >= index || self.revision() >= self.revision
@@ -81,7 +93,7 @@ impl Replay {
     }
 
     /// Applies the entries that the state lacks, until it [has reached](Self::has_reached) the entry `until`.
-    pub(crate) fn apply(&mut self, part: Part, until: u64) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, part: Part, until: u64, observe: Observer<'_>) -> Result<(), Error> {
         let applied = self.applied();
         let last = part.last();
         let mut entries = part.entries.into_iter().skip_while(|entry| entry.log_id.index.get() <= applied);
@@ -93,11 +105,12 @@ impl Replay {
                 // An entry raises the revision by at most 1. So this stops at the first state with the revision.
                 let to_revision = self.revision.abs_diff(self.reader.view().revision());
                 let count = left.min(to_revision).min(GROUP_ENTRIES_MAX);
-                self.state.apply_some(
+                let applied = self.state.apply_some(
                     &mut entries.by_ref().take(count as usize),
                     REPLY_BYTES_MAX,
                     &|_| false,
                 )?;
+                observe(&applied.blocks, moment.map_or(self.time, |moment| moment.time));
             }
             let index = self.applied();
             let found = self.reader.view().revision();

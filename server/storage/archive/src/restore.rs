@@ -14,7 +14,7 @@ use state::HashKv;
 use crate::catalog::{self, Listed};
 use crate::part::Damage;
 use crate::plan::{Listing, Suspect};
-use crate::replay::Replay;
+use crate::replay::{Observer, Replay};
 use crate::{Base, Branch, Error, Log, Moment, Part, Replayed, clocks};
 
 /// A part of a restore.
@@ -154,15 +154,29 @@ impl<'a> Restore<'a> {
         self.replay.hash_kv()
     }
 
+    pub(crate) fn replay(&mut self) -> &mut Replay {
+        &mut self.replay
+    }
+
     /// Applies the entries up to this one, or up to the revision of the target.
     pub(crate) async fn apply_until(&mut self, last: u64, progress: Progress<'_>) -> Result<(), Error> {
+        self.apply_observed(last, progress, &mut |_, _| {}).await
+    }
+
+    /// Like [`Restore::apply_until`], and reports the changes.
+    pub(crate) async fn apply_observed(
+        &mut self,
+        last: u64,
+        progress: Progress<'_>,
+        observe: Observer<'_>,
+    ) -> Result<(), Error> {
         let first = self.base.at.index;
         let of = self.logs.last().map_or(0, |log| log.end.index).min(self.last).saturating_sub(first);
         while !self.replay.has_reached(last) {
             let applied = self.replay.applied();
             progress(Phase::Apply, applied - first, of);
             let part = self.part_after(applied).await?;
-            self.replay.apply(part, last)?;
+            self.replay.apply(part, last, observe)?;
         }
         progress(Phase::Apply, self.replay.applied() - first, of);
         Ok(())

@@ -88,6 +88,28 @@ pub fn at<'a>(
     Ok(Keys { current, keys: found.into_values().collect(), bucket })
 }
 
+/// Calls `visit(revision, value)` for each change of a key that the file has, the oldest first. A delete has no value.
+///
+/// Cost: reads the whole bucket `key` once.
+///
+/// # Errors
+/// [`Error::Image`], [`Error::BucketMissing`] and [`Error::Row`] when the file is damaged.
+pub fn changes(
+    database: &Database,
+    key: &[u8],
+    mut visit: impl FnMut(i64, Option<&[u8]>),
+) -> Result<(), Error> {
+    let mut rows = Rows::of(database)?;
+    while let Some((modified, value)) = rows.next(&mut |_| {})? {
+        let row = KeyValue::parse(value)
+            .map_err(|problem| Error::row(Bucket::Key, modified.to_bytes().as_ref(), problem))?;
+        if row.key == key {
+            visit(modified.main, (!modified.tombstone).then_some(&row.value));
+        }
+    }
+    Ok(())
+}
+
 impl Keys<'_> {
     /// Reads a key with its value.
     ///

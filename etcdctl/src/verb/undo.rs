@@ -1,0 +1,223 @@
+//! `undo`: puts deleted keys back, from the history or from a snapshot.
+//!
+//! ```text
+//!   past state ────┐                        without --apply: print the plan
+//!                  ├─► plan, with guards ─►
+//!   present state ─┘                        with --apply: write it
+//! ```
+//!
+//! Invariants
+//!  1. Nothing changes without `--apply`.
+//!  2. `--apply=R` reads the present at revision R. So it makes the plan that the operator has seen.
+//!  3. Each write is guarded by the key's state at R. So it can be repeated, and a later write wins.
+//!  4. All old values are read before the first write. So a compaction cannot stop the command halfway.
+
+mod apply;
+mod commands;
+mod history;
+mod listing;
+mod namespace;
+mod plan;
+mod prefix;
+mod report;
+mod rule;
+mod source;
+mod spool;
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use etcdutl::keys::KeyFile;
+
+use self::apply::Run;
+use self::commands::Commands;
+use self::namespace::Namespace;
+use self::report::Report;
+use self::source::{Source, SourceError};
+use self::spool::Spool;
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::globals::Globals;
+
+/// The help text.
+pub const ABOUT: &str = "Puts deleted keys back, from the history of the cluster or from a snapshot. It also works with etcd.
+
+    etcdctl undo --prefix /shop/                    lists the last deletions and changes
+    etcdctl undo --prefix /shop/ --rev 41           shows the plan for going back to revision 41
+    etcdctl undo --prefix /shop/ --from backup.db   the same, from a snapshot file or an object
+    etcdctl undo --k8s-namespace shop               the plan for a deleted namespace of Kubernetes
+
+Nothing changes without --apply. The last line of a plan is the command that applies it. A key that somebody has
+written since the plan stays as it is, and is reported. A second run completes an interrupted one. Keys with a
+lease do not come back. The exit status is 0 if all keys of the plan are back, and 1 otherwise.
+
+With --apply, the old values need room in TMPDIR or /var/tmp.";
+
+/// The flags of `undo`.
+#[derive(Debug, clap::Args)]
+pub struct Undo {
+    #[arg(long, value_name = "string", help = "put back keys with this prefix")]
+    prefix: Option<OsString>,
+    #[arg(long, value_name = "string", help = "put back this namespace of Kubernetes, with its objects")]
+    k8s_namespace: Option<String>,
+    #[arg(long, value_name = "string")]
+    #[arg(help = "the value of kube-apiserver's flag of this name (default \"/registry\")")]
+    etcd_prefix: Option<String>,
+    #[arg(long, value_name = "int", value_parser = gotext::parse_int, help = "go back to this revision")]
+    rev: Option<i64>,
+    #[arg(long, value_name = "string", help = "read the old keys from this snapshot file or object")]
+    from: Option<OsString>,
+    #[command(flatten)]
+    keys: KeyFile,
+    #[arg(long, help = "also give changed keys their old values")]
+    changed: bool,
+    #[arg(long, help = "also delete keys that were created later")]
+    created: bool,
+    #[arg(long, help = "also write objects of Kubernetes whose format or encryption key no live object has")]
+    force: bool,
+    #[arg(long, value_name = "int", value_parser = gotext::parse_int)]
+    #[arg(help = "make the changes; the value is the revision of the plan, from its last line")]
+    apply: Option<i64>,
+    #[arg(hide = true)]
+    words: Vec<OsString>,
+}
+
+/// The keys that the command is about.
+#[derive(Debug)]
+enum Scope {
+    Prefix(Bytes),
+    Namespace(Namespace),
+}
+
+/// The parts of one run of the command.
+struct Context<'a> {
+    flags: &'a Undo,
+    client: Client,
+    /// The cluster's history.
+    cluster: Source,
+    /// The file of `--from`.
+    file: Option<Source>,
+    /// The revision of the plan.
+    revision: i64,
+    commands: Commands,
+    report: Report,
+}
+
+impl Undo {
+    /// Lists the last changes, prints a plan, or applies it.
+    pub async fn run(self, globals: Globals) -> Result<(), Failure> {
+        let scope = self.scope()?;
+        let commands = Commands::new(&self, &scope, &globals);
+        let settings = globals.into_settings(&[])?;
+        let report = Report::new(settings.printer.format)?;
+        let client = Client::open(&settings).await?;
+        let now = source::newest_revision(&client, scope.prefix()).await?;
+        if let Some(revision) = self.apply.filter(|revision| *revision > now) {
+            return Err(Failure::general(format!(
+                "--apply={revision} is no plan of this cluster, which is at revision {now}: run the command without --apply"
+            )));
+        }
+        let file = self.from.as_ref().map(|path| Source::open_file(path, &self.keys)).transpose()?;
+        let cluster = Source::Cluster(client.clone());
+        let revision = self.apply.unwrap_or(now);
+        let context = Context { flags: &self, client, cluster, file, revision, commands, report };
+        let done = match &scope {
+            Scope::Prefix(prefix) if self.rev.is_none() && self.from.is_none() => {
+                listing::of_prefix(&context, prefix).await
+            }
+            Scope::Prefix(prefix) => undo_prefix(&context, prefix).await,
+            Scope::Namespace(namespace) => namespace::undo(&context, namespace).await,
+        };
+        match done {
+            Ok(()) => Ok(()),
+            Err(SourceError::Other(failure)) => Err(failure),
+            Err(SourceError::Compacted(revision)) => Err(context.explain_compaction(revision).await),
+        }
+    }
+
+    /// Checks the flags.
+    fn scope(&self) -> Result<Scope, Failure> {
+        let refuse = |text: &str| Err(Failure::args(text));
+        if !self.words.is_empty() {
+            return refuse(
+                "undo takes no arguments: name the keys with --prefix, and write --apply=REVISION",
+            );
+        }
+        if self.rev.is_some_and(|revision| revision < 1) || self.apply.is_some_and(|revision| revision < 1) {
+            return refuse("--rev and --apply need a revision of 1 or more");
+        }
+        let lacks_past = self.rev.is_none() && self.from.is_none();
+        match (&self.prefix, &self.k8s_namespace) {
+            (None, None) => refuse("undo needs --prefix or --k8s-namespace"),
+            (Some(_), Some(_)) => refuse("--prefix and --k8s-namespace exclude each other"),
+            (Some(_), None) if self.force || self.etcd_prefix.is_some() => {
+                refuse("--force and --etcd-prefix need --k8s-namespace")
+            }
+            (Some(_), None) if lacks_past && self.apply.is_some() => refuse("--apply needs --rev or --from"),
+            (Some(prefix), None) => Ok(Scope::Prefix(super::bytes(prefix.clone()))),
+            (None, Some(_)) if self.changed || self.created => {
+                refuse("--changed and --created need --prefix: in a namespace, undo only creates objects")
+            }
+            (None, Some(name)) => Namespace::new(name, self.etcd_prefix.as_deref()).map(Scope::Namespace),
+        }
+    }
+}
+
+impl Scope {
+    /// The prefix of all keys that the command reads.
+    fn prefix(&self) -> &[u8] {
+        match self {
+            Self::Prefix(prefix) => prefix,
+            Self::Namespace(namespace) => namespace.root().as_bytes(),
+        }
+    }
+}
+
+async fn undo_prefix(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceError> {
+    prefix::refuse_kubernetes(prefix, b"")?;
+    let past = context.past().state(prefix, context.flags.rev.unwrap_or_default()).await?;
+    context.check_order(past.revision)?;
+    let present = context.cluster.state(prefix, context.revision).await?;
+    let mut spool = context.spool()?;
+    let plan = prefix::plan(&past, &present, context.flags, &mut spool).await?;
+    if context.flags.apply.is_none() {
+        return Ok(context.report.plan(&plan, &context.commands)?);
+    }
+    let run = Run::prepare(context, &plan, prefix).await?;
+    Ok(run.write(&mut spool).await?)
+}
+
+impl Context<'_> {
+    /// The source of the old keys.
+    fn past(&self) -> &Source {
+        self.file.as_ref().unwrap_or(&self.cluster)
+    }
+
+    /// The place for the old values. Only `--apply` needs them.
+    fn spool(&self) -> Result<Spool, Failure> {
+        if self.flags.apply.is_some() { Spool::create() } else { Ok(Spool::discarding()) }
+    }
+
+    /// Refuses a past that is later than the plan. A file may have any revision, because its cluster may be another one.
+    fn check_order(&self, past: i64) -> Result<(), Failure> {
+        if self.file.is_none() && past > self.revision {
+            return Err(Failure::args(format!("--rev={past} is later than --apply={}", self.revision)));
+        }
+        Ok(())
+    }
+
+    /// The error for a revision that the cluster no longer has, with the next step.
+    async fn explain_compaction(&self, revision: i64) -> Failure {
+        if revision >= self.revision {
+            return Failure::general(format!(
+                "revision {} of the plan is compacted, and this run has changed nothing; make a new plan:\n{}",
+                self.revision,
+                self.commands.plan(self.flags.rev)
+            ));
+        }
+        let advice = self.commands.advice_without_history(&self.client).await;
+        Failure::general(format!(
+            "revision {revision} is compacted, and this run has changed nothing. {advice}"
+        ))
+    }
+}

@@ -1,0 +1,166 @@
+//! Writes a plan, and finds out which of its keys are back.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+use gocli::progress::Progress;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+
+use super::history::{self, Events};
+use super::plan::{Kind, Plan, Write};
+use super::source::{self, SourceError, VALUES_AT_ONCE, Value};
+use super::spool::Spool;
+use super::{Context, namespace};
+use crate::failure::Failure;
+
+/// The result of one write of the plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The run has ended before it, or without its answer.
+    Pending,
+    /// This run has written the key, or found it written.
+    Back,
+    /// The key stays as it is, for this reason.
+    NotBack(String),
+}
+
+/// The application of a plan.
+pub struct Run<'a> {
+    context: &'a Context<'a>,
+    pub plan: &'a Plan,
+    /// The cluster's revision before the first write.
+    pub revision_before: i64,
+    /// One for each write.
+    pub outcomes: Vec<Outcome>,
+    /// The steps that are left for the operator.
+    pub next_steps: Vec<String>,
+}
+
+impl<'a> Run<'a> {
+    /// Excludes the keys with this prefix that somebody has deleted since the plan. A guard cannot tell these from keys that have
+    /// stayed absent.
+    pub async fn prepare(
+        context: &'a Context<'a>,
+        plan: &'a Plan,
+        prefix: &[u8],
+    ) -> Result<Self, SourceError> {
+        let revision_before = source::newest_revision(&context.client, prefix).await?;
+        let mut deleted = HashSet::new();
+        let events = Events::of_prefix(prefix).deletes();
+        let note = |change: history::Change<'_>| {
+            deleted.insert(change.key.to_vec());
+        };
+        history::scan(&context.client, &events, plan.revision, revision_before, note).await?;
+        let outcome = |write: &Write| match write.kind() {
+            Kind::Deleted if deleted.contains(&write.key[..]) => {
+                Outcome::NotBack("somebody has written and deleted it since the plan".to_owned())
+            }
+            _ => Outcome::Pending,
+        };
+        let outcomes = plan.writes.iter().map(outcome).collect();
+        Ok(Self { context, plan, revision_before, outcomes, next_steps: Vec::new() })
+    }
+
+    /// Sends the transactions, and prints the result.
+    pub async fn write(mut self, spool: &mut Spool) -> Result<(), Failure> {
+        let report = &self.context.report;
+        report.beginning(self.revision_before)?;
+        let error = self.send_all(spool).await.err();
+        report.result(&self, error)
+    }
+
+    async fn send_all(&mut self, spool: &mut Spool) -> Result<(), Failure> {
+        let mut progress = Progress::counting("writing", "keys");
+        let mut waiting = self.plan.transactions();
+        waiting.reverse();
+        while let Some(range) = waiting.pop() {
+            progress.set(range.start as u64, self.plan.writes.len() as u64);
+            let Some(refusal) = self.send(range.clone(), spool).await? else { continue };
+            // The cluster has lower limits than usual.
+            if range.len() > 1 {
+                let middle = range.start.midpoint(range.end);
+                waiting.extend([middle..range.end, range.start..middle]);
+            } else {
+                self.outcomes[range.start] = Outcome::NotBack(refusal);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends one transaction. Returns the refusal, if the transaction is too large.
+    async fn send(&mut self, range: Range<usize>, spool: &mut Spool) -> Result<Option<String>, Failure> {
+        let mut sent = Vec::new();
+        for at in range.filter(|at| self.outcomes[*at] == Outcome::Pending) {
+            let value = self.plan.writes[at].value.map(|stored| spool.read(stored)).transpose()?;
+            sent.push((at, value));
+        }
+        if sent.is_empty() {
+            return Ok(None);
+        }
+        let success = sent.iter().map(|(at, value)| guarded(&self.plan.writes[*at], value.clone())).collect();
+        let reply =
+            match self.context.client.txn_patiently(pb::TxnRequest { success, ..Default::default() }).await {
+                Err(error) if error.is_too_large() => return Ok(Some(error.to_string())),
+                reply => reply.map_err(Failure::general)?,
+            };
+        let mut refused = Vec::new();
+        for ((at, value), response) in sent.into_iter().zip(reply.responses) {
+            match response.response {
+                Some(Response::ResponseTxn(reply)) if reply.succeeded => self.outcomes[at] = Outcome::Back,
+                _ => refused.push((at, value)),
+            }
+        }
+        for refused in refused.chunks(VALUES_AT_ONCE) {
+            self.judge(refused).await?;
+        }
+        Ok(None)
+    }
+
+    /// A guard also fails after a write of an earlier run, or of an attempt whose answer was lost.
+    async fn judge(&mut self, refused: &[(usize, Option<Bytes>)]) -> Result<(), Failure> {
+        let keys: Vec<&Bytes> = refused.iter().map(|(at, _)| &self.plan.writes[*at].key).collect();
+        let found = match source::read_values(&self.context.client, &keys, 0).await {
+            Ok(found) => found,
+            Err(SourceError::Other(failure)) => return Err(failure),
+            Err(SourceError::Compacted(_)) => return Err(Failure::general(proto::refusal::COMPACTED)),
+        };
+        for ((at, old), new) in refused.iter().zip(found) {
+            self.outcomes[*at] = match (old, new) {
+                (None, None) => Outcome::Back,
+                (Some(old), Some(new)) if self.is_same(old, &new) => Outcome::Back,
+                (_, None) => Outcome::NotBack("somebody has deleted it since the plan".to_owned()),
+                (_, Some(_)) => Outcome::NotBack("somebody has written it since the plan".to_owned()),
+            };
+        }
+        Ok(())
+    }
+
+    fn is_same(&self, old: &[u8], new: &Value) -> bool {
+        // Controllers change an object as soon as it is back.
+        let is_same_object = || self.plan.has_objects && namespace::is_same_object(old, &new.bytes);
+        !new.has_lease && (old == new.bytes || is_same_object())
+    }
+}
+
+/// A write in a transaction of its own, so that a failed guard does not hold back the other keys.
+fn guarded(write: &Write, value: Option<Bytes>) -> pb::RequestOp {
+    let key = write.key.clone();
+    let guard = pb::Compare {
+        key: key.clone(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(write.guard)),
+        ..Default::default()
+    };
+    let request = match value {
+        Some(value) => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
+        None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
+    };
+    let success = vec![pb::RequestOp { request: Some(request) }];
+    let txn = pb::TxnRequest { compare: vec![guard], success, failure: Vec::new() };
+    pb::RequestOp { request: Some(Request::RequestTxn(txn)) }
+}

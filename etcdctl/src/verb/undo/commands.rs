@@ -1,0 +1,138 @@
+//! The commands that `undo` prints. They work in a shell as they are, and contain no password.
+
+use std::ffi::OsStr;
+
+use diagnosis::text::shell_word;
+use proto::insight::SampleRequest;
+
+use super::{Scope, Undo};
+use crate::client::Client;
+use crate::globals::Globals;
+
+/// The name of the file that the printed `etcdutl` command writes.
+const EXPORTED: &str = "before.db";
+
+/// The words of the running command, quoted.
+#[derive(Debug)]
+pub struct Commands {
+    program: String,
+    /// The global flags for the connection.
+    connection: Vec<String>,
+    /// The flags that select the keys.
+    scope: Vec<String>,
+    /// The flags of the file.
+    source: Vec<String>,
+    /// The flags of `etcdutl snapshot export` that find the deletion.
+    search: Vec<String>,
+}
+
+impl Commands {
+    pub fn new(flags: &Undo, scope: &Scope, globals: &Globals) -> Self {
+        let etcd_prefix = flags.etcd_prefix.as_ref().map(|prefix| flag("etcd-prefix", prefix));
+        let (first, search) = match scope {
+            Scope::Prefix(prefix) => {
+                (format!("--prefix={}", word(prefix)), format!("--before-deletion-of={}", word(prefix)))
+            }
+            Scope::Namespace(namespace) => (
+                flag("k8s-namespace", namespace.name()),
+                flag("before-deletion-of-namespace", namespace.name()),
+            ),
+        };
+        let switches = [("--changed", flags.changed), ("--created", flags.created), ("--force", flags.force)];
+        let switches = switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned());
+        let from = flags.from.as_ref().map(|path| flag("from", path));
+        let key_file = flags.keys.path().map(|path| flag("archive-key-file", path));
+        Self {
+            program: word(std::env::args_os().next().unwrap_or_default().as_encoded_bytes()),
+            connection: connection_flags(globals),
+            scope: [first].into_iter().chain(etcd_prefix.clone()).chain(switches).collect(),
+            source: from.into_iter().chain(key_file).collect(),
+            search: [search].into_iter().chain(etcd_prefix).collect(),
+        }
+    }
+
+    /// The command that prints the plan for going back to a revision.
+    pub fn plan(&self, past: Option<i64>) -> String {
+        let past = past.map(|revision| format!("--rev={revision}"));
+        self.line("undo", self.scope.iter().chain(&self.source).chain(&past))
+    }
+
+    /// The command that applies the plan of a revision.
+    pub fn apply(&self, past: i64, revision: i64) -> String {
+        format!("{} --apply={revision}", self.plan(Some(past)))
+    }
+
+    /// The command that deletes a key.
+    pub fn delete(&self, key: &[u8]) -> String {
+        format!("{} -- {}", self.line("del", []), word(key))
+    }
+
+    /// Says how to get keys from before the last compaction. The last line is a command.
+    pub async fn advice_without_history(&self, client: &Client) -> String {
+        let sample =
+            client.insight(client.deadline(), SampleRequest { depth: 1, ..Default::default() }).await;
+        let archive =
+            sample.ok().and_then(|sample| sample.health?.archive).filter(|archive| !archive.url.is_empty());
+        let from = format!("--from={EXPORTED}");
+        let undo = self.line("undo", self.scope.iter().chain([&from]));
+        let search = self.search.join(" ");
+        let Some(archive) = archive else {
+            return format!(
+                "Older keys need a snapshot from before the mistake, as {EXPORTED}. The member names no archive; if you have one, \
+                 the first command writes that file:\netcdutl snapshot export ARCHIVE_URL {EXPORTED} {search}\n{undo}"
+            );
+        };
+        let key_file = if archive.keys.is_empty() { "" } else { " --archive-key-file=KEY_FILE" };
+        let url = shell_word(&archive.url);
+        format!(
+            "The archive has older keys. These commands find the deletion there, and show the plan:\n\
+             etcdutl snapshot export {url} {EXPORTED} {search}{key_file}\n{undo}"
+        )
+    }
+
+    fn line<'a>(&'a self, verb: &str, flags: impl IntoIterator<Item = &'a String>) -> String {
+        let flags = flags.into_iter().chain(&self.connection);
+        flags.fold(format!("{} {verb}", self.program), |line, flag| format!("{line} {flag}"))
+    }
+}
+
+/// The flags that the user gave for the connection. Without the password, the command asks for it.
+fn connection_flags(globals: &Globals) -> Vec<String> {
+    let duration = |name, value: Option<_>| value.map(|value| flag(name, gotext::duration(value)));
+    let switch = |name, value: Option<bool>| value.map(|value| flag(name, value.to_string()));
+    let number = |name, value: Option<i64>| value.map(|value| flag(name, value.to_string()));
+    let user = globals.user.as_deref().map(|user| match user.split_once(':') {
+        Some((name, _)) if globals.password.is_none() => name,
+        _ => user,
+    });
+    let flags = [
+        globals.endpoints.as_ref().map(|endpoints| flag("endpoints", endpoints.join(","))),
+        globals.discovery_srv.as_ref().map(|domain| flag("discovery-srv", domain)),
+        globals.discovery_srv_name.as_ref().map(|name| flag("discovery-srv-name", name)),
+        globals.cacert.as_ref().map(|path| flag("cacert", path)),
+        globals.cert.as_ref().map(|path| flag("cert", path)),
+        globals.key.as_ref().map(|path| flag("key", path)),
+        user.map(|user| flag("user", user)),
+        globals.auth_jwt_token.as_ref().map(|_| flag("auth-jwt-token", "TOKEN")),
+        switch("insecure-transport", globals.insecure_transport),
+        switch("insecure-discovery", globals.insecure_discovery),
+        switch("insecure-skip-tls-verify", globals.insecure_skip_tls_verify),
+        duration("dial-timeout", globals.dial_timeout),
+        duration("command-timeout", globals.command_timeout),
+        number("max-request-bytes", globals.max_request_bytes),
+        number("max-recv-bytes", globals.max_recv_bytes),
+    ];
+    flags.into_iter().flatten().collect()
+}
+
+fn flag(name: &str, value: impl AsRef<OsStr>) -> String {
+    format!("--{name}={}", word(value.as_ref().as_encoded_bytes()))
+}
+
+/// Any bytes as one word of a shell.
+fn word(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) => shell_word(text),
+        Err(_) => format!("$'{}'", bytes.escape_ascii()),
+    }
+}

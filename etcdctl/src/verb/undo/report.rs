@@ -1,0 +1,219 @@
+//! Prints listings, plans and results, as text or as JSON.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use gotext::quote;
+use serde::Serialize;
+use serde_json::json;
+
+use super::apply::{Outcome, Run};
+use super::commands::Commands;
+use super::listing::{Group, Listing};
+use super::plan::{Kind, LeftOut, Plan, Write, counted};
+use crate::failure::{Failure, exit};
+use crate::output::{Format, eprint_line, print_line};
+
+/// The output of the command.
+#[derive(Debug)]
+pub enum Report {
+    Text,
+    Json,
+}
+
+/// A plan or its result in JSON.
+#[derive(Serialize)]
+struct Document<'a> {
+    past_revision: i64,
+    revision: i64,
+    keys: Vec<Entry<'a>>,
+    left_out: Vec<Entry<'a>>,
+    #[serde(flatten)]
+    rest: serde_json::Value,
+}
+
+/// A key in JSON.
+#[derive(Serialize)]
+struct Entry<'a> {
+    /// In base64, as in the output of `get`.
+    key: String,
+    kind: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_back: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
+}
+
+impl Report {
+    pub fn new(format: Format) -> Result<Self, Failure> {
+        match format {
+            Format::Simple => Ok(Self::Text),
+            Format::Json => Ok(Self::Json),
+            _ => Err(Failure::new(
+                exit::BAD_FEATURE,
+                format!("{} not supported as output format", format.name()),
+            )),
+        }
+    }
+
+    /// Prints the end of the history. The last line is the command for the largest deletion.
+    pub fn listing(&self, listing: &Listing, commands: &Commands) -> Result<(), Failure> {
+        let Listing { oldest, revision, groups, advice } = listing;
+        let deletions = groups.iter().filter(|group| group.kind == Kind::Deleted);
+        let largest = deletions.max_by_key(|group| group.count);
+        let command = largest.map(|group| commands.plan(Some(group.first_revision - 1)));
+        if matches!(self, Self::Json) {
+            let groups: Vec<_> = groups.iter().map(group_json).collect();
+            return print_line(json!({
+                "oldest_revision": oldest, "revision": revision, "groups": groups, "command": command, "advice": advice,
+            }));
+        }
+        groups.iter().try_for_each(|group| print_line(group_line(group)))?;
+        let history = format!("The history has the revisions {oldest} to {revision}");
+        match largest {
+            Some(_) => print_line(format!("{history}."))?,
+            None => print_line(format!("{history}, and no deletion of these keys."))?,
+        }
+        if let Some(advice) = advice {
+            print_line(advice)?;
+        }
+        let Some(command) = command else { return Ok(()) };
+        print_line(format!(
+            "This shows the plan for going back before the largest deletion above:\n{command}"
+        ))
+    }
+
+    /// Prints a plan. The last line is the command that applies it.
+    pub fn plan(&self, plan: &Plan, commands: &Commands) -> Result<(), Failure> {
+        let Plan { past_revision, revision, .. } = plan;
+        let transactions = plan.transactions().len();
+        let command = commands.apply(*past_revision, *revision);
+        if matches!(self, Self::Json) {
+            let keys = plan.writes.iter().map(|write| entry(write, None)).collect();
+            return print_json(
+                plan,
+                keys,
+                json!({"transactions": transactions, "notes": plan.notes, "command": command}),
+            );
+        }
+        print_left_out(plan)?;
+        for write in &plan.writes {
+            let verb = match write.kind() {
+                Kind::Deleted => "put back ",
+                Kind::Changed => "overwrite",
+                Kind::Created => "delete   ",
+            };
+            print_line(format!("{verb} {}", quote(&write.key)))?;
+        }
+        print_line(format!(
+            "The plan takes {} from revision {revision} back to revision {past_revision}, in {}. {}",
+            plan.count(plan.writes.len()),
+            counted(transactions, "transaction"),
+            left_out_sentence(plan)
+        ))?;
+        plan.notes.iter().try_for_each(print_line)?;
+        print_line(format!("Nothing has changed yet. This applies the plan:\n{command}"))
+    }
+
+    /// Tells the revision before the first write, also if the run is killed.
+    pub fn beginning(&self, revision: i64) -> Result<(), Failure> {
+        match self {
+            Self::Text => print_line(format!("The revision before the first write is {revision}.")),
+            Self::Json => Ok(()),
+        }
+    }
+
+    /// Prints the outcome of a run, and the error that has ended it. Fails unless all keys of the plan are back.
+    pub fn result(&self, run: &Run<'_>, error: Option<Failure>) -> Result<(), Failure> {
+        let plan = run.plan;
+        let back = run.outcomes.iter().filter(|outcome| **outcome == Outcome::Back).count();
+        let is_complete = back == plan.writes.len();
+        let outcomes = || plan.writes.iter().zip(&run.outcomes);
+        let error = error.and_then(|error| error.message);
+        if let Some(error) = &error {
+            eprint_line(format_args!("Error: {error}"));
+        }
+        if matches!(self, Self::Json) {
+            let keys = outcomes().map(|(write, outcome)| entry(write, Some(outcome))).collect();
+            let rest = json!({
+                "revision_before": run.revision_before, "back": back, "is_complete": is_complete, "error": error,
+                "next_steps": run.next_steps,
+            });
+            print_json(plan, keys, rest)?;
+        } else {
+            for (write, outcome) in outcomes() {
+                if let Outcome::NotBack(reason) = outcome {
+                    print_line(format!("not back  {}: {reason}", quote(&write.key)))?;
+                }
+            }
+            if error.is_none() {
+                run.next_steps.iter().try_for_each(print_line)?;
+            }
+            let all = plan.count(plan.writes.len());
+            let verdict = match error {
+                _ if is_complete => format!("Complete: all of the plan is back, {all}."),
+                Some(_) => {
+                    format!("Interrupted: {back} of {all} known to be back. Run the same command again.")
+                }
+                None => format!("Incomplete: {back} of {all} back, and {} not.", plan.writes.len() - back),
+            };
+            print_line(format!("{verdict} {}", left_out_sentence(plan)))?;
+        }
+        if is_complete { Ok(()) } else { Err(Failure::silent(exit::ERROR)) }
+    }
+}
+
+fn print_left_out(plan: &Plan) -> Result<(), Failure> {
+    let print = |left: &LeftOut| print_line(format!("leave out {}: {}", quote(&left.key), left.reason));
+    plan.left_out.iter().try_for_each(print)
+}
+
+fn left_out_sentence(plan: &Plan) -> String {
+    format!("The plan leaves out {}.", plan.count(plan.left_out.len()))
+}
+
+fn group_line(group: &Group) -> String {
+    let Group { kind, first_revision, last_revision, count, first_key, last_key } = group;
+    let revisions = match first_revision == last_revision {
+        true => format!("revision {first_revision}"),
+        false => format!("revisions {first_revision} to {last_revision}"),
+    };
+    let keys = match first_key == last_key {
+        true => quote(first_key),
+        false => format!("from {} to {}", quote(first_key), quote(last_key)),
+    };
+    let changes = match kind {
+        Kind::Changed => counted(*count, "change"),
+        _ => format!("{} {}", counted(*count, "key"), kind.name()),
+    };
+    format!("{revisions}: {changes}, {keys}; before: --rev={}", first_revision - 1)
+}
+
+fn group_json(group: &Group) -> serde_json::Value {
+    json!({
+        "kind": group.kind.name(), "count": group.count,
+        "first_revision": group.first_revision, "last_revision": group.last_revision,
+        "first_key": STANDARD.encode(&group.first_key), "last_key": STANDARD.encode(&group.last_key),
+    })
+}
+
+fn entry<'a>(write: &Write, outcome: Option<&'a Outcome>) -> Entry<'a> {
+    let reason = match outcome {
+        Some(Outcome::NotBack(reason)) => Some(reason.as_str()),
+        _ => None,
+    };
+    let is_back = outcome.map(|outcome| *outcome == Outcome::Back);
+    Entry { key: STANDARD.encode(&write.key), kind: write.kind().name(), is_back, reason }
+}
+
+fn print_json<'a>(plan: &'a Plan, keys: Vec<Entry<'a>>, rest: serde_json::Value) -> Result<(), Failure> {
+    let left_out = |left: &'a LeftOut| Entry {
+        key: STANDARD.encode(&left.key),
+        kind: left.kind.name(),
+        is_back: None,
+        reason: Some(&left.reason),
+    };
+    let left_out = plan.left_out.iter().map(left_out).collect();
+    let document =
+        Document { past_revision: plan.past_revision, revision: plan.revision, keys, left_out, rest };
+    print_line(serde_json::to_string(&document).map_err(Failure::general)?)
+}

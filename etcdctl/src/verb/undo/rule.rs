@@ -1,0 +1,46 @@
+//! The rules that protect Kubernetes. A build with mutants breaks the one that [`mutants::VARIABLE`] names.
+
+/// A rule of `server/docs/undo.md`.
+#[derive(Debug, Clone, Copy)]
+pub enum Rule {
+    /// `--prefix` writes no object of Kubernetes.
+    NotByPrefix,
+    /// An object that exists is never overwritten.
+    OnlyCreate,
+    /// The old Namespace is not being deleted.
+    ActivePast,
+    /// The live Namespace is not being deleted.
+    NotTerminating,
+    /// The source is of this cluster.
+    SameCluster,
+    /// An object must name the namespace itself.
+    ConfirmNamespace,
+    /// Each transaction has one object.
+    OneAtATime,
+    /// An owner comes before its dependents.
+    OwnersFirst,
+    /// The Namespace comes after its objects.
+    NamespaceLast,
+    /// Objects that controllers make again stay deleted.
+    SkipGenerated,
+    /// An object without a living owner stays deleted.
+    NeedsOwner,
+    /// Services, and Pods and Jobs without an owner, go through the API server.
+    ThroughApiServer,
+    /// A claim needs its volume.
+    NeedsVolume,
+    /// A value needs a sign that the API server can read it.
+    OnlyReadable,
+    /// An owner needs a controller manager that has never seen it deleted.
+    NewManager,
+    /// The conditions of the plan are checked again before the first write.
+    CheckAgain,
+}
+
+impl Rule {
+    /// Returns true, unless this process runs the mutant for the rule.
+    pub fn holds(self) -> bool {
+        let is_armed = mutants::SAID == mutants::MARK;
+        !(is_armed && std::env::var(mutants::VARIABLE).is_ok_and(|name| name == format!("{self:?}")))
+    }
+}
