@@ -82,6 +82,10 @@ pub struct Args {
     /// Instead of the cases: a new member joins a cluster with this much data. Then it loses a table file, and repairs itself.
     #[arg(long, value_name = "MEGABYTES")]
     pub repair: Option<u64>,
+    /// Instead of the cases: three members with this much data go through all maintenance and the usual failures, while clients
+    /// write, list and watch. `--only ours` or `--only etcd` selects one server. Tools: as for `--backup`.
+    #[arg(long, value_name = "MEGABYTES", value_parser = clap::value_parser!(u64).range(1..))]
+    pub drill: Option<u64>,
     /// The SVG file to write.
     #[arg(long)]
     pub plot: Option<PathBuf>,

@@ -11,7 +11,7 @@ use clap::Parser;
 use tests::Program;
 
 use self::args::Args;
-use self::scenarios::{archives, backups, compactions, failovers, growths, stresses, uptimes};
+use self::scenarios::{archives, backups, compactions, drills, failovers, growths, stresses, uptimes};
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -41,6 +41,9 @@ async fn main() -> Result<()> {
     }
     if let Some(megabytes) = args.repair {
         return benches::repair::run(megabytes).await;
+    }
+    if let Some(megabytes) = args.drill {
+        return drills(etcd, megabytes, &args).await;
     }
     if let Some(rounds) = args.failover {
         return failovers(etcd, args.members, rounds).await;

@@ -51,16 +51,8 @@ pub async fn failovers(etcd: Program, members: usize, rounds: usize) -> Result<(
 
 /// Measures the cost of a backup.
 pub async fn backups(etcd: Program, data: Data, clients: usize, pairs: usize) -> Result<()> {
-    let official =
-        |name: &str| std::env::var_os(name).map(PathBuf::from).with_context(|| format!("no {name}"));
-    let ours = Tools { server: Program::ours(), etcdctl: Program::etcdctl(), etcdutl: Program::etcdutl() };
-    let theirs = Tools {
-        server: etcd.clone(),
-        etcdctl: official("OFFICIAL_ETCDCTL_BIN")?,
-        etcdutl: official("OFFICIAL_ETCDUTL_BIN")?,
-    };
     compare(etcd, pairs, async |program| {
-        let seen = backup(if program.is_ours() { &ours } else { &theirs }, data, clients).await?;
+        let seen = backup(&tools_of(program.clone())?, data, clients).await?;
         Ok([
             ("size of the snapshot, MiB", mib(seen.file)),
             ("seconds to save it", seen.save.took.as_secs_f64()),
@@ -138,4 +130,26 @@ pub async fn uptimes(etcd: Program, minutes: u64, args: &Args) -> Result<()> {
         ensure!(name != OURS || uptime.growing().is_empty(), "these grow: {:?}", uptime.growing());
     }
     Ok(())
+}
+
+pub async fn drills(etcd: Program, megabytes: u64, args: &Args) -> Result<()> {
+    for (_, program) in args.servers(etcd)? {
+        let name = if program.is_ours() { "Quorate" } else { "etcd" };
+        benches::drill::run(name, tools_of(program)?, megabytes).await?;
+    }
+    Ok(())
+}
+
+/// A server with its own `etcdctl` and `etcdutl`.
+fn tools_of(server: Program) -> Result<Tools> {
+    if server.is_ours() {
+        return Ok(Tools { server, etcdctl: Program::etcdctl(), etcdutl: Program::etcdutl() });
+    }
+    let official =
+        |name: &str| std::env::var_os(name).map(PathBuf::from).with_context(|| format!("no {name}"));
+    Ok(Tools {
+        server,
+        etcdctl: official("OFFICIAL_ETCDCTL_BIN")?,
+        etcdutl: official("OFFICIAL_ETCDUTL_BIN")?,
+    })
 }

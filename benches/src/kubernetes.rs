@@ -3,7 +3,7 @@
 mod api_server;
 mod counts;
 mod mix;
-mod objects;
+pub(crate) mod objects;
 mod pinging;
 mod syncs;
 
