@@ -21,10 +21,8 @@ struct Drill {
     side: Side,
     cluster: Cluster,
     clients: Clients,
-    /// The last revision of the loaded data.
-    loaded: i64,
-    /// The disk space of the largest state before the compaction.
-    state_bytes: u64,
+    /// The disk space for each byte in use, before the compaction.
+    overhead_before: f64,
     /// For the archive and the snapshot.
     backups: TempDir,
 }
@@ -49,9 +47,8 @@ pub async fn run(name: &str, side: Side, megabytes: u64) -> Result<()> {
     println!(
         "| step | seconds | longest put, ms | failed requests | highest memory, MiB |\n|---|---:|---:|---:|---:|"
     );
-    let loaded = status.header.context("no header")?.revision;
     let clients = Clients::start(&cluster, data.objects)?;
-    let mut drill = Drill { side, cluster, clients, loaded, state_bytes: 0, backups: tempfile::tempdir()? };
+    let mut drill = Drill { side, cluster, clients, overhead_before: 0.0, backups: tempfile::tempdir()? };
     for step in Step::all(drill.side.server.is_ours()) {
         drill.measure(step).await.context(step.name())?;
     }

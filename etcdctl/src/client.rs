@@ -68,6 +68,8 @@ pub struct Client {
     pool: Arc<Pool>,
     settings: Arc<Settings>,
     token: Arc<RwLock<Option<MetadataValue<tonic::metadata::Ascii>>>>,
+    /// True if each failed attempt is logged, as in etcd's client.
+    warns: bool,
 }
 
 /// Whether a call may be retried.
@@ -237,11 +239,16 @@ impl Client {
             let message = "etcdclient: no available endpoints";
             return Err(Failure::new(exit::BAD_CONNECTION, message));
         }
-        let client = Self { pool: Arc::new(pool), settings, token: Arc::default() };
+        let client = Self { pool: Arc::new(pool), settings, token: Arc::default(), warns: true };
         if let Auth::Token(token) = &client.settings.auth {
             client.set_token(Some(token))?;
         }
         Ok(client)
+    }
+
+    /// The client for a command that explains its errors itself.
+    pub fn without_warnings(self) -> Self {
+        Self { warns: false, ..self }
     }
 
     /// The deadline for a short command that starts now.
@@ -431,7 +438,9 @@ impl Client {
                     Err(status) => status,
                 };
                 let error = describe(&status);
-                warn_of_refusal(self.pool.name(index), &error);
+                if self.warns {
+                    warn_of_refusal(self.pool.name(index), &error);
+                }
                 if is_connection_error(&status) {
                     self.pool.forget(index, &error);
                 }

@@ -41,7 +41,7 @@ func missingNamespace(t *testing.T, s *undoSite) {
 	settings := s.stored(t, "configmaps/missing/settings")
 	s.shell(t, "kubectl delete namespace missing")
 	s.store(t, "configmaps/missing/settings", settings)
-	s.shell(t, "kubectl -n missing label configmap/settings updates=work")
+	s.awaitField(t, "-n missing configmap/settings", ".metadata.name", "settings")
 	if _, err := s.try("kubectl -n missing create configmap rival"); err == nil || !strings.Contains(err.Error(), "not found") {
 		t.Fatal("an object was created without its Namespace:", err)
 	}

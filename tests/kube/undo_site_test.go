@@ -19,8 +19,8 @@ type undoSite struct {
 	manager *process
 }
 
-const encryption = `{apiVersion: apiserver.config.k8s.io/v1, kind: EncryptionConfiguration, resources: [{resources: [secrets],
-	providers: [{aesgcm: {keys: [{name: key1, secret: c2VjcmV0IG9mIDE2IGJ5dA==}]}}]}]}`
+const encryption = `{"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": [{"resources": ["secrets"],
+	"providers": [{"aesgcm": {"keys": [{"name": "key1", "secret": "c2VjcmV0IG9mIDE2IGJ5dA=="}]}}]}]}`
 
 func startUndoSite(t *testing.T) *undoSite {
 	w := newWorld(t)

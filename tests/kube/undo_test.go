@@ -34,7 +34,7 @@ func TestUndo(t *testing.T) {
 	plan := s.shell(t, printed[1])
 	t.Log(plan)
 	apply := lineLike(t, plan, printed[3])
-	if _, err := s.try(apply); err == nil || !strings.Contains(err.Error(), "still that of the plan") {
+	if _, err := s.try(apply); err == nil || !strings.Contains(err.Error(), "has not been restarted") {
 		t.Fatal("undo has not waited for a new controller manager:", err)
 	}
 	// This command would also end the processes of other tests.

@@ -18,8 +18,11 @@ use crate::process::bytes_below;
 const QUIET: Duration = Duration::from_secs(20);
 /// After this time without a response, the probe for the first write tries again.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The space counts as free when the state has this share of its size. Half of the data is history, but the clients add to it.
-const FREED_SHARE: f64 = 0.7;
+/// The compaction leaves the watchers this many revisions.
+const KEPT_REVISIONS: i64 = 1000;
+/// The space counts as free when the disk space for each byte in use is at most so many times that before the compaction. Without
+/// any freeing, it is about twice that.
+const FREED_FACTOR: f64 = 1.3;
 /// The drill fails if a member does not reach a goal within this time.
 const PATIENCE: Duration = Duration::from_secs(3600);
 
@@ -179,8 +182,10 @@ impl Drill {
     }
 
     async fn compact(&mut self) -> Result<()> {
-        self.state_bytes = self.largest_state()?;
-        let request = pb::CompactionRequest { revision: self.loaded, physical: true };
+        self.overhead_before = self.overhead().await?;
+        let revision =
+            self.cluster.client(0).status().await?.header.context("no header")?.revision - KEPT_REVISIONS;
+        let request = pb::CompactionRequest { revision, physical: true };
         self.cluster.client(0).kv.compact(request).await?;
         Ok(())
     }
@@ -191,7 +196,7 @@ impl Drill {
             self.cluster.client(at).maintenance.defragment(pb::DefragmentRequest {}).await?;
         }
         patiently(async {
-            while self.largest_state()? as f64 > FREED_SHARE * self.state_bytes as f64 {
+            while self.overhead().await? > FREED_FACTOR * self.overhead_before {
                 sleep(PROBE_TIMEOUT).await;
             }
             Ok(())
@@ -236,9 +241,15 @@ impl Drill {
         Ok((self.cluster.leader().await? + 1) % self.cluster.len())
     }
 
-    fn largest_state(&self) -> Result<u64> {
-        let bytes = |at: usize| bytes_below(&self.cluster[at].data_dir().join("member/snap"));
-        (0..self.cluster.len()).try_fold(0, |largest, at| Ok(bytes(at)?.max(largest)))
+    /// The disk space of the members' states, for each byte of data in use.
+    async fn overhead(&self) -> Result<f64> {
+        let mut on_disk = 0;
+        let mut in_use = 0;
+        for at in 0..self.cluster.len() {
+            on_disk += bytes_below(&self.cluster[at].data_dir().join("member/snap"))?;
+            in_use += self.cluster.client(at).status().await?.db_size_in_use;
+        }
+        Ok(on_disk as f64 / in_use as f64)
     }
 
     fn snapshot(&self) -> PathBuf {

@@ -24,6 +24,7 @@ mod entry;
 mod envelope;
 pub mod namespace;
 mod object;
+mod place;
 mod schema;
 mod special;
 mod time;
@@ -32,6 +33,7 @@ mod yaml;
 
 pub use self::entry::{Entry, Options};
 pub use self::envelope::{Decoded, Form, decode, encryption_key, is_stored_object};
+pub use self::place::Place;
 pub use self::wire::DecodeError;
 pub use self::yaml::document as yaml_document;
 

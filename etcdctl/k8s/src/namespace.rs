@@ -1,6 +1,6 @@
-//! The key of a Namespace, and the beginning of its deletion.
+//! The keys of a namespace, and the beginning of a deletion.
 
-use crate::decode;
+use crate::{Place, decode};
 
 /// Checks that the text can be the name of a namespace.
 ///
@@ -25,39 +25,22 @@ pub fn key(root: &str, name: &str) -> String {
     format!("{root}namespaces/{name}")
 }
 
+/// Returns true for the key of this Namespace, and for those of its objects that are not short-lived.
+pub fn has_lasting(root: &str, name: &str, key: &[u8]) -> bool {
+    key.strip_prefix(root.as_bytes()).and_then(Place::parse).is_some_and(|place| match place.namespace {
+        Some(namespace) => namespace == name && !place.is_short_lived(),
+        None => place.resource == "namespaces" && place.name == name,
+    })
+}
+
 /// Returns true if the value is an object whose deletion has begun.
 pub fn is_terminating(value: &[u8]) -> bool {
     decode(value).is_ok_and(|decoded| decoded.object["metadata"]["deletionTimestamp"].is_string())
 }
 
-/// Follows the changes of the key of a Namespace.
-#[derive(Debug, Default)]
-pub struct Deletions {
-    is_terminating: bool,
-}
-
-impl Deletions {
-    /// Takes the next change; a delete has no value. Returns true if the Namespace was active before it, and no longer is.
-    pub fn begins_with(&mut self, value: Option<&[u8]>) -> bool {
-        let was_active = !self.is_terminating;
-        self.is_terminating = value.is_some_and(is_terminating);
-        was_active && (self.is_terminating || value.is_none())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_deletion_begins_once() {
-        let active = Some(&br#"{"metadata":{}}"#[..]);
-        let terminating = Some(&br#"{"metadata":{"deletionTimestamp":"2026-01-01T00:00:00Z"}}"#[..]);
-        let mut deletions = Deletions::default();
-        let begins =
-            [active, terminating, terminating, None, active, None].map(|value| deletions.begins_with(value));
-        assert_eq!(begins, [false, true, false, false, false, true]);
-    }
 
     #[test]
     fn the_root_has_one_slash_at_each_end() {

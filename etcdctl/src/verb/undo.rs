@@ -21,8 +21,10 @@ mod plan;
 mod prefix;
 mod report;
 mod rule;
+mod search;
 mod source;
 mod spool;
+mod warnings;
 
 use std::ffi::OsString;
 
@@ -73,7 +75,7 @@ pub struct Undo {
     changed: bool,
     #[arg(long, help = "also delete keys that were created later")]
     created: bool,
-    #[arg(long, help = "also write objects of Kubernetes whose format or encryption key no live object has")]
+    #[arg(long, help = "also write objects of Kubernetes that the API server may be unable to read")]
     force: bool,
     #[arg(long, value_name = "int", value_parser = gotext::parse_int)]
     #[arg(help = "make the changes; the value is the revision of the plan, from its last line")]
@@ -110,11 +112,16 @@ impl Undo {
         let commands = Commands::new(&self, &scope, &globals);
         let settings = globals.into_settings(&[])?;
         let report = Report::new(settings.printer.format)?;
-        let client = Client::open(&settings).await?;
+        let client = Client::open(&settings).await?.without_warnings();
         let now = source::newest_revision(&client, scope.prefix()).await?;
         if let Some(revision) = self.apply.filter(|revision| *revision > now) {
             return Err(Failure::general(format!(
                 "--apply={revision} is no plan of this cluster, which is at revision {now}: run the command without --apply"
+            )));
+        }
+        if let Some(revision) = self.rev.filter(|revision| self.from.is_none() && *revision > now) {
+            return Err(Failure::general(format!(
+                "--rev={revision} is a future revision: the cluster is at {now}"
             )));
         }
         let file = self.from.as_ref().map(|path| Source::open_file(path, &self.keys)).transpose()?;
@@ -123,7 +130,7 @@ impl Undo {
         let context = Context { flags: &self, client, cluster, file, revision, commands, report };
         let done = match &scope {
             Scope::Prefix(prefix) if self.rev.is_none() && self.from.is_none() => {
-                listing::of_prefix(&context, prefix).await
+                listing::print(&context, prefix).await
             }
             Scope::Prefix(prefix) => undo_prefix(&context, prefix).await,
             Scope::Namespace(namespace) => namespace::undo(&context, namespace).await,
@@ -179,8 +186,9 @@ async fn undo_prefix(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceE
     context.check_order(past.revision)?;
     let present = context.cluster.state(prefix, context.revision).await?;
     let mut spool = context.spool()?;
-    let plan = prefix::plan(&past, &present, context.flags, &mut spool).await?;
+    let mut plan = prefix::plan(&past, &present, context.flags, &mut spool).await?;
     if context.flags.apply.is_none() {
+        plan.notes = warnings::about(context, &plan, prefix).await?;
         return Ok(context.report.plan(&plan, &context.commands)?);
     }
     let run = Run::prepare(context, &plan, prefix).await?;
@@ -215,7 +223,7 @@ impl Context<'_> {
                 self.commands.plan(self.flags.rev)
             ));
         }
-        let advice = self.commands.advice_without_history(&self.client).await;
+        let advice = self.commands.advice_without_history(&self.client, self.revision).await;
         Failure::general(format!(
             "revision {revision} is compacted, and this run has changed nothing. {advice}"
         ))

@@ -132,7 +132,7 @@ pub(crate) mod commands {
     use gocli::failure::Failure;
     use gocli::json::array;
     use gocli::log::{Value, console};
-    use gocli::output::{Format, line};
+    use gocli::output::{Format, line, print_line};
     use gocli::progress::Progress;
     use gocli::table;
     use objects::{Keys, Store};
@@ -321,8 +321,8 @@ earlier revisions. The first argument is the URL of \"etcd --archive\".
 
 With --before-deletion-of or --before-deletion-of-namespace, the command finds the deletion itself, and
 writes the state from just before it, for \"etcdctl undo --from\". It searches backwards from the newest
-state, or from --to-time or --to-revision. Of several deletions below a prefix, it takes the one with the
-most keys that are still missing.";
+state, or from --to-time or --to-revision. Of several deletions, it takes the one with the most
+keys that are still missing.";
 
     /// The flags and arguments of `snapshot export`.
     #[derive(Debug, clap::Args)]
@@ -348,14 +348,18 @@ most keys that are still missing.";
             };
             let to = Path::new(to);
             if to.exists() {
-                return Err(Failure::general(format!("{} exists already", to.display())));
+                return Err(Failure::general(format!(
+                    "{} exists already: choose another name",
+                    to.display()
+                )));
             }
             let parent =
                 to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             let archive = file::path(archive);
             let keys = self.keys.read()?;
             let mut past = self.past;
-            if let Some(subject) = self.search.subject()? {
+            let subject = self.search.subject()?;
+            if let Some(subject) = &subject {
                 if past.to_revision.is_some() {
                     past.check()?;
                 }
@@ -367,7 +371,10 @@ most keys that are still missing.";
             let past = past.fetch(archive, parent, keys)?;
             snapshot::file::append_digest(&past.content)
                 .and_then(|()| fs::rename(&past.content, to))
-                .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))
+                .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))?;
+            subject.map_or(Ok(()), |subject| {
+                print_line(format!("This shows the plan:\n{}", subject.undo_command(to)))
+            })
         }
     }
 }

@@ -1,31 +1,31 @@
 //! Finds in an archive when keys or a namespace of Kubernetes were deleted.
 
-mod bursts;
+mod tracker;
 
-use std::cmp::Reverse;
-use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::Path;
 
-use archive::changes::{Change, Sections};
+use archive::changes::Sections;
 use archive::restore::Target;
 use archive::{Branch, time};
 use bytes::Bytes;
 use gocli::failure::Failure;
 use gocli::output::print_line;
 use gotext::quote;
-use k8s::namespace::{self, Deletions};
+use k8s::namespace;
 use objects::Store;
 
-use self::bursts::{Burst, Bursts};
+use self::tracker::Tracker;
 use crate::archive::commands::{Bars, workspace};
+use crate::mistakes::{self, Mistake};
 use crate::object;
+use crate::print::shell_bytes;
 
-/// The search for a prefix covers at least this many milliseconds. Otherwise a routine deletion after the newest base backup
+/// The search covers at least this many milliseconds. Otherwise a routine deletion after the newest base backup
 /// would hide the mistake before it.
 const SPAN_MIN: u64 = 3_600_000;
-/// The number of other deletions that are printed.
-const OTHERS_MAX: usize = 5;
+/// The number of deletions that are printed.
+const SHOWN_MAX: usize = 6;
 
 /// The flags of `snapshot export` that search for a deletion.
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ pub(crate) struct Search {
     #[arg(long, value_name = "string", help = "take the state before keys with this prefix were deleted")]
     before_deletion_of: Option<OsString>,
     #[arg(long, value_name = "string")]
-    #[arg(help = "take the state before the last deletion of this namespace of Kubernetes")]
+    #[arg(help = "take the state before this namespace of Kubernetes, or objects in it, were deleted")]
     before_deletion_of_namespace: Option<String>,
     #[arg(long, value_name = "string")]
     #[arg(help = "the value of kube-apiserver's flag of this name (default \"/registry\")")]
@@ -44,15 +44,15 @@ pub(crate) struct Search {
 #[derive(Debug)]
 pub(crate) enum Subject {
     Prefix(Bytes),
-    /// The key of a Namespace.
-    Namespace(Bytes),
+    Namespace { root: String, name: String },
 }
 
 /// The result of a search.
 #[derive(Debug)]
 struct Found {
     branch: Option<Branch>,
-    bursts: Vec<Burst>,
+    /// The most likely one first.
+    mistakes: Vec<Mistake>,
     /// The searched period, in milliseconds since 1970.
     from: u64,
     to: u64,
@@ -68,7 +68,7 @@ impl Search {
             (None, Some(name)) => {
                 namespace::check_name(&name).map_err(Failure::args)?;
                 let root = namespace::root(self.etcd_prefix.as_deref());
-                Ok(Some(Subject::Namespace(namespace::key(&root, &name).into())))
+                Ok(Some(Subject::Namespace { root, name }))
             }
             _ if self.etcd_prefix.is_some() => {
                 Err(Failure::args("--etcd-prefix needs --before-deletion-of-namespace"))
@@ -91,71 +91,86 @@ impl Subject {
         let dir = workspace(parent)?;
         let found =
             object::wait(async || self.search(Sections::before(store, branch, target, dir.path())).await)?;
-        let Found { branch, mut bursts, from, to } = found.map_err(Failure::general)?;
-        let period = format!("from {} to {}", time::show(from), time::show(to));
-        bursts.sort_by_key(|burst| Reverse((burst.missing, burst.revision)));
-        let (Some(branch), Some((chosen, others))) = (branch, bursts.split_first()) else {
-            let (Self::Prefix(key) | Self::Namespace(key)) = self;
+        let Found { branch, mistakes, from, to } = found.map_err(Failure::general)?;
+        let end = time::show(to);
+        print_line(format!("Searched the archive from {} to {end}.", time::show(from)))?;
+        mistakes.iter().take(SHOWN_MAX).try_for_each(|mistake| print_line(describe(mistake)))?;
+        let later =
+            format!("If the mistake was after {end}, wait for the next upload, and run the command again");
+        let (Some(branch), Some(chosen)) = (branch, mistakes.first().filter(|mistake| mistake.missing > 0))
+        else {
             return Err(Failure::general(format!(
-                "the archive has no deletion of {} {period}: check the name; if the deletion was later, wait for --archive-interval, \
-                 or use --to-time=now instead",
-                quote(key)
+                "the archive has no deletion of {self} whose keys are still missing: check the name. {later}. For another state, use \
+                 --to-time or --to-revision alone"
             )));
         };
-        print_line(format!("Searched the archive {period}, and took the state before this deletion:"))?;
-        print_line(self.describe(chosen))?;
-        if !others.is_empty() {
-            print_line("For another deletion, export its state with --to-revision instead:")?;
-        }
-        others.iter().take(OTHERS_MAX).try_for_each(|other| print_line(self.describe(other)))?;
+        print_line(format!(
+            "The file gets the state before the first deletion of this list. {later}, with another file."
+        ))?;
         Ok((branch, chosen.revision - 1))
     }
 
+    /// The command that shows the plan for the exported file.
+    pub(crate) fn undo_command(&self, file: &Path) -> String {
+        let flags = match self {
+            Self::Prefix(prefix) => format!("--prefix={}", shell_bytes(prefix)),
+            Self::Namespace { root, name } if *root == namespace::root(None) => {
+                format!("--k8s-namespace={name}")
+            }
+            Self::Namespace { root, name } => {
+                format!("--k8s-namespace={name} --etcd-prefix={}", shell_bytes(root.as_bytes()))
+            }
+        };
+        format!("etcdctl undo {flags} --from={}", shell_bytes(file.as_os_str().as_encoded_bytes()))
+    }
+
     async fn search(&self, mut sections: Sections<'_>) -> Result<Found, archive::Error> {
-        let (Self::Prefix(prefix) | Self::Namespace(prefix)) = self;
-        let mut found = Found { branch: None, bursts: Vec::new(), from: 0, to: 0 };
-        let mut alive_at_end: Option<HashSet<Bytes>> = None;
+        let (prefix, namespace_key) = match self {
+            Self::Prefix(prefix) => (&prefix[..], None),
+            Self::Namespace { root, name } => (root.as_bytes(), Some(namespace::key(root, name))),
+        };
+        let mut found = Found { branch: None, mistakes: Vec::new(), from: 0, to: 0 };
+        let mut tracker = Tracker::new(self);
         let mut bars = Bars::new();
-        loop {
-            let mut bursts = Bursts::default();
-            let mut deletions = Deletions::default();
-            let mut visit = |change: Change| match self {
-                Self::Prefix(_) => bursts.add(&change),
-                Self::Namespace(key) if *key == change.kv.key => {
-                    let begins = deletions.begins_with((!change.is_delete).then_some(&change.kv.value));
-                    found
-                        .bursts
-                        .extend(change.time.filter(|_| begins).map(|time| Burst::new(change.revision, time)));
-                }
-                Self::Namespace(_) => {}
-            };
-            let mut progress = |phase, done, of| bars.set(phase, done, of);
-            let Some(section) = sections.read_next(prefix, &mut visit, &mut progress).await? else {
-                return Ok(found);
-            };
-            let alive_at_end = alive_at_end.get_or_insert_with(|| bursts.alive());
-            found.bursts.extend(bursts.finish(alive_at_end));
+        let mut progress = |phase, done, of| bars.set(phase, done, of);
+        while let Some(section) =
+            sections.read_next(prefix, &mut |change| tracker.add(&change), &mut progress).await?
+        {
+            tracker.end_section();
+            found.mistakes =
+                mistakes::rank(tracker.deletions(), namespace_key.as_ref().map(String::as_bytes));
             found.branch = Some(section.base.branch);
             found.from = section.base.at.time;
             found.to = found.to.max(section.end_time);
-            let is_enough =
-                matches!(self, Self::Namespace(_)) || found.to.saturating_sub(found.from) >= SPAN_MIN;
-            if is_enough && !found.bursts.is_empty() {
-                return Ok(found);
+            let is_enough = match &namespace_key {
+                Some(key) if !tracker.is_alive_at_end(key.as_bytes()) => {
+                    found.mistakes.first().is_some_and(|mistake| mistake.lacks_namespace)
+                }
+                _ => !found.mistakes.is_empty() && found.to.saturating_sub(found.from) >= SPAN_MIN,
+            };
+            if is_enough {
+                break;
             }
         }
+        Ok(found)
     }
+}
 
-    fn describe(&self, burst: &Burst) -> String {
-        let Burst { revision, time, deleted, missing, .. } = burst;
-        let change = match self {
-            Self::Prefix(_) => format!("keys deleted: {deleted}, still missing: {missing}"),
-            Self::Namespace(_) => "the deletion of the namespace begins".to_owned(),
-        };
-        format!(
-            "revision {revision}, at {}: {change}; before: --to-revision={}",
-            time::show(*time),
-            revision - 1
-        )
+impl std::fmt::Display for Subject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Prefix(prefix) => write!(f, "the prefix {}", quote(prefix)),
+            Self::Namespace { name, .. } => write!(f, "the namespace {name}"),
+        }
     }
+}
+
+fn describe(mistake: &Mistake) -> String {
+    let Mistake { revision, deleted, missing, .. } = mistake;
+    let time = time::show(mistake.time.unwrap_or_default());
+    let namespace = if mistake.is_of_namespace { " with the Namespace" } else { "" };
+    let before = revision - 1;
+    format!(
+        "revision {revision}, at {time}: keys deleted: {deleted}{namespace}, still missing: {missing}; before: --to-revision={before}"
+    )
 }

@@ -44,6 +44,7 @@ pub mod keys;
 pub mod list;
 #[cfg(feature = "state")]
 pub mod migrate;
+pub mod mistakes;
 mod object;
 pub mod print;
 #[cfg(target_os = "linux")]

@@ -27,6 +27,7 @@ async fn follow(site: &Site, advice: &str) -> Result<Ran> {
         anyhow::bail!("no commands in {advice}")
     };
     let exported = site.run(export).await?;
+    assert_eq!(exported.last_line(), plan);
     site.run(&site.plan(plan).await?).await?;
     Ok(exported)
 }
@@ -83,4 +84,19 @@ async fn the_state_before_a_namespace_was_terminating_is_found() -> Result<()> {
     ensure!(shop.site.value(&settings).await?.is_some());
     ensure!(shop.site.value(NAMESPACE).await?.is_some_and(|value| !value.contains("deletionTimestamp")));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_objects_are_found_in_a_namespace_that_exists() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let shop = Shop::on(archiving(&archive, "24h").await?).await?;
+    shop.lose_objects_after_an_undo().await?;
+    shop.site.compact().await?;
+    await_archive(&shop.site).await?;
+    let advice = shop.site.refuses("etcdctl undo --k8s-namespace shop", "does not have the deletion").await?;
+    follow(&shop.site, &advice).await?;
+    shop.has_those_objects().await?;
+    await_archive(&shop.site).await?;
+    let again = "etcdutl snapshot export archive again.db --before-deletion-of-namespace=shop";
+    shop.site.refuses(again, "wait for the next upload").await.map(drop)
 }

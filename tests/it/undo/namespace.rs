@@ -75,7 +75,7 @@ async fn an_object_that_exists_stays(shop: Shop) -> Result<()> {
     shop.add("configmaps", "settings", json!({"metadata": {"uid": "new"}, "data": {"colour": "blue"}}))
         .await?;
     let plan = shop.site.run(PLAN).await?;
-    ensure!(plan.stdout.contains("another object has its name, and differs in .data.colour"), "{plan:#?}");
+    ensure!(plan.stdout.contains("it was created again, and differs in .data.colour"), "{plan:#?}");
     shop.site.run(plan.last_line()).await?;
     ensure!(shop.site.value(&key).await?.is_some_and(|value| value.contains("blue")));
     ensure!(shop.manifests("changed").await?.contains("colour: red"));
@@ -86,7 +86,7 @@ async fn the_namespace_returns_active(shop: Shop) -> Result<()> {
     let key = shop.add("configmaps", "settings", json!({})).await?;
     shop.begin_deletion().await?;
     let terminating = shop.site.revision().await?;
-    shop.site.refuses(PLAN, "is Terminating").await?;
+    shop.site.refuses(&format!("{PLAN} --rev {}", terminating - 1), "is Terminating").await?;
     shop.delete_namespace().await?;
     shop.site.refuses(&format!("{PLAN} --rev {terminating}"), "had begun").await?;
     shop.site.run("etcdctl snapshot save after.db").await?;
@@ -236,6 +236,17 @@ async fn an_owner_needs_a_new_controller_manager(shop: Shop) -> Result<()> {
     shop.has(&[&deployment], &[]).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_objects_return_with_their_last_values_after_an_earlier_undo() -> Result<()> {
+    for program in both() {
+        let shop = Shop::on(Site::of(program).await?).await?;
+        shop.lose_objects_after_an_undo().await?;
+        shop.undo().await?;
+        shop.has_those_objects().await?;
+    }
+    Ok(())
+}
+
 fn owned_by(name: &str) -> Value {
     json!({"metadata": {"ownerReferences": [{"name": name, "uid": name}]}})
 }
@@ -287,6 +298,34 @@ impl Shop {
         }
         self.site.delete(NAMESPACE).await?;
         Ok(before)
+    }
+
+    /// Deletes the namespace and gets it back. Then deletes two objects, one of which has a finalizer.
+    pub async fn lose_objects_after_an_undo(&self) -> Result<()> {
+        self.add("configmaps", "plain", json!({"data": "old"})).await?;
+        self.delete_namespace().await?;
+        self.undo().await?;
+        let plain = self.add("configmaps", "plain", json!({"data": "last"})).await?;
+        let held = self.add("configmaps", "held", json!({"data": "last"})).await?;
+        for _ in 0..2 {
+            self.add(
+                "configmaps",
+                "held",
+                json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+            )
+            .await?;
+        }
+        self.site.delete(plain).await?;
+        self.site.delete(held).await
+    }
+
+    pub async fn has_those_objects(&self) -> Result<()> {
+        let found = self.site.client.list("/registry/configmaps/shop/").await?.kvs;
+        ensure!(
+            found.len() == 2 && found.iter().all(|kv| String::from_utf8_lossy(&kv.value).contains("last")),
+            "{found:?}"
+        );
+        Ok(())
     }
 
     async fn undo(&self) -> Result<Ran> {

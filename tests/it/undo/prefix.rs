@@ -47,6 +47,30 @@ async fn three_commands_bring_the_keys_back_and_a_later_write_wins() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_listing_suggests_a_whole_loop_and_no_mended_mistake() -> Result<()> {
+    for program in both() {
+        let site = Site::of(program).await?;
+        let first = lose_shop(&site).await?;
+        let follow = async || {
+            site.run(&site.plan(site.run("etcdctl undo --prefix /shop/").await?.last_line()).await?).await
+        };
+        follow().await?;
+        site.client.put("/shop/00", "newer").await?;
+        for number in 0..12 {
+            site.delete(format!("/shop/{number:02}")).await?;
+            site.client.put("/shop/status", "").await?;
+        }
+        let too_early = site.run(&format!("etcdctl undo --prefix /shop/ --rev {first}")).await?;
+        ensure!(too_early.stdout.contains("does not have the last value of 12 keys"), "{too_early:#?}");
+        follow().await?;
+        assert_eq!(site.client.count("/shop/").await?, 34);
+        assert_eq!(site.value("/shop/00").await?.as_deref(), Some("newer"));
+        ensure!(site.run("etcdctl undo --prefix /shop/").await?.last_line().ends_with("is still missing."));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_with_a_lease_are_counted_apart() -> Result<()> {
     for program in both() {
         let site = Site::of(program).await?;
@@ -82,7 +106,7 @@ async fn a_compaction_stops_the_command_before_its_first_write() -> Result<()> {
         site.compact().await?;
         site.refuses(
             &from_history,
-            "etcdutl snapshot export ARCHIVE_URL before.db --before-deletion-of=/shop/",
+            "etcdutl snapshot export ARCHIVE_URL before-35.db --before-deletion-of=/shop/",
         )
         .await?;
         let error = site.refuses(&from_file, "make a new plan").await?;

@@ -38,6 +38,8 @@ pub struct Run<'a> {
     pub outcomes: Vec<Outcome>,
     /// The steps that are left for the operator.
     pub next_steps: Vec<String>,
+    /// True if one of these steps creates Services.
+    pub lacks_services: bool,
 }
 
 impl<'a> Run<'a> {
@@ -62,13 +64,15 @@ impl<'a> Run<'a> {
             _ => Outcome::Pending,
         };
         let outcomes = plan.writes.iter().map(outcome).collect();
-        Ok(Self { context, plan, revision_before, outcomes, next_steps: Vec::new() })
+        Ok(Self { context, plan, revision_before, outcomes, next_steps: Vec::new(), lacks_services: false })
     }
 
     /// Sends the transactions, and prints the result.
     pub async fn write(mut self, spool: &mut Spool) -> Result<(), Failure> {
         let report = &self.context.report;
-        report.beginning(self.revision_before)?;
+        if self.outcomes.contains(&Outcome::Pending) {
+            report.beginning(self.revision_before)?;
+        }
         let error = self.send_all(spool).await.err();
         report.result(&self, error)
     }

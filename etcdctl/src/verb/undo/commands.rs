@@ -3,14 +3,12 @@
 use std::ffi::OsStr;
 
 use diagnosis::text::shell_word;
+use etcdutl::print::shell_bytes as word;
 use proto::insight::SampleRequest;
 
 use super::{Scope, Undo};
 use crate::client::Client;
 use crate::globals::Globals;
-
-/// The name of the file that the printed `etcdutl` command writes.
-const EXPORTED: &str = "before.db";
 
 /// The words of the running command, quoted.
 #[derive(Debug)]
@@ -68,25 +66,27 @@ impl Commands {
     }
 
     /// Says how to get keys from before the last compaction. The last line is a command.
-    pub async fn advice_without_history(&self, client: &Client) -> String {
+    pub async fn advice_without_history(&self, client: &Client, revision: i64) -> String {
+        // With the revision, the name is not that of the file from an earlier mistake.
+        let file = format!("before-{revision}.db");
         let sample =
             client.insight(client.deadline(), SampleRequest { depth: 1, ..Default::default() }).await;
         let archive =
             sample.ok().and_then(|sample| sample.health?.archive).filter(|archive| !archive.url.is_empty());
-        let from = format!("--from={EXPORTED}");
+        let from = format!("--from={file}");
         let undo = self.line("undo", self.scope.iter().chain([&from]));
         let search = self.search.join(" ");
         let Some(archive) = archive else {
             return format!(
-                "Older keys need a snapshot from before the mistake, as {EXPORTED}. The member names no archive; if you have one, \
-                 the first command writes that file:\netcdutl snapshot export ARCHIVE_URL {EXPORTED} {search}\n{undo}"
+                "Older keys need a snapshot from before the mistake, as {file}. The member names no archive; if you have one, \
+                 the first command writes that file:\netcdutl snapshot export ARCHIVE_URL {file} {search}\n{undo}"
             );
         };
         let key_file = if archive.keys.is_empty() { "" } else { " --archive-key-file=KEY_FILE" };
         let url = shell_word(&archive.url);
         format!(
             "The archive has older keys. These commands find the deletion there, and show the plan:\n\
-             etcdutl snapshot export {url} {EXPORTED} {search}{key_file}\n{undo}"
+             etcdutl snapshot export {url} {file} {search}{key_file}\n{undo}"
         )
     }
 
@@ -127,12 +127,4 @@ fn connection_flags(globals: &Globals) -> Vec<String> {
 
 fn flag(name: &str, value: impl AsRef<OsStr>) -> String {
     format!("--{name}={}", word(value.as_ref().as_encoded_bytes()))
-}
-
-/// Any bytes as one word of a shell.
-fn word(bytes: &[u8]) -> String {
-    match str::from_utf8(bytes) {
-        Ok(text) => shell_word(text),
-        Err(_) => format!("$'{}'", bytes.escape_ascii()),
-    }
 }

@@ -7,6 +7,7 @@ use gocli::progress::Progress;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use replies::range::range_of;
 use tokio::time::{Instant, timeout_at};
@@ -35,18 +36,20 @@ pub struct Change<'a> {
     pub value: Option<&'a [u8]>,
     /// True for a put that has created its key.
     pub is_creation: bool,
+    /// The key before this change, if the events were asked for [with it](Events::with_previous).
+    pub previous: Option<&'a KeyValue>,
 }
 
 impl Events {
-    /// All changes of one key.
-    pub fn of_key(key: &[u8]) -> Self {
-        Self(pb::WatchCreateRequest { key: Bytes::copy_from_slice(key), ..Default::default() })
-    }
-
     /// All changes of the keys with a prefix.
     pub fn of_prefix(prefix: &[u8]) -> Self {
         let (key, range_end) = range_of(Bytes::copy_from_slice(prefix), None, true, false);
         Self(pb::WatchCreateRequest { key, range_end, ..Default::default() })
+    }
+
+    /// The same events, each with the key before it.
+    pub fn with_previous(self) -> Self {
+        Self(pb::WatchCreateRequest { prev_kv: true, ..self.0 })
     }
 
     /// Only the deletes among these events.
@@ -60,9 +63,19 @@ pub async fn scan_all(
     client: &Client,
     events: &Events,
     until: i64,
+    visit: impl FnMut(Change<'_>),
+) -> Result<i64, SourceError> {
+    scan_available(client, events, 1, until, visit).await
+}
+
+/// Like [`scan`], but skips compacted revisions. Returns the revision after which it has begun.
+pub async fn scan_available(
+    client: &Client,
+    events: &Events,
+    mut oldest: i64,
+    until: i64,
     mut visit: impl FnMut(Change<'_>),
 ) -> Result<i64, SourceError> {
-    let mut oldest = 1;
     loop {
         match scan(client, events, oldest, until, &mut visit).await {
             Err(SourceError::Compacted(compacted)) if compacted > oldest => oldest = compacted,
@@ -116,7 +129,13 @@ pub async fn scan(
                 return Ok(());
             }
             let value = (event.r#type() == EventType::Put).then_some(&kv.value[..]);
-            visit(Change { revision: kv.mod_revision, key: &kv.key, value, is_creation: kv.version == 1 });
+            visit(Change {
+                revision: kv.mod_revision,
+                key: &kv.key,
+                value,
+                is_creation: kv.version == 1,
+                previous: event.prev_kv.as_ref(),
+            });
             progress.set(kv.mod_revision.abs_diff(after), until.abs_diff(after));
         }
     }

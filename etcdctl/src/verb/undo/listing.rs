@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use etcdutl::mistakes;
 
-use super::Context;
 use super::history::{self, Change, Events};
-use super::plan::Kind;
+use super::plan::{Kind, counted};
 use super::prefix::refuse_kubernetes;
 use super::source::SourceError;
+use super::{Context, search};
 
 /// The number of groups that are shown: so many of deletions, and so many of puts.
 const SHOWN_MAX: usize = 10;
@@ -33,37 +34,43 @@ pub struct Listing {
     pub revision: i64,
     /// The oldest first.
     pub groups: Vec<Group>,
-    /// The next step, if the history shows no deletion.
-    pub advice: Option<String>,
+    /// The number of further groups.
+    pub omitted: usize,
+    /// The next step. Its last line is a command, if there is one.
+    pub advice: String,
+    /// The command that shows the plan for the most likely mistake.
+    pub command: Option<String>,
 }
 
 /// Prints the listing for a prefix.
-pub async fn of_prefix(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceError> {
+pub async fn print(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceError> {
     refuse_kubernetes(prefix, b"")?;
-    print(context, &Events::of_prefix(prefix), |_| true).await
-}
-
-/// Prints the listing for those events whose key is `wanted`.
-pub async fn print(
-    context: &Context<'_>,
-    events: &Events,
-    wanted: impl Fn(&[u8]) -> bool,
-) -> Result<(), SourceError> {
+    let Context { client, revision, commands, .. } = context;
     let mut groups = Groups::default();
-    let add = |change: Change<'_>| {
-        if wanted(change.key) {
-            groups.add(change);
+    let oldest =
+        history::scan_all(client, &Events::of_prefix(prefix), *revision, |change| groups.add(change)).await?;
+    let (groups, omitted) = groups.finish();
+    let present = context.cluster.state(prefix, *revision).await?;
+    let deletions = search::deletions(context, prefix, &present, |_| true).await?;
+    let mistake =
+        mistakes::rank(deletions.all, None).into_iter().next().filter(|mistake| mistake.missing > 0);
+    let command = mistake.as_ref().map(|mistake| commands.plan(Some(mistake.revision - 1)));
+    let nothing = match groups.is_empty() && present.keys.is_empty() {
+        true => "No key has this prefix, and none was deleted in that time.",
+        false => "No key that was deleted in that time is still missing.",
+    };
+    let advice = match mistake.zip(command.as_ref()) {
+        Some((mistake, command)) => format!(
+            "The deletions that begin at revision {} leave {} missing, more than any others. This shows the plan for them:\n{command}",
+            mistake.revision,
+            counted(mistake.missing, "key")
+        ),
+        None if oldest > 1 => {
+            format!("{nothing} {}", commands.advice_without_history(client, *revision).await)
         }
+        None => nothing.to_owned(),
     };
-    let oldest = history::scan_all(&context.client, events, context.revision, add).await?;
-    let groups = groups.finish();
-    let advice = match oldest > 1 {
-        true => Some(context.commands.advice_without_history(&context.client).await),
-        false => None,
-    };
-    Ok(context
-        .report
-        .listing(&Listing { oldest, revision: context.revision, groups, advice }, &context.commands)?)
+    Ok(context.report.listing(&Listing { oldest, revision: *revision, groups, omitted, advice, command })?)
 }
 
 /// The last groups.
@@ -75,11 +82,12 @@ struct Groups {
     open: Option<Group>,
     deletions: VecDeque<Group>,
     puts: VecDeque<Group>,
+    omitted: usize,
 }
 
 impl Groups {
     fn add(&mut self, change: Change<'_>) {
-        let Change { revision, key, value, is_creation } = change;
+        let Change { revision, key, value, is_creation, .. } = change;
         if self.newest.first().is_some_and(|group| group.first_revision != revision) {
             self.end_revision();
         }
@@ -137,18 +145,20 @@ impl Groups {
         let kept = if group.kind == Kind::Deleted { &mut self.deletions } else { &mut self.puts };
         kept.push_back(group);
         if kept.len() > SHOWN_MAX {
+            self.omitted += 1;
             // Nor must routine deletions push out the largest one.
             let is_largest = kept.iter().skip(1).all(|other| other.count < kept[0].count);
             kept.remove(usize::from(is_largest && kept[0].kind == Kind::Deleted));
         }
     }
 
-    fn finish(mut self) -> Vec<Group> {
+    /// The last groups, and the number of the others.
+    fn finish(mut self) -> (Vec<Group>, usize) {
         self.end_revision();
         self.close();
         let mut all: Vec<Group> = self.deletions.into_iter().chain(self.puts).collect();
         all.sort_by_key(|group| group.first_revision);
-        all
+        (all, self.omitted)
     }
 }
 
@@ -162,11 +172,11 @@ mod tests {
         for (revision, word) in (1..).zip(history.split_whitespace()) {
             for letter in word.chars() {
                 let value = (letter == 'p').then_some(&b""[..]);
-                groups.add(Change { revision, key: b"a", value, is_creation: false });
+                groups.add(Change { revision, key: b"a", value, is_creation: false, previous: None });
             }
         }
         let figures = |group: Group| (group.kind, group.first_revision, group.last_revision, group.count);
-        groups.finish().into_iter().map(figures).collect()
+        groups.finish().0.into_iter().map(figures).collect()
     }
 
     #[test]

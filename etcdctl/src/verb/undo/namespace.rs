@@ -7,16 +7,20 @@ mod object;
 mod order;
 mod planner;
 
-use bytes::Bytes;
+use std::collections::HashMap;
 
-use self::object::{Object, Place};
+use bytes::Bytes;
+use etcdutl::mistakes;
+use k8s::Place;
+use k8s::namespace::{has_lasting, is_terminating};
+
+use self::object::Object;
 use self::planner::Planned;
 use super::apply::{Outcome, Run};
-use super::history::Events;
 use super::rule::Rule;
 use super::source::{SourceError, State};
 use super::spool::Spool;
-use super::{Context, listing};
+use super::{Context, search};
 use crate::failure::Failure;
 
 /// A namespace, and the place of Kubernetes' keys.
@@ -66,9 +70,8 @@ impl Namespace {
 pub async fn undo(context: &Context<'_>, namespace: &Namespace) -> Result<(), SourceError> {
     let root = namespace.root().as_bytes();
     let present = context.cluster.state(root, context.revision).await?;
-    let Some(past) = find_past(context, namespace).await? else {
-        return explain_missing_past(context, namespace, &present).await;
-    };
+    refuse_terminating(namespace, &present).await?;
+    let (past, note) = find_past(context, namespace, &present).await?;
     context.check_order(past.revision)?;
     check_namespaces(namespace, &past, &present).await?;
     let mut spool = context.spool()?;
@@ -76,6 +79,7 @@ pub async fn undo(context: &Context<'_>, namespace: &Namespace) -> Result<(), So
     let manager = manager::Lease::read(namespace, &present).await?;
     drop(present);
     if context.flags.apply.is_none() {
+        planned.plan.notes.extend(note);
         if planned.has_owners {
             planned.plan.notes.push(manager::restart_advice(manager.as_ref()));
         }
@@ -85,11 +89,14 @@ pub async fn undo(context: &Context<'_>, namespace: &Namespace) -> Result<(), So
         manager.await_other_holder(&context.client).await?;
     }
     let mut run = Run::prepare(context, &planned.plan, root).await?;
-    if Rule::CheckAgain.holds() {
-        check_again(context, namespace, &past, &mut run).await?;
-    }
-    run.next_steps = planned.manifests.save(namespace, context.revision, &mut spool)?;
+    let fresh = check_again(context, namespace, &past, &mut run).await?;
     run.next_steps.extend(removal_advice(context, &planned));
+    // After an earlier run, the operator may have created the objects of a file.
+    for file in planned.manifests.files().filter(|file| fresh.manifests.files().any(|needed| needed == *file))
+    {
+        run.next_steps.push(planned.manifests.save(file, namespace, context.revision, &mut spool)?);
+        run.lacks_services |= file == manifests::File::Services;
+    }
     Ok(run.write(&mut spool).await?)
 }
 
@@ -99,67 +106,50 @@ pub fn is_same_object(old: &[u8], new: &[u8]) -> bool {
     uid(old).is_some_and(|old| uid(new) == Some(old))
 }
 
-/// The state to go back to. `None`: the source has no revision at which the Namespace is about to be deleted.
+/// The state to go back to, and a note if the command has had to choose among deletions.
 async fn find_past<'a>(
     context: &'a Context<'_>,
     namespace: &Namespace,
-) -> Result<Option<State<'a>>, SourceError> {
+    present: &State<'_>,
+) -> Result<(State<'a>, Option<String>), SourceError> {
+    let Namespace { name, root } = namespace;
     let source = context.past();
-    let root = namespace.root().as_bytes();
+    let refuse = |text: String| Err(Failure::general(text).into());
+    if present.keys.is_empty() {
+        return refuse(format!("no key begins with {root}: check the endpoints, and --etcd-prefix"));
+    }
     if let Some(revision) = context.flags.rev {
-        return source.state(root, revision).await.map(Some);
+        return Ok((source.state(root.as_bytes(), revision).await?, None));
     }
     if context.file.is_some() {
-        let newest = source.state(root, 0).await?;
-        if newest
-            .value(&namespace.key())
-            .await?
-            .is_some_and(|value| !k8s::namespace::is_terminating(&value.bytes))
-        {
-            return Ok(Some(newest));
+        let newest = source.state(root.as_bytes(), 0).await?;
+        if newest.value(&namespace.key()).await?.is_some_and(|value| !is_terminating(&value.bytes)) {
+            return Ok((newest, None));
         }
+        return match source.last_active_in_file(&namespace.key())? {
+            Some(revision) => Ok((source.state(root.as_bytes(), revision).await?, None)),
+            None => refuse(format!(
+                "the snapshot has no active namespace {name}: check the name, or use an older snapshot"
+            )),
+        };
     }
-    let mut deletions = k8s::namespace::Deletions::default();
-    let mut last_active = None;
-    let note = |revision, value: Option<&[u8]>| {
-        if deletions.begins_with(value) {
-            last_active = Some(revision - 1);
-        }
+    let deletions =
+        search::deletions(context, root.as_bytes(), present, |key| has_lasting(root, name, key)).await?;
+    let exists = present.keys.contains_key(&namespace.key());
+    let mistakes = mistakes::rank(deletions.all, Some(&namespace.key()));
+    // If somebody has created all objects again, the plan still shows how they differ.
+    let is_wanted = |mistake: &&mistakes::Mistake| mistake.is_of_namespace || exists && mistake.missing > 0;
+    let Some(mistake) = mistakes.iter().find(is_wanted) else {
+        let advice = context.commands.advice_without_history(&context.client, context.revision).await;
+        return refuse(format!(
+            "the history does not have the deletion of a namespace {name}, or of objects in it. {advice}"
+        ));
     };
-    source.changes(&namespace.key(), context.revision, note).await?;
-    let Some(revision) = last_active else { return Ok(None) };
-    let past = source.state(root, revision).await?;
-    // The history may begin in the middle of the deletion.
-    let was_active = past
-        .value(&namespace.key())
-        .await?
-        .is_some_and(|value| !k8s::namespace::is_terminating(&value.bytes));
-    Ok(was_active.then_some(past))
-}
-
-async fn explain_missing_past(
-    context: &Context<'_>,
-    namespace: &Namespace,
-    present: &State<'_>,
-) -> Result<(), SourceError> {
-    let Namespace { name, root } = namespace;
-    let failure = if context.file.is_some() {
-        format!(
-            "the snapshot has no active namespace {name} below {root}: check the name, or use an older snapshot"
-        )
-    } else if present.keys.is_empty() {
-        format!("no key begins with {root}: check the endpoints, and --etcd-prefix")
-    } else if present.keys.contains_key(&namespace.key()) && context.flags.apply.is_none() {
-        refuse_terminating(namespace, present).await?;
-        // Only objects in it may have been deleted.
-        let is_lasting = |key: &[u8]| namespace.place(key).is_some_and(|place| !place.is_short_lived());
-        let events = Events::of_prefix(root.as_bytes()).deletes();
-        return listing::print(context, &events, |key| namespace.contains(key) && is_lasting(key)).await;
-    } else {
-        let advice = context.commands.advice_without_history(&context.client).await;
-        format!("the history does not have the deletion of a namespace {name}. {advice}")
-    };
-    Err(Failure::general(failure).into())
+    let note = format!(
+        "The plan undoes the deletions that begin at revision {}. The history begins at {}; an older mistake needs --from.",
+        mistake.revision, deletions.oldest
+    );
+    Ok((source.state(root.as_bytes(), mistake.revision - 1).await?, exists.then_some(note)))
 }
 
 /// Refuses a past that is of another cluster or lacks the active Namespace, and a Namespace that is being deleted.
@@ -182,7 +172,6 @@ async fn check_namespaces(
                 .to_owned(),
         );
     }
-    refuse_terminating(namespace, present).await?;
     let Some(old) = past.value(&namespace.key()).await? else {
         return refuse(format!(
             "revision {revision} has no namespace {name}: choose one from before the deletion"
@@ -193,7 +182,7 @@ async fn check_namespaces(
             "the Namespace {name} is encrypted or damaged, so undo cannot tell whether it is active"
         ));
     }
-    if Rule::ActivePast.holds() && k8s::namespace::is_terminating(&old.bytes) {
+    if Rule::ActivePast.holds() && is_terminating(&old.bytes) {
         return refuse(format!(
             "at revision {revision}, the deletion of {name} had begun: choose an earlier one"
         ));
@@ -203,7 +192,7 @@ async fn check_namespaces(
 
 async fn refuse_terminating(namespace: &Namespace, present: &State<'_>) -> Result<(), SourceError> {
     let live = present.value(&namespace.key()).await?;
-    if Rule::NotTerminating.holds() && live.is_some_and(|live| k8s::namespace::is_terminating(&live.bytes)) {
+    if Rule::NotTerminating.holds() && live.is_some_and(|live| is_terminating(&live.bytes)) {
         let name = &namespace.name;
         return Err(Failure::general(format!(
             "the namespace {name} is Terminating, and Kubernetes would delete its objects again; wait until it is gone, and make a \
@@ -214,26 +203,26 @@ async fn refuse_terminating(namespace: &Namespace, present: &State<'_>) -> Resul
     Ok(())
 }
 
-/// Excludes the objects that the plan would lack if it were made now. A guard covers only the object's own key, but not its
-/// volume, its definition or its owner.
+/// Makes the plan again on the newest state, and excludes the objects that this one lacks. A guard covers only the object's own
+/// key, but not its volume, its definition or its owner.
 async fn check_again(
     context: &Context<'_>,
     namespace: &Namespace,
     past: &State<'_>,
     run: &mut Run<'_>,
-) -> Result<(), SourceError> {
-    let now = context.cluster.state(namespace.root().as_bytes(), run.revision_before).await?;
+) -> Result<Planned, SourceError> {
+    let revision = if Rule::CheckAgain.holds() { run.revision_before } else { context.revision };
+    let now = context.cluster.state(namespace.root().as_bytes(), revision).await?;
     refuse_terminating(namespace, &now).await?;
     let fresh = planner::plan(namespace, past, &now, context.flags.force, &mut Spool::discarding()).await?;
-    let missing = fresh.plan.left_out.into_iter().filter(|left| !now.keys.contains_key(&left.key));
-    let reasons: std::collections::HashMap<Bytes, String> =
-        missing.map(|left| (left.key, left.reason)).collect();
+    let missing = fresh.plan.left_out.iter().filter(|left| !now.keys.contains_key(&left.key));
+    let reasons: HashMap<&Bytes, &String> = missing.map(|left| (&left.key, &left.reason)).collect();
     for (write, outcome) in run.plan.writes.iter().zip(&mut run.outcomes) {
         if let Some(reason) = reasons.get(&write.key) {
-            *outcome = Outcome::NotBack(reason.clone());
+            *outcome = Outcome::NotBack((*reason).clone());
         }
     }
-    Ok(())
+    Ok(fresh)
 }
 
 /// A new encryption key under an old name cannot be detected, and one unreadable object fails each list of its resource.

@@ -53,6 +53,8 @@ pub struct LeftOut {
     pub key: Bytes,
     pub kind: Kind,
     pub reason: String,
+    /// True for an object that the operator will miss.
+    pub is_lost: bool,
 }
 
 impl Write {

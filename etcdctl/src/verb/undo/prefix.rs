@@ -35,7 +35,7 @@ pub async fn plan(
             let key = (*key).clone();
             let values = || old.iter().chain(&new);
             if let Some(reason) = obstacle(kind, values().any(|value| value.has_lease), flags) {
-                plan.left_out.push(LeftOut { key, kind, reason: reason.to_owned() });
+                plan.left_out.push(LeftOut { key, kind, reason: reason.to_owned(), is_lost: false });
                 continue;
             }
             values().try_for_each(|value| refuse_kubernetes(&key, &value.bytes))?;

@@ -41,6 +41,8 @@ struct Entry<'a> {
     is_back: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'a str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_lost: bool,
 }
 
 impl Report {
@@ -55,31 +57,21 @@ impl Report {
         }
     }
 
-    /// Prints the end of the history. The last line is the command for the largest deletion.
-    pub fn listing(&self, listing: &Listing, commands: &Commands) -> Result<(), Failure> {
-        let Listing { oldest, revision, groups, advice } = listing;
-        let deletions = groups.iter().filter(|group| group.kind == Kind::Deleted);
-        let largest = deletions.max_by_key(|group| group.count);
-        let command = largest.map(|group| commands.plan(Some(group.first_revision - 1)));
+    /// Prints the end of the history, and the next step.
+    pub fn listing(&self, listing: &Listing) -> Result<(), Failure> {
+        let Listing { oldest, revision, groups, omitted, advice, command } = listing;
         if matches!(self, Self::Json) {
             let groups: Vec<_> = groups.iter().map(group_json).collect();
             return print_line(json!({
-                "oldest_revision": oldest, "revision": revision, "groups": groups, "command": command, "advice": advice,
+                "oldest_revision": oldest, "revision": revision, "groups": groups, "omitted_groups": omitted, "advice": advice,
+                "command": command,
             }));
         }
+        if *omitted > 0 {
+            print_line(format!("({} not shown)", counted(*omitted, "earlier line")))?;
+        }
         groups.iter().try_for_each(|group| print_line(group_line(group)))?;
-        let history = format!("The history has the revisions {oldest} to {revision}");
-        match largest {
-            Some(_) => print_line(format!("{history}."))?,
-            None => print_line(format!("{history}, and no deletion of these keys."))?,
-        }
-        if let Some(advice) = advice {
-            print_line(advice)?;
-        }
-        let Some(command) = command else { return Ok(()) };
-        print_line(format!(
-            "This shows the plan for going back before the largest deletion above:\n{command}"
-        ))
+        print_line(format!("The history has the revisions {oldest} to {revision}. {advice}"))
     }
 
     /// Prints a plan. The last line is the command that applies it.
@@ -95,7 +87,7 @@ impl Report {
                 json!({"transactions": transactions, "notes": plan.notes, "command": command}),
             );
         }
-        print_left_out(plan)?;
+        print_left_out(plan, false)?;
         for write in &plan.writes {
             let verb = match write.kind() {
                 Kind::Deleted => "put back ",
@@ -104,12 +96,19 @@ impl Report {
             };
             print_line(format!("{verb} {}", quote(&write.key)))?;
         }
-        print_line(format!(
-            "The plan takes {} from revision {revision} back to revision {past_revision}, in {}. {}",
-            plan.count(plan.writes.len()),
-            counted(transactions, "transaction"),
-            left_out_sentence(plan)
-        ))?;
+        print_left_out(plan, true)?;
+        let summary = match plan.writes.len() {
+            0 => format!(
+                "The plan is empty: revision {past_revision} has nothing to put back. Check the name, and that this revision is from \
+                 before the mistake."
+            ),
+            writes => format!(
+                "The plan returns {} to the state of revision {past_revision}, in {}.",
+                plan.count(writes),
+                counted(transactions, "transaction")
+            ),
+        };
+        print_line(format!("{summary} {}", left_out_sentence(plan)))?;
         plan.notes.iter().try_for_each(print_line)?;
         print_line(format!("Nothing has changed yet. This applies the plan:\n{command}"))
     }
@@ -117,7 +116,9 @@ impl Report {
     /// Tells the revision before the first write, also if the run is killed.
     pub fn beginning(&self, revision: i64) -> Result<(), Failure> {
         match self {
-            Self::Text => print_line(format!("The revision before the first write is {revision}.")),
+            Self::Text => print_line(format!(
+                "The revision before the first write is {revision}: with it, you can undo this run."
+            )),
             Self::Json => Ok(()),
         }
     }
@@ -145,11 +146,16 @@ impl Report {
                     print_line(format!("not back  {}: {reason}", quote(&write.key)))?;
                 }
             }
+            print_left_out(plan, true)?;
             if error.is_none() {
                 run.next_steps.iter().try_for_each(print_line)?;
             }
             let all = plan.count(plan.writes.len());
             let verdict = match error {
+                _ if is_complete && run.lacks_services => {
+                    format!("All of the plan is back, {all}, but the Services still need the command above.")
+                }
+                _ if plan.writes.is_empty() => "Nothing has changed: the plan is empty.".to_owned(),
                 _ if is_complete => format!("Complete: all of the plan is back, {all}."),
                 Some(_) => {
                     format!("Interrupted: {back} of {all} known to be back. Run the same command again.")
@@ -162,13 +168,19 @@ impl Report {
     }
 }
 
-fn print_left_out(plan: &Plan) -> Result<(), Failure> {
-    let print = |left: &LeftOut| print_line(format!("leave out {}: {}", quote(&left.key), left.reason));
-    plan.left_out.iter().try_for_each(print)
+/// Prints the keys that stay as they are: the lost ones, or the others.
+fn print_left_out(plan: &Plan, are_lost: bool) -> Result<(), Failure> {
+    let label = if are_lost { "LOST     " } else { "leave out" };
+    let print = |left: &LeftOut| print_line(format!("{label} {}: {}", quote(&left.key), left.reason));
+    plan.left_out.iter().filter(|left| left.is_lost == are_lost).try_for_each(print)
 }
 
 fn left_out_sentence(plan: &Plan) -> String {
-    format!("The plan leaves out {}.", plan.count(plan.left_out.len()))
+    let all = plan.count(plan.left_out.len());
+    match plan.left_out.iter().filter(|left| left.is_lost).count() {
+        0 => format!("The plan leaves out {all}."),
+        lost => format!("The plan leaves out {all}, {lost} of them marked LOST."),
+    }
 }
 
 fn group_line(group: &Group) -> String {
@@ -202,7 +214,7 @@ fn entry<'a>(write: &Write, outcome: Option<&'a Outcome>) -> Entry<'a> {
         _ => None,
     };
     let is_back = outcome.map(|outcome| *outcome == Outcome::Back);
-    Entry { key: STANDARD.encode(&write.key), kind: write.kind().name(), is_back, reason }
+    Entry { key: STANDARD.encode(&write.key), kind: write.kind().name(), is_back, reason, is_lost: false }
 }
 
 fn print_json<'a>(plan: &'a Plan, keys: Vec<Entry<'a>>, rest: serde_json::Value) -> Result<(), Failure> {
@@ -211,6 +223,7 @@ fn print_json<'a>(plan: &'a Plan, keys: Vec<Entry<'a>>, rest: serde_json::Value)
         kind: left.kind.name(),
         is_back: None,
         reason: Some(&left.reason),
+        is_lost: left.is_lost,
     };
     let left_out = plan.left_out.iter().map(left_out).collect();
     let document =

@@ -14,7 +14,6 @@ use replies::range::range_of;
 use snapshot::bbolt::Database;
 use snapshot::keys::{self, Keys};
 
-use super::history::{self, Events};
 use crate::client::{CallError, Client};
 use crate::failure::Failure;
 
@@ -107,24 +106,20 @@ impl Source {
         }
     }
 
-    /// Calls `visit(revision, value)` for each change of a key that the source still has, up to the revision `until` of a
-    /// cluster. A delete has no value.
-    pub async fn changes(
-        &self,
-        key: &[u8],
-        until: i64,
-        mut visit: impl FnMut(i64, Option<&[u8]>),
-    ) -> Result<(), SourceError> {
-        match self {
-            Self::File { held, database, .. } => {
-                Ok(keys::changes(database, key, visit).map_err(|error| held.failure(error))?)
+    /// The revision before the last deletion of a Namespace began, in the history of a file.
+    pub fn last_active_in_file(&self, key: &[u8]) -> Result<Option<i64>, Failure> {
+        let Self::File { held, database, .. } = self else { return Ok(None) };
+        let mut is_active = false;
+        let mut last_active = None;
+        let note = |revision: i64, value: Option<&[u8]>| {
+            let was_active = is_active;
+            is_active = value.is_some_and(|value| !k8s::namespace::is_terminating(value));
+            if was_active && !is_active {
+                last_active = Some(revision - 1);
             }
-            Self::Cluster(client) => {
-                let events = Events::of_key(key);
-                let visit = |change: history::Change<'_>| visit(change.revision, change.value);
-                history::scan_all(client, &events, until, visit).await.map(drop)
-            }
-        }
+        };
+        keys::changes(database, key, note).map_err(|error| held.failure(error))?;
+        Ok(last_active)
     }
 }
 

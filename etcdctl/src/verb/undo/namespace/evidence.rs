@@ -5,9 +5,10 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use gotext::quote;
+use k8s::Place;
 
 use super::Namespace;
-use super::object::{Object, Owner, Place};
+use super::object::{Object, Owner};
 use crate::verb::undo::source::{SourceError, State, VALUES_AT_ONCE};
 
 /// Answers questions about the present state, and remembers what it has read.
@@ -63,9 +64,12 @@ impl<'a> Evidence<'a> {
         let Some(name) = claim.text("/spec/volumeName") else { return Ok(None) };
         let volume = self.read(&self.namespace.key_of(&format!("persistentvolumes/{name}"))).await?;
         let problem = match volume {
-            None => "is gone",
+            None => "is gone, and so is the data in it",
             Some(volume) if volume.text("/spec/claimRef/uid") != claim.uid() => "no longer names this claim",
-            Some(volume) if volume.is_being_deleted() || is_being_reclaimed(&volume) => "is being deleted",
+            Some(volume) if volume.is_being_deleted() => "is being deleted",
+            Some(volume) if is_being_reclaimed(&volume) => {
+                "is being reclaimed: if its disk still exists, set its persistentVolumeReclaimPolicy to Retain, and make a new plan"
+            }
             Some(_) => return Ok(None),
         };
         Ok(Some(format!("its volume {} {problem}", quote(name.as_bytes()))))

@@ -62,7 +62,7 @@ impl Lease {
         }
         let advice = restart_advice(Some(self));
         Err(Failure::general(format!(
-            "the controller manager is still that of the plan, so this run has changed nothing. {advice}"
+            "the controller manager has not been restarted since the plan, so this run has changed nothing. {advice}"
         ))
         .into())
     }

@@ -9,7 +9,6 @@ use tempfile::NamedTempFile;
 use super::Namespace;
 use super::object::Object;
 use crate::failure::Failure;
-use crate::verb::undo::plan::counted;
 use crate::verb::undo::spool::{Spool, Stored};
 
 /// One of the files.
@@ -39,18 +38,17 @@ impl File {
     }
 
     /// The operator's step. A command that needs a decision is printed as a comment.
-    fn step(self, name: &str, count: usize) -> String {
-        let objects = counted(count, "object");
+    fn step(self, name: &str) -> String {
         match self {
-            Self::Changed => {
-                format!("Only if you want the old version of {objects}:\n# kubectl replace -f {name}")
-            }
-            Self::Jobs => {
-                format!("Only if Pods and Jobs should run again, {objects}:\n# kubectl create -f {name}")
-            }
+            Self::Changed => format!(
+                "Only if you want the old versions of the objects that exist:\n# kubectl replace -f {name}"
+            ),
+            Self::Jobs => format!(
+                "Only if the Pods and Jobs without an owner should run again:\n# kubectl create -f {name}"
+            ),
             Self::Services => {
                 format!(
-                    "Now create the Services, {objects}. The API server reserves their addresses:\nkubectl create -f {name}"
+                    "Now create the Services, so that the API server reserves their addresses:\nkubectl create -f {name}"
                 )
             }
         }
@@ -62,32 +60,34 @@ impl Manifests {
         self.0.entry(file).or_default().push(manifest);
     }
 
-    /// Writes the files, which only their owner may read. Returns the operator's steps.
+    /// The files that have a manifest.
+    pub fn files(&self) -> impl Iterator<Item = File> {
+        self.0.keys().copied()
+    }
+
+    /// Writes a file, which only its owner may read. Returns the operator's step.
     pub fn save(
         &self,
+        file: File,
         namespace: &Namespace,
         revision: i64,
         spool: &mut Spool,
-    ) -> Result<Vec<String>, Failure> {
-        let mut steps = Vec::new();
-        for (file, manifests) in &self.0 {
-            let name = file.name(namespace, revision);
-            let failed = |error: io::Error| {
-                let error = gotext::io_error(&error);
-                Failure::general(format!("cannot write {name}: {error}; run the command in another folder"))
-            };
-            let mut new = NamedTempFile::new_in(".").map_err(failed)?;
-            for manifest in manifests {
-                new.write_all(&spool.read(*manifest)?).map_err(failed)?;
-            }
-            match new.persist_noclobber(&name) {
-                // An earlier run has written it, and the operator may have edited it.
-                Err(refusal) if refusal.error.kind() == io::ErrorKind::AlreadyExists => {}
-                saved => drop(saved.map_err(|refusal| failed(refusal.error))?),
-            }
-            steps.push(file.step(&name, manifests.len()));
+    ) -> Result<String, Failure> {
+        let name = file.name(namespace, revision);
+        let failed = |error: io::Error| {
+            let error = gotext::io_error(&error);
+            Failure::general(format!("cannot write {name}: {error}; run the command in another folder"))
+        };
+        let mut new = NamedTempFile::new_in(".").map_err(failed)?;
+        for manifest in &self.0[&file] {
+            new.write_all(&spool.read(*manifest)?).map_err(failed)?;
         }
-        Ok(steps)
+        match new.persist_noclobber(&name) {
+            // An earlier run has written it, and the operator may have edited it.
+            Err(refusal) if refusal.error.kind() == io::ErrorKind::AlreadyExists => {}
+            saved => drop(saved.map_err(|refusal| failed(refusal.error))?),
+        }
+        Ok(file.step(&name))
     }
 }
 
@@ -98,6 +98,10 @@ pub fn render(object: &Object, file: File) -> String {
     let set_by_server =
         ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "selfLink"];
     remove(&mut json, "/metadata", &set_by_server);
+    if file == File::Changed && json["kind"] == "Service" {
+        // They cannot change. Without them, the live Service keeps its own.
+        remove(&mut json, "/spec", &["clusterIP", "clusterIPs"]);
+    }
     if file == File::Jobs {
         remove(&mut json, "/spec", &["nodeName", "ephemeralContainers"]);
     }

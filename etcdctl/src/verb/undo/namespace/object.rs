@@ -1,42 +1,7 @@
-//! The key and the value of an object of Kubernetes.
+//! The value of an object of Kubernetes.
 
 use k8s::{Decoded, Form};
 use serde_json::Value as Json;
-
-/// The parts of a key below the root: `RESOURCE/NAMESPACE/NAME`, or `RESOURCE/NAME` for an object of the whole cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place<'a> {
-    /// Such as `secrets`, `services/specs` or `example.com/gizmos`.
-    pub resource: &'a str,
-    pub namespace: Option<&'a str>,
-    pub name: &'a str,
-}
-
-impl<'a> Place<'a> {
-    pub fn parse(path: &'a [u8]) -> Option<Self> {
-        let path = str::from_utf8(path).ok()?;
-        let (first, rest) = path.split_once('/')?;
-        // The name of a group always has a dot.
-        let rest = if first.contains('.') || first == "services" { rest.split_once('/')?.1 } else { rest };
-        let resource = &path[..path.len() - rest.len() - 1];
-        match rest.split_once('/') {
-            None => Some(Self { resource, namespace: None, name: rest }),
-            Some((_, name)) if name.contains('/') => None,
-            Some((namespace, name)) => Some(Self { resource, namespace: Some(namespace), name }),
-        }
-    }
-
-    /// The name of the CustomResourceDefinition. `None`: the resource is built in.
-    pub fn definition(&self) -> Option<String> {
-        let (group, plural) = self.resource.split_once('/').filter(|(group, _)| group.contains('.'))?;
-        Some(format!("{plural}.{group}"))
-    }
-
-    /// Returns true for resources whose objects come and go all the time.
-    pub fn is_short_lived(&self) -> bool {
-        matches!(self.resource, "events" | "leases" | "pods" | "endpointslices")
-    }
-}
 
 /// A decoded value.
 #[derive(Debug)]
@@ -91,6 +56,7 @@ impl Object {
         let mut paths = Vec::new();
         add_differences(&self.json, &other.json, "", &mut paths);
         let is_wanted = |path: &String| match path.strip_prefix(".metadata.") {
+            Some("annotations.kubectl.kubernetes.io/last-applied-configuration") => false,
             Some(field) => field.starts_with("labels") || field.starts_with("annotations"),
             None => !path.starts_with(".status"),
         };
@@ -107,26 +73,5 @@ fn add_differences(old: &Json, new: &Json, path: &str, paths: &mut Vec<String>) 
         }
     } else if old != new {
         paths.push(path.to_owned());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_objects_in_a_namespace_have_one() {
-        for (path, expected) in [
-            ("secrets/shop/a", Some(("secrets", Some("shop"), "a"))),
-            ("services/specs/shop/a", Some(("services/specs", Some("shop"), "a"))),
-            ("example.com/gizmos/shop/a", Some(("example.com/gizmos", Some("shop"), "a"))),
-            ("example.com/shop/a", Some(("example.com/shop", None, "a"))),
-            ("persistentvolumes/shop", Some(("persistentvolumes", None, "shop"))),
-            ("secrets/shop/a/b", None),
-            ("health", None),
-        ] {
-            let found = Place::parse(path.as_bytes());
-            assert_eq!(found.map(|place| (place.resource, place.namespace, place.name)), expected, "{path}");
-        }
     }
 }

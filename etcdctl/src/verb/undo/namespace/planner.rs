@@ -5,11 +5,12 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use diagnosis::text::printable;
 use gocli::progress::Progress;
+use k8s::Place;
 
 use super::Namespace;
 use super::evidence::Evidence;
 use super::manifests::{self, File, Manifests};
-use super::object::{Object, Place};
+use super::object::Object;
 use super::order::{Node, Stage, order};
 use crate::verb::undo::plan::{Kind, LeftOut, Plan, Write};
 use crate::verb::undo::rule::Rule;
@@ -40,8 +41,12 @@ const NO_OWNERS: [&str; 7] = [
 /// The most fields that the plan names for one object.
 const DIFFERENCES_MAX: usize = 5;
 
-const EFFECTS: &str = "Role bindings and the tokens of service accounts become valid again. CronJobs may start at once. The content \
-    of deleted volumes does not come back.";
+/// The note of a plan that has an object of a resource.
+const EFFECTS: [(&str, &str); 3] = [
+    ("serviceaccounts", "The old tokens of service accounts become valid again."),
+    ("rolebindings", "Role bindings give their permissions again."),
+    ("cronjobs", "CronJobs may start at once."),
+];
 const RIVALS: &str = "The namespace exists, so controllers may create an object before undo does, such as a Secret with a new password.";
 
 /// The plan for a namespace.
@@ -57,8 +62,12 @@ pub struct Planned {
 
 /// The way back of a deleted object.
 enum Way {
-    Direct { is_proven: bool },
+    Direct {
+        is_proven: bool,
+    },
     Manifest(File),
+    /// Nobody needs it back.
+    Unneeded(&'static str),
     None(String),
 }
 
@@ -116,7 +125,7 @@ pub async fn plan(
         for ((key, old), new) in keys.iter().zip(old_values).zip(new_values) {
             let (Some(old), Some(place)) = (old, namespace.place(key)) else { continue };
             match new.filter(|_| Rule::OnlyCreate.holds()) {
-                Some(new) => planner.compare(key, place, &old, &new)?,
+                Some(new) => planner.compare(key, place, &old, &new).await?,
                 None => planner.consider(key, place, &old).await?,
             }
         }
@@ -126,7 +135,7 @@ pub async fn plan(
 
 impl Planner<'_> {
     /// Reports an object that exists, and differs from its past.
-    fn compare(
+    async fn compare(
         &mut self,
         key: &Bytes,
         place: Place<'_>,
@@ -134,12 +143,12 @@ impl Planner<'_> {
         new: &Value,
     ) -> Result<(), SourceError> {
         let object = Object::decode(&old.bytes);
-        if old == new || place.is_short_lived() || is_generated(place, &object) {
+        if old == new || place.is_short_lived() || self.has_selector(place).await? {
             return Ok(());
         }
         let live = Object::decode(&new.bytes);
         let differences = object.differences(&live);
-        let exists = if object.uid() == live.uid() { "it exists" } else { "another object has its name" };
+        let exists = if object.uid() == live.uid() { "it exists" } else { "it was created again" };
         let reason = if object.uid().is_none() || live.uid().is_none() {
             "an object with its name exists, and encrypted values cannot be compared".to_owned()
         } else if !differences.is_empty() {
@@ -149,11 +158,16 @@ impl Planner<'_> {
             let fields = printable(&differences[..differences.len().min(DIFFERENCES_MAX)].join(", "));
             format!("{exists}, and differs in {fields}{more}; {}", self.in_file(File::Changed))
         } else if object.uid() != live.uid() {
-            format!("{exists}, and the same content")
+            "it was created again, with the same content".to_owned()
         } else {
             return Ok(());
         };
-        self.planned.plan.left_out.push(LeftOut { key: key.clone(), kind: Kind::Changed, reason });
+        self.planned.plan.left_out.push(LeftOut {
+            key: key.clone(),
+            kind: Kind::Changed,
+            reason,
+            is_lost: false,
+        });
         Ok(())
     }
 
@@ -164,8 +178,12 @@ impl Planner<'_> {
         self.owner_uids.extend(owners.iter().map(|owner| owner.uid.clone()));
         let way = self.way(place, &object, old.has_lease).await?;
         let (stage, content) = match &way {
+            Way::Unneeded(reason) => {
+                self.leave_out(key.clone(), (*reason).to_owned(), false);
+                return Ok(());
+            }
             Way::None(reason) => {
-                self.leave_out(key.clone(), reason.clone());
+                self.leave_out(key.clone(), reason.clone(), true);
                 return Ok(());
             }
             Way::Manifest(file) => {
@@ -183,7 +201,13 @@ impl Planner<'_> {
     }
 
     async fn way(&mut self, place: Place<'_>, object: &Object, has_lease: bool) -> Result<Way, SourceError> {
-        if let Some(reason) = self.own_obstacle(place, object, has_lease).await? {
+        if is_generated(place, object) || self.has_selector(place).await? {
+            return Ok(Way::Unneeded("Kubernetes makes such objects when it needs them"));
+        }
+        if object.is_being_deleted() && place.namespace.is_some() {
+            return Ok(Way::Unneeded("it was being deleted already"));
+        }
+        if let Some(reason) = own_obstacle(place, object, has_lease) {
             return Ok(Way::None(reason.to_owned()));
         }
         match place.resource {
@@ -212,34 +236,6 @@ impl Planner<'_> {
         })
     }
 
-    /// The reason against an object that follows from the past alone.
-    async fn own_obstacle(
-        &self,
-        place: Place<'_>,
-        object: &Object,
-        has_lease: bool,
-    ) -> Result<Option<&'static str>, SourceError> {
-        let is_confirmed =
-            object.text("/metadata/namespace") == place.namespace || !Rule::ConfirmNamespace.holds();
-        let reason = if is_generated(place, object) || self.has_selector(place).await? {
-            "controllers make it again"
-        } else if has_lease {
-            "it had a lease"
-        } else if object.encryption.is_some() {
-            let needs_content = place.definition().is_some() || NEED_CONTENT.contains(&place.resource);
-            return Ok(needs_content.then_some("it is encrypted, so undo cannot check it"));
-        } else if object.uid().is_none() {
-            "undo cannot decode it"
-        } else if !is_confirmed {
-            "its metadata names another namespace"
-        } else if object.is_being_deleted() && place.namespace.is_some() {
-            "it was being deleted"
-        } else {
-            return Ok(None);
-        };
-        Ok(Some(reason))
-    }
-
     /// Returns true for the Endpoints of a Service that selects its Pods.
     async fn has_selector(&self, place: Place<'_>) -> Result<bool, SourceError> {
         if place.resource != "services/endpoints" {
@@ -256,7 +252,11 @@ impl Planner<'_> {
             let Some(Candidate { key, way, content }) = candidates[at].take() else { continue };
             if let Way::Manifest(file) = way {
                 self.planned.manifests.add(file, content);
-                self.leave_out(key, format!("it must go through the API server; {}", self.in_file(file)));
+                self.leave_out(
+                    key,
+                    format!("it must go through the API server; {}", self.in_file(file)),
+                    false,
+                );
                 continue;
             }
             let is_named_owner = self.nodes[at].uid.as_ref().is_some_and(|uid| self.owner_uids.contains(uid));
@@ -270,7 +270,7 @@ impl Planner<'_> {
             self.planned.plan.writes.push(Write { key, guard, value: Some(content) });
         }
         for Candidate { key, .. } in candidates.into_iter().flatten() {
-            self.leave_out(key, "its owner does not come back with its old UID".to_owned());
+            self.leave_out(key, "its owner does not come back with its old UID".to_owned(), true);
         }
         let plan = &mut self.planned.plan;
         plan.past_revision = self.past.revision;
@@ -278,20 +278,42 @@ impl Planner<'_> {
         plan.has_objects = true;
         // A watch that resumes at the revision of an object misses the other objects of that revision.
         plan.is_one_at_a_time = Rule::OneAtATime.holds();
-        plan.notes.push(EFFECTS.to_owned());
+        plan.left_out.sort_by_key(|left| left.is_lost);
+        for (resource, effect) in EFFECTS {
+            let prefix = self.namespace.key_of(&format!("{resource}/"));
+            if plan.writes.iter().any(|write| write.key.starts_with(&prefix)) {
+                plan.notes.push(effect.to_owned());
+            }
+        }
         if self.present.keys.contains_key(&self.namespace.key()) {
             plan.notes.push(RIVALS.to_owned());
         }
         self.planned
     }
 
-    fn leave_out(&mut self, key: Bytes, reason: String) {
-        self.planned.plan.left_out.push(LeftOut { key, kind: Kind::Deleted, reason });
+    fn leave_out(&mut self, key: Bytes, reason: String, is_lost: bool) {
+        self.planned.plan.left_out.push(LeftOut { key, kind: Kind::Deleted, reason, is_lost });
     }
 
     fn in_file(&self, file: File) -> String {
         format!("--apply writes its old manifest to {}", file.name(self.namespace, self.present.revision))
     }
+}
+
+/// The reason against an object that follows from its own key and value.
+fn own_obstacle(place: Place<'_>, object: &Object, has_lease: bool) -> Option<&'static str> {
+    if has_lease {
+        return Some("it had a lease");
+    }
+    if object.encryption.is_some() {
+        let needs_content = place.definition().is_some() || NEED_CONTENT.contains(&place.resource);
+        return needs_content.then_some("it is encrypted, so undo cannot check it");
+    }
+    if object.uid().is_none() {
+        return Some("undo cannot decode it");
+    }
+    let is_foreign = object.text("/metadata/namespace") != place.namespace && Rule::ConfirmNamespace.holds();
+    is_foreign.then_some("its metadata names another namespace")
 }
 
 /// Returns true for an object that a controller makes again, if it is still needed.
