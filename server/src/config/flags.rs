@@ -7,7 +7,7 @@
 use datadir::url::Urls;
 
 use super::gates::Gates;
-use super::units::{Age, Pause, Period, Size};
+use super::units::{Age, MILLISECOND, Pause, Period, SECOND, Size};
 use super::value::{ClusterState, DiscoveryFallback, GoDuration, Strings, V2Deprecation, Value};
 use super::yaml::Yaml;
 
@@ -25,6 +25,8 @@ pub struct Flag {
     pub set: fn(&mut Flags, &str) -> Result<(), String>,
     /// Sets the value from the configuration file. False if the file selects the default.
     pub set_yaml: fn(&mut Flags, &Yaml) -> Result<bool, String>,
+    /// True for a number in the configuration file that is meant as a duration with a unit.
+    pub lacks_unit: fn(&Yaml) -> bool,
 }
 
 impl Flag {
@@ -84,6 +86,7 @@ macro_rules! flags {
                 let given = <$kind as Value>::from_yaml(value)?;
                 Ok(given.map(|value| flags.$field = value).is_some())
             },
+            lacks_unit: <$kind as Value>::lacks_unit,
         },)*)*];
     };
 }
@@ -103,7 +106,7 @@ flags! {
         data_dir: String = "",
         /// Continue on the data directory of an etcd. If other members run, this one takes its place among them. Otherwise the cluster moves as a whole.
         adopt: bool = "false",
-        /// Like --adopt, but 'etcdutl undo-adoption' can go back even if no other member runs.
+        /// Take the place of an etcd member on its data directory. 'etcdutl undo-adoption' can go back until 'etcdctl finish-adoption'.
         adopt_reversibly: bool = "false",
         /// Directory of the write-ahead log, if it is on a separate disk.
         wal_dir: String = "",
@@ -179,8 +182,8 @@ flags! {
         /// With --auto-membership: if no member has data, the cluster begins with this backup, and not empty. The value has
         /// the arguments of 'etcdutl snapshot restore', one on each line.
         initial_restore: String = "",
-        /// With --auto-membership: the name of the member that continues the cluster alone, if so many voters have lost their
-        /// data that the others are no majority. It acts once.
+        /// With --auto-membership: the name of the member from which the cluster is rebuilt, if the voters that still have their
+        /// data are no majority. That member does so only once.
         survivor: String = "",
         /// How often within a day this member replaces damaged data by that of the others, without a command. 0 turns that off.
         max_repairs_per_day: u64 = "3",
@@ -334,9 +337,9 @@ flags! {
         /// Archive the log continuously to an object store: s3://, gs://, az:// or file:///directory.
         archive: String = "",
         /// Interval between two uploads of log entries.
-        archive_interval: Period = "10s",
+        archive_interval: Period<SECOND> = "10s",
         /// Interval between two base backups, which contain the whole state.
-        archive_base_interval: Period = "24h",
+        archive_base_interval: Period<SECOND> = "24h",
         /// Time that one can go back: a duration, or days such as 30d. Older objects are removed (0: never).
         archive_keep: Age = "30d",
         /// File with the keys that encrypt the archive: a name and 32 bytes per line. The last key encrypts new objects.
@@ -402,7 +405,7 @@ flags! {
         /// The least time between two groups of writes on the leader, from 1ms to --heartbeat-interval. With 0, the leader
         /// chooses that time by its load. A fixed time saves CPU time and disk writes under steady load, but each write waits up
         /// to this long. Only the leader's value counts. In a mixed cluster, it has no effect.
-        group_commit_interval: Period = "0s",
+        group_commit_interval: Period<MILLISECOND> = "0s",
     }
     "Unsafe" {
         /// Continue with only this member and its data. All other members are removed.

@@ -24,6 +24,14 @@ pub const USAGE: &str = "Usage:
 
   etcd --config-file
     Read the configuration from a file. Flags and environment variables are then ignored.
+
+  etcd gateway
+    Run a proxy that passes TCP connections on to the members.
+
+  etcd grpc-proxy
+    Run a proxy that serves the gRPC API, and shares watches between its clients.
+
+This program is Quorate, a key-value store with the API of etcd.
 ";
 
 /// All flags with their defaults, printed to stdout.
@@ -71,6 +79,13 @@ mod tests {
     #[test]
     fn help_is_golden() {
         crate::base::golden::assert_equals("testdata/help.txt", &flags());
+    }
+
+    #[test]
+    fn the_usage_names_the_product_and_the_proxies() {
+        for name in ["Quorate", "etcd gateway", "etcd grpc-proxy"] {
+            assert!(USAGE.contains(name), "{name}");
+        }
     }
 
     #[test]

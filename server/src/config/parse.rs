@@ -354,6 +354,13 @@ impl Given {
         let known = target(name)
             .filter(|_| nested.is_some() || (elsewhere.is_none() && !NOT_IN_FILE.contains(&path)));
         let taken = match known {
+            Some(Target::Flag(flag)) if (flag.lacks_unit)(value) => {
+                self.notes.push(Note::warning(
+                    "a duration in the configuration file has no unit, so the default applies: write it like 5ms, 10s or 24h",
+                    path,
+                ));
+                false
+            }
             Some(Target::Flag(flag)) => (flag.set_yaml)(&mut self.flags, value)?,
             Some(Target::Gate(gate, flag)) => {
                 let on = value
@@ -388,6 +395,25 @@ mod tests {
 
     fn parse(line: &str) -> Result<Given, Stop> {
         read(&args(line), &BTreeMap::new())
+    }
+
+    /// Regression: `archive-base-interval: 24` meant 24 nanoseconds, so the leader uploaded all data each second.
+    #[test]
+    fn a_small_number_for_our_own_duration_gets_the_default() {
+        let given =
+            read_file("{archive-base-interval: 24, archive-interval: 999999999, group-commit-interval: 5}");
+        let Given { flags, notes, .. } = given.unwrap();
+        let warned: Vec<&str> =
+            notes.iter().filter(|note| note.warning).map(|note| &note.about[..]).collect();
+        assert_eq!(warned, ["archive-base-interval", "archive-interval", "group-commit-interval"]);
+        assert_eq!(flags.archive_base_interval.to_string(), "24h0m0s");
+        assert_eq!(flags.archive_interval.to_string(), "10s");
+        assert_eq!(flags.group_commit_interval.to_string(), "0s");
+
+        let given = read_file("{archive-interval: 1000000000, group-commit-interval: 5000000}").unwrap();
+        assert_eq!(given.notes, []);
+        assert_eq!(given.flags.archive_interval.to_string(), "1s");
+        assert_eq!(given.flags.group_commit_interval.to_string(), "5ms");
     }
 
     #[test]

@@ -58,11 +58,17 @@ impl Value for Pause {
     }
 }
 
-/// The time between two runs of a task. In the file it may also be a number of nanoseconds, like etcd's durations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Period(GoDuration);
+/// A millisecond, in nanoseconds.
+pub const MILLISECOND: i64 = 1_000_000;
+/// A second, in nanoseconds.
+pub const SECOND: i64 = 1000 * MILLISECOND;
 
-impl std::ops::Deref for Period {
+/// The time between two runs of a task. In the file it may also be a number of nanoseconds, like etcd's durations. But a
+/// number below `NUMBER_MIN` is a slip, such as `24` for 24 hours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Period<const NUMBER_MIN: i64>(GoDuration);
+
+impl<const NUMBER_MIN: i64> std::ops::Deref for Period<NUMBER_MIN> {
     type Target = GoDuration;
 
     fn deref(&self) -> &GoDuration {
@@ -70,22 +76,26 @@ impl std::ops::Deref for Period {
     }
 }
 
-impl std::fmt::Display for Period {
+impl<const NUMBER_MIN: i64> std::fmt::Display for Period<NUMBER_MIN> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl Value for Period {
-    fn parse(text: &str) -> Result<Period, String> {
+impl<const NUMBER_MIN: i64> Value for Period<NUMBER_MIN> {
+    fn parse(text: &str) -> Result<Self, String> {
         with_days(text).map(Period)
     }
 
-    fn from_yaml(value: &Yaml) -> Result<Option<Period>, String> {
+    fn from_yaml(value: &Yaml) -> Result<Option<Self>, String> {
         match value.as_integer() {
             Some(_) => Ok(GoDuration::from_yaml(value)?.map(Period)),
             None => Self::parse(value.as_text().unwrap_or_default()).map(Some),
         }
+    }
+
+    fn lacks_unit(value: &Yaml) -> bool {
+        value.as_integer().is_some_and(|number| (1..i128::from(NUMBER_MIN)).contains(&number))
     }
 }
 
@@ -136,9 +146,9 @@ mod tests {
             let duration = Duration::from_secs(seconds);
             assert_eq!((Age::parse(text), in_file(text)), (Ok(Age(duration)), Ok(Age(duration))), "{text}");
             assert_eq!(in_file(text), Ok(Pause(duration)), "{text}");
-            assert_eq!(in_file::<Period>(text).map(|period| period.get()), Ok(duration), "{text}");
+            assert_eq!(in_file::<Period<SECOND>>(text).map(|period| period.get()), Ok(duration), "{text}");
         }
-        assert_eq!(in_file("10000000000"), Period::parse("10s"));
+        assert_eq!(in_file("10000000000"), Period::<SECOND>::parse("10s"));
         for wrong in ["-1s", "10", "soon", "d", "1d1", "1d-1h", "1h1d"] {
             assert_eq!(in_file::<Pause>(wrong), Err(DURATION_FORM.to_owned()), "{wrong}");
         }

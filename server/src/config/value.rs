@@ -29,6 +29,11 @@ pub trait Value: Sized {
             text => Self::parse(text).map(Some),
         }
     }
+
+    /// True for a number in the configuration file that is meant as a duration with a unit.
+    fn lacks_unit(_value: &Yaml) -> bool {
+        false
+    }
 }
 
 fn text_of(value: &Yaml) -> Result<&str, String> {
