@@ -8,6 +8,7 @@ mod passwords;
 mod tokens;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::observe::audit::AuditLog;
@@ -26,6 +27,8 @@ pub struct Parts {
     pub passwords: Passwords,
     /// The audit log, if there is one.
     pub audit: Option<AuditLog>,
+    /// Set if `--root-password-file` ends with a line break, which a user is likely to leave out.
+    pub root_password_has_line_end: AtomicBool,
 }
 
 impl Auth {
@@ -37,7 +40,12 @@ impl Auth {
     pub fn new(tokens: &str, ttl: Duration, cost: u32, audit: Option<AuditLog>) -> Result<Self, String> {
         let tokens = Tokens::new(tokens, ttl)?;
         let passwords = Passwords::new(cost);
-        Ok(Self(Arc::new(Parts { tokens, passwords, audit })))
+        Ok(Self(Arc::new(Parts {
+            tokens,
+            passwords,
+            audit,
+            root_password_has_line_end: AtomicBool::new(false),
+        })))
     }
 }
 

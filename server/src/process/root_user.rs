@@ -1,5 +1,6 @@
 //! `--root-password-file`: turns authentication on before the first client is served.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -51,6 +52,7 @@ pub(super) fn read_password(config: &Config) -> anyhow::Result<Option<String>> {
 /// # Errors
 /// If the password cannot be hashed.
 pub(super) async fn enable_authentication(node: &Node, password: String) -> anyhow::Result<()> {
+    node.auth().root_password_has_line_end.store(password.ends_with('\n'), Ordering::Relaxed);
     if node.auth_enabled() {
         return Ok(());
     }

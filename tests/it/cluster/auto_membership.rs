@@ -292,6 +292,23 @@ async fn the_first_request_needs_the_password() -> Result<()> {
     Ok(())
 }
 
+/// A password file from `echo` ends with a line break, which the user does not type.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_login_names_the_line_end_of_the_password_file() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(&file, "secret\n")?;
+    let mut cluster =
+        Cluster::prepare(shape(1).arg(format!("--root-password-file={}", file.path().display()))).await?;
+    cluster[0].spawn()?;
+    let client = cluster.client(0);
+    eventually("a login with the line end", || async { Ok(client.log_in("root", "secret\n").await?) })
+        .await?;
+    ensure!(client.log_in("root", "secret").await.is_err());
+    cluster[0].logs("a login of root has failed, and --root-password-file ends with a line break").await?;
+    cluster.hide_logs();
+    Ok(())
+}
+
 /// Regression: a mistyped name removed a healthy member. And a hook failed before the first member existed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_keep_refuses_a_typo_and_may_find_no_cluster() -> Result<()> {

@@ -2,6 +2,8 @@
 //!
 //! Changes go through the log. The password of a request is hashed first, so that the log never contains it.
 
+use std::sync::atomic::Ordering;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use proto::authpb;
@@ -45,6 +47,12 @@ pub async fn authenticate(
         };
         let hash = String::from_utf8_lossy(&users.password_hash(&name).map_err(refused)?).into_owned();
         if !node.connection().in_password_turn(node.auth().passwords.verify(password.clone(), hash)).await? {
+            if name == "root" && node.auth().root_password_has_line_end.load(Ordering::Relaxed) {
+                warn!(
+                    "a login of root has failed, and --root-password-file ends with a line break, which is part of the \
+                     password: log in with it, and run `etcdctl user passwd root`"
+                );
+            }
             return Err(refused(AuthError::LoginFailed));
         }
         let token = match &node.auth().tokens {
