@@ -54,6 +54,7 @@ async fn top_shows_what_a_member_does() -> Result<()> {
         |prefix: &str| sizes.iter().find(|size| size["prefix"] == prefix).map(|size| size["keys"].clone());
     assert_eq!(keys("/shop/carts/"), Some(20.into()), "{figures}");
     assert_eq!(keys("/shop/"), Some(1.into()), "{figures}");
+    assert_eq!(figures["most_bytes"][0]["prefix"], "/shop/carts/");
     let put =
         figures["latencies"].as_array().context("a list")?.iter().find(|latency| latency["what"] == "Put");
     assert!(put.context("puts took time")?["p99_seconds"].as_f64().context("a number")? > 0.0);

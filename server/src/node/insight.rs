@@ -1,4 +1,4 @@
-//! Shows which prefixes of keys are changed and read most, and which have the most keys: the service `quorate.Insight`.
+//! Shows which prefixes of keys are changed and read most, and which are the largest: the service `quorate.Insight`.
 //!
 //! While no client asks, a write and a read only check a flag. After a request, the member counts changes and reads for
 //! the requested [`Split`], until no client has asked for a minute. The memory is limited, however many keys there are:
@@ -30,7 +30,7 @@ use crate::base::clock::unix_time;
 
 pub use sketch::{Counted, Sketch};
 pub use split::Split;
-pub use survey::{Size, end_of, keys_from, survey};
+pub use survey::{Largest, Size, end_of, keys_from, survey};
 
 /// The number of prefixes that each sketch and each survey has at most.
 const PREFIXES_MAX: usize = 256;
@@ -84,8 +84,8 @@ struct Viewer {
 pub struct Sizes {
     /// The time of the survey, since the start of the process.
     pub at: Duration,
-    /// The largest prefixes. The largest one comes first.
-    pub largest: Vec<Size>,
+    /// The largest prefixes.
+    pub largest: Largest,
 }
 
 /// The counts for one split.

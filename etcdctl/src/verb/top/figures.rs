@@ -45,6 +45,8 @@ pub struct Figures {
     pub read: Vec<Hot>,
     /// The prefixes with the most keys.
     pub largest: Vec<Size>,
+    /// The prefixes with the most bytes.
+    pub most_bytes: Vec<Size>,
     /// The usage of the prefixes in `--prefix-quotas`.
     pub usage: Vec<Usage>,
     /// The reasons for unknown figures.
@@ -131,7 +133,7 @@ pub struct Hot {
     pub bytes_per_second: Option<f64>,
 }
 
-/// A prefix with many keys.
+/// A prefix with many keys or bytes.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Size {
     /// The prefix. Escaped if it is not text.
@@ -196,7 +198,8 @@ impl Figures {
             watch_streams: sum(|load| load.watch_streams),
             changed: hot(&pairs, |load| &load.changed, f64::max, true),
             read: hot(&pairs, |load| &load.read, |a, b| a + b, false),
-            largest: largest(&loads),
+            largest: sizes(&loads, |sizes| &sizes.largest),
+            most_bytes: sizes(&loads, |sizes| &sizes.most_bytes),
             usage: usage(&loads, &pairs),
             left_out: left_out(now),
         }
@@ -356,8 +359,8 @@ fn hot(
     list
 }
 
-/// The sizes from the member with the most keys.
-fn largest(loads: &[&insight::SampleResponse]) -> Vec<Size> {
+/// One list of sizes, from the member with the most keys.
+fn sizes(loads: &[&insight::SampleResponse], list: fn(&insight::Sizes) -> &[insight::Size]) -> Vec<Size> {
     let most = loads.iter().max_by_key(|load| load.keys);
     let sizes = most.and_then(|load| load.sizes.as_ref());
     let size = |size: &insight::Size| Size {
@@ -366,7 +369,7 @@ fn largest(loads: &[&insight::SampleResponse]) -> Vec<Size> {
         bytes_estimate: size.bytes_estimate,
         undivided: size.undivided,
     };
-    sizes.map(|sizes| sizes.largest.iter().map(size).collect()).unwrap_or_default()
+    sizes.map(|sizes| list(sizes).iter().map(size).collect()).unwrap_or_default()
 }
 
 /// The usage from the member with the most keys, because all members have the same data. Its writes, too.
@@ -471,6 +474,12 @@ pub mod tests {
                         keys: 1_000_000,
                         bytes_estimate: 3 << 30,
                         undivided: true,
+                    }],
+                    most_bytes: vec![insight::Size {
+                        prefix: "/registry/secrets/".into(),
+                        keys: 4000,
+                        bytes_estimate: 4 << 30,
+                        undivided: false,
                     }],
                 }),
                 prefixes: vec![insight::PrefixUsage {

@@ -12,6 +12,8 @@ use super::figures::{Figures, Hot, Latency, Member, Rates, Size, Usage};
 pub const WIDTH_OF_TEXT: usize = 140;
 /// The maximum number of prefixes in a list.
 const PREFIXES_SHOWN: usize = 20;
+/// The length of the list of the most bytes, which stands above the others.
+const MOST_BYTES_SHOWN: usize = 5;
 /// The number of spaces between columns.
 const GAP: usize = 2;
 /// The note below the sizes of prefixes.
@@ -51,6 +53,14 @@ pub fn lines(figures: &Figures, interval: Duration, width: usize) -> Vec<Line> {
     if !figures.latencies.is_empty() {
         lines.push(plain(""));
         lines.extend(table(&LATENCY, figures.latencies.iter().map(latency).collect(), width));
+    }
+    if !figures.most_bytes.is_empty() {
+        lines.push(plain(""));
+        lines.extend(table(
+            &MOST_BYTES,
+            figures.most_bytes.iter().take(MOST_BYTES_SHOWN).map(size).collect(),
+            width,
+        ));
     }
     let prefixes = prefixes(figures, width);
     if !prefixes.is_empty() {
@@ -232,6 +242,7 @@ fn size(size: &Size) -> Vec<String> {
     ]
 }
 
+const MOST_BYTES: [&str; 3] = ["-MOST BYTES", "KEYS", "~BYTES"];
 const USAGE: [&str; 5] = ["-CONFIGURED PREFIX", "KEYS", "BYTES", "LIMIT", "CHANGES PER SECOND"];
 
 fn usage(usage: &Usage) -> Vec<String> {
@@ -356,6 +367,9 @@ now: keys 1234567, leases 3, watchers 20 (1 behind) on 2 streams
 LATENCY  PER SECOND     P50     P99
 Put             100  1.0 ms  3.9 ms
 
+MOST BYTES          KEYS   ~BYTES
+/registry/secrets/  4000  ~4.3 GB
+
 CHANGED MOST       PER SECOND  BYTES            READ MOST       PER SECOND                     MOST KEYS           KEYS   ~BYTES
 /registry/leases/          50  500 B            /registry/pods/          50                    /registry/pods/…  1000000  ~3.2 GB
 /registry/events/         0.5    5 B
@@ -378,7 +392,7 @@ CONFIGURED PREFIX  KEYS    BYTES    LIMIT  CHANGES PER SECOND
         };
         let lines: Vec<&str> = shown.lines().collect();
         assert_eq!(column(lines[2], "APPLIED"), column(lines[4], " 590"));
-        assert_eq!(column(lines[14], "~BYTES"), column(lines[15], "3.2 GB"));
+        assert_eq!(column(lines[17], "~BYTES"), column(lines[18], "3.2 GB"));
     }
 
     #[test]

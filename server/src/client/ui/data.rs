@@ -139,7 +139,7 @@ async fn prefixes(node: &Node) -> Vec<Prefix> {
     let split = Split::new(b"/", PREFIX_DEPTH).expect("a valid depth");
     let view = node.serializable_view();
     let sizes = match blocking(move || INSIGHT.measure(&view, &split)).await {
-        Ok(sizes) => sizes.largest,
+        Ok(sizes) => sizes.largest.by_bytes,
         Err(fault) => {
             crate::node::read_failure(fault);
             Vec::new()

@@ -5,6 +5,7 @@
 //! continues after that prefix. The number of reads is limited. Prefixes that are not divided by then are reported as
 //! `undivided`.
 
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use bytes::Bytes;
@@ -21,6 +22,10 @@ const READS_MAX: usize = 512;
 const READS_PER_PREFIX_MAX: usize = READS_MAX / 4;
 /// The number of keys in one read.
 const KEYS_PER_READ: i64 = 128;
+/// The number of prefixes whose bytes are estimated. These are the ones with the most keys.
+const ESTIMATES_MAX: usize = 4096;
+/// The size of the sample of a divided prefix. Its own keys lie between longer prefixes, so each one needs a read.
+const OWN_SAMPLE_MAX: usize = 8;
 
 /// The size of one prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,38 +40,90 @@ pub struct Size {
     pub undivided: bool,
 }
 
-/// The `max` prefixes with the most keys. The largest one comes first. Each key is counted only once.
+/// The largest prefixes. In each list, the largest one comes first. Each key is counted only once.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Largest {
+    /// The prefixes with the most keys.
+    pub by_keys: Vec<Size>,
+    /// The prefixes with the most bytes.
+    pub by_bytes: Vec<Size>,
+}
+
+/// Finds the `max` largest prefixes.
 ///
 /// # Errors
 /// When the disk refuses.
-pub fn survey(view: &View, split: &Split, max: usize) -> Result<Vec<Size>, Fault> {
+pub fn survey(view: &View, split: &Split, max: usize) -> Result<Largest, Fault> {
+    let mut groups = groups(view, split)?;
+    groups.retain(|group| group.keys > 0);
+    groups.sort_unstable_by(|a, b| b.keys.cmp(&a.keys).then_with(|| a.prefix.cmp(&b.prefix)));
+    groups.truncate(ESTIMATES_MAX);
+    let mut by_keys = groups.into_iter().map(|group| group.size(view)).collect::<Result<Vec<_>, _>>()?;
+    let mut by_bytes = by_keys.clone();
+    by_bytes.sort_by_key(|size| Reverse(size.bytes_estimate));
+    by_keys.truncate(max);
+    by_bytes.truncate(max);
+    Ok(Largest { by_keys, by_bytes })
+}
+
+/// The keys that count for one prefix.
+struct Group {
+    prefix: Vec<u8>,
+    keys: u64,
+    undivided: bool,
+    /// The ranges whose first keys stand for all.
+    sample: Vec<KeyRange>,
+}
+
+impl Group {
+    /// All keys with a prefix.
+    fn whole(Subtree { keys, prefix, .. }: Subtree, undivided: bool) -> Self {
+        Self { sample: vec![range_of(&prefix)], prefix, keys, undivided }
+    }
+
+    fn size(self, view: &View) -> Result<Size, Fault> {
+        let mut sampled_bytes = 0;
+        let mut sampled_keys = 0;
+        for range in self.sample {
+            let query = Query { limit: KEYS_PER_READ, ..Query::all(range) };
+            // The rows are not read, because the index has their lengths.
+            let rows = view.range(&query)?.expect("the current revision is never compacted");
+            sampled_bytes += rows.encoded_len() as u128;
+            sampled_keys += rows.len() as u128;
+        }
+        let bytes = sampled_bytes * u128::from(self.keys) / sampled_keys.max(1);
+        let bytes_estimate = u64::try_from(bytes).unwrap_or(u64::MAX);
+        Ok(Size { prefix: self.prefix, keys: self.keys, bytes_estimate, undivided: self.undivided })
+    }
+}
+
+/// Assigns each key to one prefix.
+fn groups(view: &View, split: &Split) -> Result<Vec<Group>, Fault> {
     let mut reads_left = READS_MAX;
-    let mut found = Vec::new();
+    let mut groups = Vec::new();
     let mut subtrees = BinaryHeap::from([Subtree { keys: view.keys(), prefix: Vec::new(), depth: 0 }]);
     while let Some(largest) = subtrees.pop() {
         if largest.keys == 0 {
             continue;
         }
-        let parts = match largest.depth < split.depth() {
-            true => divide(view, split, &largest, &mut reads_left)?,
-            false => Some(Parts { own: largest.keys, inner: Vec::new() }),
-        };
-        match parts {
-            Some(Parts { own, inner }) => {
-                found.push((own, largest.prefix, false));
+        if largest.depth >= split.depth() {
+            groups.push(Group::whole(largest, false));
+            continue;
+        }
+        match divide(view, split, &largest, &mut reads_left)? {
+            Some(Parts { own, own_sample, inner }) => {
+                groups.push(Group {
+                    prefix: largest.prefix,
+                    keys: own,
+                    undivided: false,
+                    sample: own_sample,
+                });
                 subtrees.extend(inner);
             }
-            None => found.push((largest.keys, largest.prefix, true)),
+            None => groups.push(Group::whole(largest, true)),
         }
     }
-    found.retain(|(keys, ..)| *keys > 0);
-    found.sort_unstable_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-    found.truncate(max);
-    let size = |(keys, prefix, undivided): (u64, Vec<u8>, bool)| {
-        let bytes_estimate = estimate(view, &prefix, keys)?;
-        Ok(Size { prefix, keys, bytes_estimate, undivided })
-    };
-    found.into_iter().map(size).collect()
+    Ok(groups)
 }
 
 /// All keys with one prefix. They are ordered by the number of keys.
@@ -81,6 +138,8 @@ struct Subtree {
 struct Parts {
     /// The number of keys without a longer prefix.
     own: u64,
+    /// The first of these keys.
+    own_sample: Vec<KeyRange>,
     /// The prefixes that are one part longer.
     inner: Vec<Subtree>,
 }
@@ -92,7 +151,7 @@ fn divide(
     subtree: &Subtree,
     reads_left: &mut usize,
 ) -> Result<Option<Parts>, Fault> {
-    let mut parts = Parts { own: 0, inner: Vec::<Subtree>::new() };
+    let mut parts = Parts { own: 0, own_sample: Vec::new(), inner: Vec::<Subtree>::new() };
     let begin = subtree.prefix.len();
     let mut from = subtree.prefix.clone();
     for _ in 0..READS_PER_PREFIX_MAX {
@@ -102,6 +161,9 @@ fn divide(
         for key in &keys {
             let Some(end) = split.part_end(key, begin) else {
                 parts.own += 1;
+                if parts.own_sample.len() < OWN_SAMPLE_MAX {
+                    parts.own_sample.push(KeyRange::Single(key.clone()));
+                }
                 continue;
             };
             match parts.inner.last_mut() {
@@ -153,16 +215,6 @@ fn count(view: &View, prefix: &[u8]) -> Result<u64, Fault> {
     let query = Query { count_only: true, ..Query::all(range_of(prefix)) };
     let rows = view.range(&query)?.expect("the current revision is never compacted");
     Ok(rows.count.unsigned_abs())
-}
-
-/// The estimated size of `keys` keys with a prefix, if all are as long as the first ones.
-fn estimate(view: &View, prefix: &[u8], keys: u64) -> Result<u64, Fault> {
-    let query = Query { limit: KEYS_PER_READ, ..Query::all(range_of(prefix)) };
-    // The rows are not read, because the index has their lengths.
-    let rows = view.range(&query)?.expect("the current revision is never compacted");
-    let bytes = rows.encoded_len() as u128;
-    let sample = rows.len().max(1) as u128;
-    Ok(u64::try_from(bytes * u128::from(keys) / sample).unwrap_or(u64::MAX))
 }
 
 fn range_of(prefix: &[u8]) -> KeyRange {
@@ -228,14 +280,16 @@ mod tests {
         let (_dir, _state, view) = state(keys.clone());
         for depth in 1..=5 {
             let split = Split::new(b"/", depth).expect("within bounds");
-            let found = survey(&view, &split, usize::MAX).expect("no fault");
+            let found = survey(&view, &split, usize::MAX).expect("no fault").by_keys;
             assert!(found.iter().all(|size| !size.undivided), "depth {depth}");
             let as_map: BTreeMap<_, _> = found.iter().map(|size| (size.prefix.clone(), size.keys)).collect();
             assert_eq!(as_map, counted(keys.iter().map(|(key, _)| key), &split), "depth {depth}");
             assert!(found.is_sorted_by(|a, b| a.keys >= b.keys));
         }
-        let pods =
-            survey(&view, &Split::new(b"/", 2).expect("within bounds"), 2).expect("no fault").remove(1);
+        let pods = survey(&view, &Split::new(b"/", 2).expect("within bounds"), 2)
+            .expect("no fault")
+            .by_keys
+            .remove(1);
         assert_eq!((&pods.prefix[..], pods.keys), (&b"/registry/pods/"[..], 900));
         // Each row has 100 bytes of value, about 22 of key, and about 10 of revisions.
         assert!((900 * 120..900 * 150).contains(&pods.bytes_estimate), "{pods:?}");
@@ -248,15 +302,31 @@ mod tests {
         let keys = (0..prefixes).flat_map(|n| (0..130).map(move |m| (format!("/many/{n}/{m}"), 1)));
         let few = (0..10).map(|n| (format!("/few/{n}/x"), 1));
         let (_dir, _state, view) = state(keys.chain(few));
-        let found = survey(&view, &Split::new(b"/", 2).expect("within bounds"), 3).expect("no fault");
+        let found = survey(&view, &Split::new(b"/", 2).expect("within bounds"), 3).expect("no fault").by_keys;
         assert_eq!(&found[0].prefix[..], b"/many/");
         assert_eq!((found[0].keys, found[0].undivided), (130 * prefixes as u64, true));
         assert_eq!((&found[1].prefix[..], found[1].keys, found[1].undivided), (&b"/few/0/"[..], 1, false));
     }
 
+    /// Regression: a prefix with few keys and nearly all bytes was left out. And small keys beside it counted as large.
+    #[test]
+    fn a_few_large_values_lead_the_list_by_bytes() {
+        let small = (0..240).map(|n| (format!("/registry/kind{}/{n}", n % 30), 1));
+        let large = (0..5).map(|n| (format!("/registry/a/{n}"), 100_000));
+        let beside = (0..9).map(|n| (format!("/registry/z{n}"), 1));
+        let (_dir, _state, view) = state(small.chain(large).chain(beside));
+        let found = survey(&view, &Split::new(b"/", 2).expect("within bounds"), 3).expect("no fault");
+        assert_eq!((&found.by_bytes[0].prefix[..], found.by_bytes[0].keys), (&b"/registry/a/"[..], 5));
+        assert_eq!(&found.by_keys[0].prefix[..], b"/registry/");
+        assert!(found.by_keys[0].bytes_estimate < 1000, "{found:?}");
+    }
+
     #[test]
     fn an_empty_state_has_no_prefixes() {
         let (_dir, _state, view) = state([]);
-        assert_eq!(survey(&view, &Split::new(b"/", 2).expect("within bounds"), 9).expect("no fault"), []);
+        assert_eq!(
+            survey(&view, &Split::new(b"/", 2).expect("within bounds"), 9).expect("no fault"),
+            Largest::default()
+        );
     }
 }

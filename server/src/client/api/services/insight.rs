@@ -4,7 +4,7 @@ use proto::insight as pb;
 
 use crate::client::api::call::{method, timing};
 use crate::node::insight::history::latency;
-use crate::node::insight::{Counted, INSIGHT, Sizes, Split};
+use crate::node::insight::{Counted, INSIGHT, Size, Sizes, Split};
 use crate::node::reads::long_read::blocking;
 use crate::node::{Failure, Invalid, Node, Usage, read_failure};
 use crate::observe::metrics::METRICS;
@@ -80,13 +80,18 @@ fn usage(usage: Usage) -> pb::PrefixUsage {
 }
 
 fn sizes_of(sizes: Sizes, max: usize) -> pb::Sizes {
-    let largest = sizes.largest.into_iter().take(max).map(|size| pb::Size {
+    let message = |size: Size| pb::Size {
         prefix: size.prefix.into(),
         keys: size.keys,
         bytes_estimate: size.bytes_estimate,
         undivided: size.undivided,
-    });
-    pb::Sizes { at_nanos: nanos(sizes.at), largest: largest.collect() }
+    };
+    let first = |list: Vec<Size>| list.into_iter().take(max).map(message).collect();
+    pb::Sizes {
+        at_nanos: nanos(sizes.at),
+        largest: first(sizes.largest.by_keys),
+        most_bytes: first(sizes.largest.by_bytes),
+    }
 }
 
 /// The latencies of requests and of the disk.
