@@ -48,6 +48,11 @@ const FAULTS: u8 = 7;
 /// The flags of `doctor`.
 #[derive(Debug, clap::Args)]
 pub struct Doctor {
+    #[arg(long, value_name = "string")]
+    #[arg(
+        help = "do not report this branch of the archive as suspect, because you have restored it on purpose"
+    )]
+    restored_branch: Option<String>,
     #[arg(hide = true)]
     _words: Vec<OsString>,
 }
@@ -61,11 +66,12 @@ impl Doctor {
         if !matches!(format, Format::Simple | Format::Table | Format::Json) {
             return Err(Failure::new(exit::BAD_FEATURE, "doctor supports only text and json"));
         }
-        let survey = {
+        let mut survey = {
             // The findings say why a member does not answer.
             let _quiet = log::quiet();
             survey::survey(&settings).await?
         };
+        survey.cluster.restored_branch = self.restored_branch;
         let report = Report::new(survey, &flags);
         report.print(format == Format::Json)?;
         match report.worst() {

@@ -65,7 +65,14 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
     });
     let alarms = alarms(&members);
     let certificates = own.into_iter().collect();
-    let cluster = Cluster { members, strangers, alarms, certificates, unix_seconds: unix_time() as i64 };
+    let cluster = Cluster {
+        members,
+        strangers,
+        alarms,
+        certificates,
+        unix_seconds: unix_time() as i64,
+        restored_branch: None,
+    };
     Ok(Survey { cluster, not_checked })
 }
 

@@ -14,6 +14,7 @@ pub const GONE_SECONDS: f64 = 3600.0;
 pub(crate) const DEAD_MEMBER: &str = "server/docs/emergencies.md#replace-a-dead-member";
 pub(crate) const NO_MAJORITY: &str = "server/docs/emergencies.md#the-majority-is-lost";
 pub(crate) const NO_MEMBER: &str = "server/docs/emergencies.md#no-member-runs";
+const RENEWAL: &str = "server/docs/three-hosts.md#renew-the-certificates";
 const RESTORE: &str = "server/docs/backups.md#restore";
 const SETTINGS: &str = "server/docs/emergencies.md#before-you-begin";
 pub(crate) const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
@@ -212,6 +213,12 @@ fn not_running(cluster: &Cluster, member: &Member) -> Finding {
 
 fn not_reachable(member: &Member) -> Finding {
     let fact = format!("{} cannot be reached with these settings: {}", with_endpoint(member), reason(member));
+    // The first text is about the member's certificate. The second one is the member's answer to the doctor's.
+    if ["certificate has expired", "expired certificate"].iter().any(|text| fact.contains(text)) {
+        let advice = "A certificate has expired: the member's, or that of --cert if the member has refused it. Renew it. \
+                      If its dates are right, check the clocks of both hosts.";
+        return Finding::fault("settings", fact, advice).see(RENEWAL);
+    }
     let advice = "This does not mean that the member is down. Check the endpoint, --cacert, --cert and --key of this \
                   command, and the network to the member.";
     Finding::fault("settings", fact, advice).see(SETTINGS)

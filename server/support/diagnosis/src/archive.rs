@@ -36,7 +36,7 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(behind(&with).filter(|_| cluster.members.iter().any(leads)));
     findings.extend(with.iter().filter_map(|other| other_url(with[0], *other)));
     findings.extend(with.iter().filter_map(|own| with.iter().find_map(|other| other_keys(*own, *other))));
-    findings.extend(with.iter().filter_map(|(_, archive)| suspect(archive, cluster.unix_seconds)));
+    findings.extend(with.iter().filter_map(|(_, archive)| suspect(cluster, archive)));
     findings
 }
 
@@ -164,9 +164,12 @@ fn other_keys((member, own): Reported<'_>, (other, theirs): Reported<'_>) -> Opt
     Some(Finding::warning("archive", fact, advice).of(member).see(KEYS))
 }
 
-fn suspect(archive: &Archive, now: i64) -> Option<Finding> {
+fn suspect(cluster: &Cluster, archive: &Archive) -> Option<Finding> {
     let suspect = archive.suspect.as_ref()?;
-    let age = now.saturating_sub(suspect.began_unix_seconds.cast_signed()).max(0);
+    if cluster.restored_branch.as_ref() == Some(&suspect.branch) {
+        return None;
+    }
+    let age = cluster.unix_seconds.saturating_sub(suspect.began_unix_seconds.cast_signed()).max(0);
     let fact = format!(
         "the branch {} of the archive is suspect: it began {} ago with revision {}, but the earlier branch {} ends with \
          revision {}",
@@ -177,9 +180,9 @@ fn suspect(archive: &Archive, now: i64) -> Option<Finding> {
         suspect.earlier_revision
     );
     let advice = format!(
-        "That is expected if an older state was restored. Otherwise the members have started without their data: restore \
-         it with --branch={}, before --archive-keep has passed.",
-        suspect.earlier_branch
+        "If you have restored an older state on purpose, give the doctor --restored-branch={}. Otherwise the members have \
+         started without their data: restore it with --branch={}, before --archive-keep has passed.",
+        suspect.branch, suspect.earlier_branch
     );
     let finding = if age < SUSPECT_SECONDS { Finding::warning } else { Finding::note };
     Some(finding("archive", fact, &advice).see(BRANCHES))
@@ -212,6 +215,7 @@ mod tests {
         check(&Cluster {
             members: (1..).zip(reports).map(member).collect(),
             unix_seconds: 100_000,
+            restored_branch: Some("deliberate".into()),
             ..Cluster::default()
         })
     }
@@ -234,6 +238,10 @@ mod tests {
         assert_eq!(findings(|_| {}), []);
         assert_eq!(findings(|all| all.fill(Archive::default())), []);
         assert_eq!(findings(|all| lag(&mut all[2])), [], "a member that is cut off");
+        let deliberate = |all: &mut [Archive; 3]| {
+            all[0].suspect = began(99_000).map(|it| SuspectBranch { branch: "deliberate".into(), ..it });
+        };
+        assert_eq!(findings(deliberate), []);
         type Change = fn(&mut [Archive; 3]);
         let troubles: [(Change, Severity, &str); 12] = [
             (

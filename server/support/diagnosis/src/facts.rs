@@ -26,6 +26,8 @@ pub struct Cluster {
     pub certificates: Vec<Certificate>,
     /// The observer's time, in seconds since 1970.
     pub unix_seconds: i64,
+    /// The branch of the archive that began with a deliberate restore, according to the operator.
+    pub restored_branch: Option<String>,
 }
 
 impl Cluster {

@@ -74,6 +74,21 @@ fn the_flags_follow_the_slowest_link_or_disk() {
     assert_eq!(fitting(1e30, None), (5_000, 50_000));
 }
 
+#[test]
+fn an_expired_certificate_must_be_renewed() {
+    for error in [
+        "certificate has expired or is not yet valid: current time",
+        "remote error: tls: expired certificate",
+    ] {
+        let mut cluster = healthy();
+        silence(&mut cluster.members[1]);
+        cluster.members[1].state_without_status = State::NotReachable;
+        cluster.members[1].status = Err(error.into());
+        let findings = diagnose(&cluster);
+        assert!(findings[0].advice.contains("Renew it"), "{findings:#?}");
+    }
+}
+
 /// Each trouble, the severity, the check and the member of its only finding, and a part of the text.
 #[test]
 fn each_trouble_has_its_finding() {
