@@ -194,6 +194,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     }
     let mut signals = Signals::new()?;
     health.set(node.clone());
+    let moved = adoption::copies::moved_members(&founding);
     let cluster = PeerView::new(&node, founding);
     peers.answer_for(&config, &node, cluster.clone());
     bootstrap::check_name(&cluster.members(), node.member_id(), &config);
@@ -230,6 +231,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
             () = publish::publish(&node, &config) => {}
             never = missing::wait(cluster, dialer.connection_errors().clone()) => match never {},
         }
+        adoption::copies::until_majority_votes(&node, &moved).await;
         prepare_for_clients(&config, &node, (&dialer, &http), promotion, root_password).await?;
         fence.keep_closed(false);
         anyhow::Ok(())

@@ -75,18 +75,29 @@ async fn adopt(cluster: &mut Cluster, end: End) -> Result<()> {
         options.args.push("--adopt".to_owned());
         cluster[at].spawn()?;
     }
+    let newest = eventually("a member takes over its directory", || async {
+        let began = |at: &usize| cluster[*at].log().contains("taking over the directory");
+        (0..cluster.len()).find(began).context("none has begun")
+    });
+    let newest = newest.await?;
     if end == End::Killed {
-        let all = 0..cluster.len();
-        let newest = eventually("a member takes over its directory", || async {
-            let began = |at: &usize| cluster[*at].log().contains("taking over the directory");
-            all.clone().find(began).context("none has begun")
-        });
-        let newest = newest.await?;
         cluster[newest].kill().await?;
         cluster[newest].spawn()?;
+    } else if cluster.len() > 1 {
+        check_that_one_disk_takes_no_write(cluster, newest).await?;
     }
     cluster.ready().await?;
     Ok(())
+}
+
+/// Regression: the member that continued the cluster acknowledged writes before another one had its data.
+async fn check_that_one_disk_takes_no_write(cluster: &Cluster, newest: usize) -> Result<()> {
+    cluster[newest].logs("published local member").await?;
+    let mut others = (0..cluster.len()).filter(|at| *at != newest);
+    others.clone().try_for_each(|at| cluster[at].pause())?;
+    let answer = timeout(WRITE_TIMEOUT, cluster.client(newest).put("alone", "v")).await;
+    ensure!(!matches!(answer, Ok(Ok(_))), "a write on one disk was acknowledged");
+    others.try_for_each(|at| cluster[at].resume())
 }
 
 /// Moves the leadership to each member in turn.

@@ -6,9 +6,10 @@
 //! While other members speak etcd's protocol, or with `--adopt-reversibly`, this one takes etcd's place among them ([`running`]).
 //!
 //! In a cluster that has stopped, only the member with the newest sound data converts its directory ([`cluster`]).
-//! The others keep their files aside, and get the state from that member.
+//! The others keep their files aside, and get the state from that member. Clients wait for these [`copies`].
 
 mod cluster;
+pub(super) mod copies;
 mod running;
 mod trust;
 

@@ -1,0 +1,44 @@
+//! Keeps clients away after a move in place, until a majority of etcd's voters has the data.
+//!
+//! At first, only the member that continues the cluster votes. It would acknowledge writes that are on one disk.
+
+use std::time::Duration;
+
+use datadir::Founding;
+use tracing::info;
+
+use super::cluster::PAUSE;
+use crate::node::Node;
+use crate::observe::repeats::Repeats;
+use crate::process::systemd;
+
+/// The same line is logged at most once in this time.
+const REPEAT: Duration = Duration::from_secs(60);
+
+/// The ids of the members that have moved in place. Empty if the cluster began in another way.
+pub(in crate::process) fn moved_members(founding: &Founding) -> Vec<u64> {
+    if founding.adopted.is_none() || founding.follows_etcd {
+        return Vec::new();
+    }
+    let known = founding.founders.iter().chain(&founding.peers);
+    known.map(|member| member.id).chain([founding.identity.member_id]).collect()
+}
+
+/// Returns when most of these members vote. Learners and removed members do not count.
+pub(in crate::process) async fn until_majority_votes(node: &Node, moved: &[u64]) {
+    let logged = Repeats::every(REPEAT);
+    loop {
+        let members = node.reader().members();
+        let listed = members.iter().filter(|member| !member.is_learner && moved.contains(&member.id)).count();
+        if 2 * node.raft().voters().len() > listed || listed == 0 {
+            return;
+        }
+        if logged.allow("") {
+            info!(
+                "this member serves no clients until a majority has the data of etcd: if the other members are lost for \
+                 good, start it with --force-new-cluster"
+            );
+        }
+        systemd::wait_for(tokio::time::sleep(PAUSE)).await;
+    }
+}
