@@ -138,8 +138,8 @@ impl Drill {
         // The archive lacks the last seconds.
         self.hosts.repeat(1, "etcdutl snapshot get file:///archive all --to-time=now | grep -q all");
         (1..=3).for_each(|host| self.lose(host));
-        let chapter = self.follow_the_doctor(1, "no-member-runs");
-        self.hosts.run(1, &self.guide.block(chapter, 0));
+        self.follow_the_doctor(1, "no-member-runs");
+        self.hosts.run(1, &Guide::read("backups.md").block("restore", 0));
         self.restore();
     }
 
@@ -170,16 +170,25 @@ impl Drill {
 
     /// Restores all members from the file on the first host.
     fn restore(&mut self) {
-        let chapter = "no-member-runs";
         for host in 2..=3 {
             let [from, to] = [1, host].map(|host| self.hosts.path(host, "root/restore.db"));
             std::fs::copy(from, to).expect("copied");
         }
+        // A mount point cannot be renamed, and is not empty.
+        self.hosts.run(1, "mkdir -p /var/lib/etcd/lost+found; touch /var/lib/etcd/mounted");
         for host in 1..=3 {
-            self.hosts.run(host, &for_host(&self.guide.block(chapter, 1), host));
+            self.hosts.run(host, &Guide::read("backups.md").block("restore", 1));
         }
         self.check(3);
+        self.hosts.run(1, "rm /var/lib/etcd/mounted");
         self.hosts.run(1, "ETCDCTL_USER=alice:PASSWORD etcdctl get app/color");
+        // The archive goes on.
+        let key = format!("restored-{}", self.data.len());
+        self.write(&key);
+        self.hosts.repeat(
+            1,
+            &format!("etcdutl snapshot get file:///archive {key} --to-time=now | grep -q written"),
+        );
     }
 
     fn fill_the_quota(&mut self) {
