@@ -30,8 +30,8 @@ use snapshot::directory::{LogEnd, Refusal, Restored, is_database};
 use tracing::warn;
 
 use super::{
-    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, forget_log_end, format, keeping, lock, make_dir,
-    marker, prepare, read_founding, runbooks, steps, sync_parent, to_text, write,
+    DataDir, Founding, IDENTITY_FILE, Reserve, STATE, forget_log_end, format, identity_copy, keeping, lock,
+    make_dir, marker, prepare, read_founding, runbooks, steps, sync_parent, to_text, write,
 };
 
 /// The directory of the new files until they are moved.
@@ -226,6 +226,11 @@ fn pending_text(founding: &Founding) -> anyhow::Result<String> {
     Ok(to_text(founding)? + MOVES_PENDING + "\n")
 }
 
+/// Returns true if [`DataDir::take_over`] was interrupted.
+pub(crate) fn is_interrupted(member: &Path) -> bool {
+    fs::read_to_string(member.join(IDENTITY_FILE)).is_ok_and(|text| has_pending_moves(&text))
+}
+
 /// Whether files still have to be moved, according to the text of the identity file.
 fn has_pending_moves(text: &str) -> bool {
     text.lines().any(|line| line == FORMAT_1 || line == MOVES_PENDING)
@@ -288,8 +293,13 @@ pub(super) fn finish(member: &Path, wal_dir: &Path, founding: &Founding) -> anyh
         );
     }
     move_state(&snap).with_context(|| format!("take over the state in {}", snap.display()))?;
-    let finished = to_text(founding)?;
-    write(member, IDENTITY_FILE, if format::is_newest(&text) { format::newest(&finished) } else { finished })
+    let mut finished = to_text(founding)?;
+    if format::is_newest(&text) {
+        finished = format::newest(&finished);
+        // Without the copy, a member that still waits for its data would count as emptied.
+        identity_copy::store(member, &finished)?;
+    }
+    write(member, IDENTITY_FILE, finished)
 }
 
 /// Replaces etcd's database by the marker, in one step.
@@ -303,7 +313,7 @@ fn block_etcd(db: &Path) -> anyhow::Result<()> {
 /// Forgets a conversion that was interrupted before [`block_etcd`]: etcd may have run since.
 pub(super) fn cancel_unless_blocked(member: &Path) -> anyhow::Result<()> {
     let path = member.join(IDENTITY_FILE);
-    if fs::read_to_string(&path).is_ok_and(|text| has_pending_moves(&text)) {
+    if is_interrupted(member) {
         let _lock = lock(member)?;
         let follows_etcd = read_founding(member)?.is_some_and(|founding| founding.follows_etcd);
         if follows_etcd && is_database(&member.join("snap").join("db"))? {

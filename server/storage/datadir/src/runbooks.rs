@@ -15,7 +15,7 @@ use snapshot::bbolt::Database;
 use snapshot::directory::{Digest, FIRST, Restored, is_database};
 use tracing::warn;
 
-use crate::from_etcd::files;
+use crate::from_etcd::{files, is_interrupted};
 use crate::{
     COVERED_FILE, DataDir, Founding, IDENTITY_FILE, Places, Repairs, aside, disks, identity_copy, lock,
     make_dir, steps, sync_parent, write,
@@ -47,6 +47,7 @@ impl Emptied {
             && !places.snap().join(identity_copy::FILE).exists()
             && !has_data(&places)
             && !is_database(&places.snap().join("db")).unwrap_or(true)
+            && !is_interrupted(&places.member)
             && !is_repaired;
         is_emptied.then(|| Self { former, may_be_unmounted: !disks::were_together(&places.member) })
     }
