@@ -188,10 +188,14 @@ async fn undo_prefix(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceE
     let mut spool = context.spool()?;
     let mut plan = prefix::plan(&past, &present, context.flags, &mut spool).await?;
     if context.flags.apply.is_none() {
-        plan.notes = warnings::about(context, &plan, prefix).await?;
+        plan.notes = warnings::about(context, &plan, &past, prefix).await?;
         return Ok(context.report.plan(&plan, &context.commands)?);
     }
     let run = Run::prepare(context, &plan, prefix).await?;
+    if plan.writes.is_empty() && past.revision == plan.revision && run.revision_before > plan.revision {
+        let text = "the old revision is also that of --apply, so there is nothing to put back; make a plan, and run its last line";
+        return Err(Failure::args(format!("{text}:\n{}", context.commands.plan(context.flags.rev))).into());
+    }
     Ok(run.write(&mut spool).await?)
 }
 

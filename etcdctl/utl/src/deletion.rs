@@ -56,6 +56,8 @@ struct Found {
     /// The searched period, in milliseconds since 1970.
     from: u64,
     to: u64,
+    /// The last revision before each gap in that period.
+    gaps: Vec<i64>,
 }
 
 impl Search {
@@ -91,10 +93,16 @@ impl Subject {
         let dir = workspace(parent)?;
         let found =
             object::wait(async || self.search(Sections::before(store, branch, target, dir.path())).await)?;
-        let Found { branch, mistakes, from, to } = found.map_err(Failure::general)?;
+        let Found { branch, mistakes, from, to, gaps } = found.map_err(explain)?;
         let end = time::show(to);
         print_line(format!("Searched the archive from {} to {end}.", time::show(from)))?;
         mistakes.iter().take(SHOWN_MAX).try_for_each(|mistake| print_line(describe(mistake)))?;
+        for revision in gaps {
+            print_line(format!(
+                "Warning: the archive lacks entries after revision {revision}, so the search may have missed the mistake. \
+                 `etcdutl snapshot list` shows the periods that the archive has."
+            ))?;
+        }
         let later =
             format!("If the mistake was after {end}, wait for the next upload, and run the command again");
         let (Some(branch), Some(chosen)) = (branch, mistakes.first().filter(|mistake| mistake.missing > 0))
@@ -129,7 +137,7 @@ impl Subject {
             Self::Prefix(prefix) => (&prefix[..], None),
             Self::Namespace { root, name } => (root.as_bytes(), Some(namespace::key(root, name))),
         };
-        let mut found = Found { branch: None, mistakes: Vec::new(), from: 0, to: 0 };
+        let mut found = Found { branch: None, mistakes: Vec::new(), from: 0, to: 0, gaps: Vec::new() };
         let mut tracker = Tracker::new(self);
         let mut bars = Bars::new();
         let mut progress = |phase, done, of| bars.set(phase, done, of);
@@ -142,6 +150,7 @@ impl Subject {
             found.branch = Some(section.base.branch);
             found.from = section.base.at.time;
             found.to = found.to.max(section.end_time);
+            found.gaps.extend(section.gap_after);
             let is_enough = match &namespace_key {
                 Some(key) if !tracker.is_alive_at_end(key.as_bytes()) => {
                     found.mistakes.first().is_some_and(|mistake| mistake.lacks_namespace)
@@ -163,6 +172,12 @@ impl std::fmt::Display for Subject {
             Self::Namespace { name, .. } => write!(f, "the namespace {name}"),
         }
     }
+}
+
+fn explain(error: archive::Error) -> Failure {
+    let advice =
+        if error.is_damage() { "; to search only the time before this object, add --to-time" } else { "" };
+    Failure::general(format!("{error}{advice}"))
 }
 
 fn describe(mistake: &Mistake) -> String {

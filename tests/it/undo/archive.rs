@@ -100,3 +100,25 @@ async fn deleted_objects_are_found_in_a_namespace_that_exists() -> Result<()> {
     let again = "etcdutl snapshot export archive again.db --before-deletion-of-namespace=shop";
     shop.site.refuses(again, "wait for the next upload").await.map(drop)
 }
+
+/// Regression: the search ended at a missing object, and suggested an older deletion without a word.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_search_reports_a_gap() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let mut site = archiving(&archive, "24h").await?;
+    site.client.put("/shop/old", "").await?;
+    site.delete("/shop/old").await?;
+    await_archive(&site).await?;
+    let search = |file| format!("etcdutl snapshot export archive {file} --before-deletion-of=/shop/");
+    let whole = site.run(&search("whole.db")).await?;
+    ensure!(!whole.stdout.contains("Warning"), "{whole:#?}");
+
+    await_archive(&site).await?;
+    let newest = site.run("find archive/ -name '*.log' | sort | tail -n 1").await?;
+    await_archive(&site).await?;
+    site.member.kill().await?;
+    site.run(&format!("rm {}", newest.last_line())).await?;
+    let cut = site.run(&search("cut.db")).await?;
+    ensure!(cut.stdout.contains("Warning: the archive lacks entries after revision"), "{cut:#?}");
+    Ok(())
+}

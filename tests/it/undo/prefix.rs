@@ -61,7 +61,7 @@ async fn the_listing_suggests_a_whole_loop_and_no_mended_mistake() -> Result<()>
             site.client.put("/shop/status", "").await?;
         }
         let too_early = site.run(&format!("etcdctl undo --prefix /shop/ --rev {first}")).await?;
-        ensure!(too_early.stdout.contains("does not have the last value of 12 keys"), "{too_early:#?}");
+        ensure!(too_early.stdout.contains("may not have the last value of 12 keys"), "{too_early:#?}");
         follow().await?;
         assert_eq!(site.client.count("/shop/").await?, 34);
         assert_eq!(site.value("/shop/00").await?.as_deref(), Some("newer"));
@@ -159,6 +159,7 @@ async fn wrong_input_is_refused_before_any_write() -> Result<()> {
         ("--prefix /shop/ --rev 999", "future revision"),
         ("--prefix /shop/ --rev 9 --apply=999", "no plan of this cluster"),
         ("--prefix /shop/ --rev 9 --apply=8", "is later than"),
+        ("--prefix /shop/ --rev 9 --apply=9", "nothing to put back"),
         ("--prefix /shop/ --rev 9 -w table", "not supported"),
         ("--prefix /shop/ --from missing.db", "no such file"),
         ("--prefix /shop/ --from .", "is no snapshot"),
@@ -168,6 +169,40 @@ async fn wrong_input_is_refused_before_any_write() -> Result<()> {
         ("--k8s-namespace shop", "no key begins with /registry/"),
     ] {
         site.refuses(&format!("etcdctl undo {flags}"), text).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_plan_warns_of_a_snapshot_of_another_cluster() -> Result<()> {
+    let staging = Site::of(Program::ours()).await?;
+    let site = Site::of(Program::ours()).await?;
+    staging.client.put("/shop/test", "").await?;
+    let file = site.dir.path().join("staging.db");
+    staging.run(&format!("etcdctl snapshot save {}", file.display())).await?;
+    let before = lose_shop(&site).await?;
+    site.run("etcdctl snapshot save own.db").await?;
+    let foreign = site.run("etcdctl undo --prefix /shop/ --from staging.db").await?;
+    ensure!(foreign.stdout.contains("is of another cluster"), "{foreign:#?}");
+    let own = site.run(&format!("etcdctl undo --prefix /shop/ --from own.db --rev {before}")).await?;
+    ensure!(!own.stdout.contains("Warning"), "{own:#?}");
+    Ok(())
+}
+
+/// The usual cure for a full quota is a compaction, which would delete the old values.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_quota_comes_with_a_warning_of_compaction() -> Result<()> {
+    for program in both() {
+        let site = Site::of(program).await?;
+        let before = lose_shop(&site).await?;
+        let apply = site.plan(&format!("etcdctl undo --prefix /shop/ --rev {before}")).await?;
+        let alarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate.into(),
+            member_id: site.client.status().await?.header.context("no header")?.member_id,
+            alarm: pb::AlarmType::Nospace.into(),
+        };
+        site.client.maintenance.clone().alarm(alarm).await?;
+        site.refuses(&apply, "a compaction would delete the old values").await?;
     }
     Ok(())
 }

@@ -16,6 +16,7 @@ use super::source::{self, SourceError, VALUES_AT_ONCE, Value};
 use super::spool::Spool;
 use super::{Context, namespace};
 use crate::failure::Failure;
+use crate::signals::Signals;
 
 /// The result of one write of the plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +74,16 @@ impl<'a> Run<'a> {
         if self.outcomes.contains(&Outcome::Pending) {
             report.beginning(self.revision_before)?;
         }
-        let error = self.send_all(spool).await.err();
+        let mut signals = Signals::stop()?;
+        let error = tokio::select! {
+            sent = self.send_all(spool) => sent.err(),
+            _ = signals.received() => Some(Failure::general("a signal has ended the command")),
+        };
+        if self.outcomes.iter().any(|outcome| matches!(outcome, Outcome::NotBack(_))) {
+            let command = self.context.commands.plan(Some(self.plan.past_revision));
+            self.next_steps
+                .insert(0, format!("A new plan shows the state of the keys that are not back:\n{command}"));
+        }
         report.result(&self, error)
     }
 
@@ -109,7 +119,7 @@ impl<'a> Run<'a> {
         let reply =
             match self.context.client.txn_patiently(pb::TxnRequest { success, ..Default::default() }).await {
                 Err(error) if error.is_too_large() => return Ok(Some(error.to_string())),
-                reply => reply.map_err(Failure::general)?,
+                reply => reply.map_err(|error| source::failure(&error))?,
             };
         let mut refused = Vec::new();
         for ((at, value), response) in sent.into_iter().zip(reply.responses) {

@@ -7,7 +7,7 @@ use etcdutl::print::shell_bytes as word;
 use proto::insight::SampleRequest;
 
 use super::{Scope, Undo};
-use crate::client::Client;
+use crate::client::{CallError, Client};
 use crate::globals::Globals;
 
 /// The words of the running command, quoted.
@@ -71,14 +71,20 @@ impl Commands {
         let file = format!("before-{revision}.db");
         let sample =
             client.insight(client.deadline(), SampleRequest { depth: 1, ..Default::default() }).await;
+        let needs_root = sample.as_ref().is_err_and(CallError::is_about_user);
         let archive =
             sample.ok().and_then(|sample| sample.health?.archive).filter(|archive| !archive.url.is_empty());
         let from = format!("--from={file}");
         let undo = self.line("undo", self.scope.iter().chain([&from]));
         let search = self.search.join(" ");
         let Some(archive) = archive else {
+            let unknown = if needs_root {
+                "Only the role root sees the URL of an archive"
+            } else {
+                "The member names no archive"
+            };
             return format!(
-                "Older keys need a snapshot from before the mistake, as {file}. The member names no archive; if you have one, \
+                "Older keys need a snapshot from before the mistake, as {file}. {unknown}; if you have one, \
                  the first command writes that file:\netcdutl snapshot export ARCHIVE_URL {file} {search}\n{undo}"
             );
         };

@@ -158,7 +158,9 @@ impl Report {
                 _ if plan.writes.is_empty() => "Nothing has changed: the plan is empty.".to_owned(),
                 _ if is_complete => format!("Complete: all of the plan is back, {all}."),
                 Some(_) => {
-                    format!("Interrupted: {back} of {all} known to be back. Run the same command again.")
+                    format!(
+                        "Interrupted: this run has confirmed {back} of {all}. Remove the cause, and run the same command again."
+                    )
                 }
                 None => format!("Incomplete: {back} of {all} back, and {} not.", plan.writes.len() - back),
             };

@@ -165,7 +165,7 @@ impl State<'_> {
 pub async fn newest_revision(client: &Client, prefix: &[u8]) -> Result<i64, Failure> {
     let (key, _) = range_of(Bytes::copy_from_slice(prefix), None, true, false);
     let request = pb::RangeRequest { key, count_only: true, ..Default::default() };
-    let reply = client.range(client.deadline(), request).await.map_err(Failure::general)?;
+    let reply = client.range(client.deadline(), request).await.map_err(|error| failure(&error))?;
     Ok(reply.header.map_or(0, |header| header.revision))
 }
 
@@ -229,11 +229,24 @@ async fn cluster_state<'a>(
 }
 
 fn explain(error: &CallError, revision: i64) -> SourceError {
-    match error {
-        _ if error.says(proto::refusal::COMPACTED) => SourceError::Compacted(revision),
-        CallError::DeadlineExceeded => {
-            Failure::general(format!("{error}: try a longer --command-timeout")).into()
-        }
-        CallError::Status(_) => Failure::general(error).into(),
+    if error.says(proto::refusal::COMPACTED) {
+        SourceError::Compacted(revision)
+    } else {
+        failure(error).into()
     }
+}
+
+/// The error of a call, with the next step.
+pub fn failure(error: &CallError) -> Failure {
+    let advice = match error {
+        CallError::DeadlineExceeded => "try a longer --command-timeout",
+        _ if error.says(proto::refusal::NO_SPACE) => {
+            "raise the quota; a compaction would delete the old values, so first save a snapshot for --from"
+        }
+        _ if error.is_about_user() => {
+            "the user must be allowed to read all keys with the prefix, and for --apply to write them"
+        }
+        CallError::Status(_) => return Failure::general(error),
+    };
+    Failure::general(format!("{error}: {advice}"))
 }

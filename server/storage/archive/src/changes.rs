@@ -38,6 +38,8 @@ pub struct Section {
     pub base: Base,
     /// The last known time in it.
     pub end_time: u64,
+    /// The last revision before missing entries, if these end the section early.
+    pub gap_after: Option<i64>,
 }
 
 /// The sections of one branch, from the newest to the oldest.
@@ -91,15 +93,17 @@ impl<'a> Sections<'a> {
                 }
             }
         };
-        match restore.apply_observed(restore.last(), progress, &mut observe).await {
-            Err(Error::Gap { .. } | Error::TooLate { .. }) if self.later.is_some() => {}
-            applied => applied?,
-        }
+        let is_cut_off = match restore.apply_observed(restore.last(), progress, &mut observe).await {
+            Err(Error::Gap { .. } | Error::TooLate { .. }) if self.later.is_some() => true,
+            applied => applied.map(|()| false)?,
+        };
         let base = restore.base();
         self.branch = Some(base.branch);
         self.later = Some(base);
         let (restored, _) = restore.end();
-        Ok(Some(Section { base, end_time: restored.at.time }))
+        let has_gap = is_cut_off || matches!(target, Target::Newest) && restored.may_be_older;
+        let gap_after = has_gap.then_some(restored.at.revision);
+        Ok(Some(Section { base, end_time: restored.at.time, gap_after }))
     }
 }
 
