@@ -66,15 +66,19 @@ impl Operator {
         }
         self.hosts[at].is_learner = is_learner;
         let Some(members) = self.list_with(at).await else { return Ok(()) };
-        let name_of = |url: &String| self.host_with(url).map_or('?', |at| self.hosts[at].name);
-        let urls = members.iter().flat_map(|member| &member.peer_ur_ls);
-        let list: Vec<String> = urls.map(|url| format!("{}={url}", name_of(url))).collect();
-        let options = self.cluster[at].options_mut();
-        options.initial_cluster = Some(list.join(","));
-        options.args.push(EXISTING.to_owned());
+        self.set_initial_cluster(at, &members);
+        self.cluster[at].options_mut().args.push(EXISTING.to_owned());
         self.cluster[at].wipe()?;
         self.hosts[at].is_retired = false;
         Ok(())
+    }
+
+    /// Gives a host these members as its `--initial-cluster`.
+    pub(super) fn set_initial_cluster(&mut self, at: usize, members: &[pb::Member]) {
+        let name_of = |url: &String| self.host_with(url).map_or('?', |at| self.hosts[at].name);
+        let urls = members.iter().flat_map(|member| &member.peer_ur_ls);
+        let list: Vec<String> = urls.map(|url| format!("{}={url}", name_of(url))).collect();
+        self.cluster[at].options_mut().initial_cluster = Some(list.join(","));
     }
 
     pub async fn promote_learners(&mut self, patience: Patience) {

@@ -68,6 +68,7 @@ impl Operator {
             }
             sleep(PAUSE).await;
             let recovery = self.examine().await;
+            self.correct_old_lists(&recovery);
             let is_hopeless = |at: &usize| starts[*at] > STARTS_MAX;
             let lacks_list = !recovery.writable.is_empty() && recovery.list.is_empty();
             if lacks_list || !recovery.stuck.iter().all(is_hopeless) {
@@ -84,6 +85,16 @@ impl Operator {
                     names(&recovery.stuck)
                 ));
                 return Ok(recovery);
+            }
+        }
+    }
+
+    /// Both stores refuse a new member whose `--initial-cluster` is older than the last change of the members. Without this
+    /// correction, a store that has made such a change would lose against one that was unable to.
+    fn correct_old_lists(&mut self, recovery: &Recovery) {
+        for &at in &recovery.stuck {
+            if !recovery.list.is_empty() && self.cluster[at].log().contains("error validating peerURLs") {
+                self.set_initial_cluster(at, &recovery.list);
             }
         }
     }
