@@ -18,6 +18,8 @@ const START_TIME_MAX: Duration = Duration::from_secs(10);
 const PANICS: [i32; 2] = [2, 101];
 pub(super) const FORCE: &str = "--force-new-cluster";
 pub(super) const EXISTING: &str = "--initial-cluster-state=existing";
+/// How often a member that is forced by mistake starts again if it ends before it is ready.
+const FORCED_RESTARTS: usize = 2;
 
 impl Operator {
     pub async fn kill(&mut self, at: usize) -> Result<()> {
@@ -88,7 +90,7 @@ impl Operator {
     }
 
     /// Lets a member form a cluster of its own beside the others. No client reaches it, so nobody sees its history. Once
-    /// it has ended, nobody starts it again.
+    /// it has been ready and has ended, nobody starts it again.
     pub async fn force_by_mistake(&mut self, at: usize) -> Result<()> {
         let hidden = with_port(&self.cluster[at].client_url(), free_port());
         self.start_wrongly(at, |options| {
@@ -96,6 +98,10 @@ impl Operator {
         })
         .await?;
         self.wait_until_ready(at).await;
+        // etcd may panic at the old leader's first heartbeat. systemd starts it again, and it then ends the other members.
+        for _ in 0..FORCED_RESTARTS {
+            self.start_and_wait(at).await?;
+        }
         self.hosts[at].is_retired = true;
         self.copies.empty(at);
         Ok(())
