@@ -102,7 +102,7 @@ deb_refuses_an_old_etcd() {
 unit_starts_no_empty_member_beside_data() {
     dpkg --install --no-triggers /mnt/quorate.deb
     as_unit ExecStartPre
-    for place in /var/lib/etcd/default.etcd /var/lib/etcd; do
+    for place in /var/lib/etcd/default.etcd /var/lib/etcd/data /var/lib/etcd; do
         add_member $place
         refused "set ETCD_DATA_DIR=$place in" as_unit ExecStartPre
         echo ETCD_DATA_DIR=$place >/etc/etcd/etcd.env
