@@ -367,6 +367,7 @@ async fn users_and_roles_survive_a_restore_to_our_server_and_back() -> Result<()
         auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() }).await?;
     }
     let off = source.dir().join("off");
+    source.storage_is_current().await?;
     std::fs::write(&off, stream(&client).await?)?;
     auth.auth_enable(pb::AuthEnableRequest {}).await?;
     let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
