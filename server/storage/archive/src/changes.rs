@@ -63,7 +63,8 @@ impl<'a> Sections<'a> {
     /// the changes that make up the state at its beginning, and then with its own. `None`: no section is left.
     ///
     /// # Errors
-    /// Those of [`restore::state`](crate::restore::state). A gap only ends its section.
+    /// The errors of [`restore::state`](crate::restore::state). Missing entries in an older section cause no error: the
+    /// section ends before them, and [`Section::gap_after`] has the revision.
     pub async fn read_next(
         &mut self,
         prefix: &[u8],
