@@ -14,6 +14,8 @@
 //!  3. A member that was removed never founds a cluster: the data that it has set aside may be the last copy. It does not join
 //!     while `etcdctl member keep` holds it off: its pod is about to be deleted, which could then cost the quorum.
 //!  4. A directory that was meant for a restore never founds an empty cluster.
+//!  5. `--force-new-cluster` may be a mistake. So no member joins a forced one while a third may have the old cluster's data: their
+//!     clients would write to a history that the operator then gives up.
 
 pub(super) mod restore;
 pub(super) mod rivals;
@@ -23,7 +25,7 @@ pub(super) mod survivor;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use datadir::url::Url;
+use datadir::url::{Url, same_but_for_scheme};
 use datadir::{DataDir, Founding, Member, Named};
 use diagnosis::GUIDES;
 use futures::future::join_all;
@@ -159,22 +161,45 @@ async fn attempt(
     running.sort_by_key(|cluster| !cluster.is_serving);
     let mut joined = Err(anyhow!("no cluster"));
     for cluster in &running {
-        joined = join(
-            config,
-            cluster,
-            dialer,
-            Joiner {
-                urls: config.flags.initial_advertise_peer_urls.0.iter().map(Url::to_string).collect(),
-                is_learner: true,
-                was_removed,
-            },
-        )
-        .await;
+        if cluster.is_forced
+            && let Some(name) = left_behind(new, cluster, dialer).await
+        {
+            joined = Err(anyhow!(
+                "a member runs with --force-new-cluster, but {name} may still have the data of the old cluster: if the forced \
+                 member's data counts, start that member again without the flag, and otherwise stop it"
+            ));
+            continue;
+        }
+        let urls = config.flags.initial_advertise_peer_urls.0.iter().map(Url::to_string).collect();
+        joined = join(config, cluster, dialer, Joiner { urls, is_learner: true, was_removed }).await;
         if joined.is_ok() {
             break;
         }
     }
     joined.map(Beginning::Member)
+}
+
+/// The name of another configured member that this cluster does not list, and that may have data. `None` also if the operator
+/// has chosen the cluster, by adding this member to it.
+async fn left_behind<'a>(
+    configured: &'a Founding,
+    cluster: &RunningCluster,
+    dialer: &Dialer,
+) -> Option<&'a str> {
+    let listed_urls = || cluster.members.iter().flat_map(|member| &member.peer_urls);
+    let has_listed_url = |url: &String| listed_urls().any(|listed| same_but_for_scheme(listed, url));
+    let is_listed = |member: &Member| member.peer_urls.iter().any(has_listed_url);
+    let (own, others): (Vec<_>, Vec<_>) =
+        configured.founders.iter().partition(|member| member.id == configured.identity.member_id);
+    if own.into_iter().any(is_listed) {
+        return None;
+    }
+    for member in others {
+        if !is_listed(member) && !is_empty(&member.peer_urls, dialer).await {
+            return Some(&member.name);
+        }
+    }
+    None
 }
 
 /// Returns true if `etcdctl member add` has added a voter with this member's URLs, which has never started, and if this member

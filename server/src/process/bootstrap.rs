@@ -25,7 +25,7 @@ use crate::config::version::Version;
 use crate::net::dial::Dialer;
 use crate::observe::repeats::Repeats;
 use crate::raft::etcd;
-use crate::raft::transport::http::{CLUSTER_ID, DOWNGRADE, LOG_END, MEMBERS, PROGRAM, SERVING};
+use crate::raft::transport::http::{CLUSTER_ID, DOWNGRADE, FORCED, LOG_END, MEMBERS, PROGRAM, SERVING};
 
 /// The advice when `--initial-cluster` does not match the members of the running cluster.
 const LIST_ADVICE: &str =
@@ -161,6 +161,8 @@ pub(super) struct RunningCluster {
     pub(super) quorate: bool,
     /// True if the member serves clients, or is about to. Only a member with `--auto-membership` reports this.
     pub(super) is_serving: bool,
+    /// True if the member runs with `--force-new-cluster`.
+    pub(super) is_forced: bool,
     /// The term and the index of the last entry in the member's log, if it tells them.
     pub(super) log_end: Option<(EtcdTerm, LogIndex)>,
 }
@@ -210,11 +212,12 @@ pub(super) async fn fetch_members_from(url: &str, dialer: &Dialer) -> anyhow::Re
     members.sort_by_key(|member| member.id);
     let quorate = header(PROGRAM).is_some();
     let is_serving = header(SERVING).is_some();
+    let is_forced = header(FORCED).is_some();
     let log_end = header(LOG_END).and_then(|end| end.split_once(' '));
     let log_end = log_end.and_then(|(term, index)| {
         Some((EtcdTerm::new(term.parse().ok()?), LogIndex::new(index.parse().ok()?)))
     });
-    Ok(RunningCluster { cluster_id, members, quorate, is_serving, log_end })
+    Ok(RunningCluster { cluster_id, members, quorate, is_serving, is_forced, log_end })
 }
 
 /// Matches each member of the running cluster with a configured one. Returns this member's id.

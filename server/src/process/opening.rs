@@ -43,6 +43,8 @@ pub(super) async fn open_member(
             );
         }
         let survival = survivor::progress(config, &dir)?;
+        // `--survivor` cannot act by mistake: it has seen that the majority is lost.
+        http.set_forced(config.flags.force_new_cluster && survival != Some(Survival::Due));
         config.flags.force_new_cluster |= survival == Some(Survival::Due);
         describe(config, &founding);
         // If the stored data is unusable, `retire` either ends the start with an error, or gives up the member id. In the

@@ -101,6 +101,25 @@ async fn one_of_two_voters_is_forced_on_an_old_copy() -> Result<()> {
     cluster.finish().await
 }
 
+/// Regression: the empty member joined the forced one, and accepted writes for that history.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_member_joins_a_forced_one_only_after_its_start_without_the_flag() -> Result<()> {
+    let mut cluster = used(pods(ours(), 3)).await?;
+    lose_disk(&mut cluster[2]).await?;
+    for at in [0, 1] {
+        cluster[at].kill().await?;
+    }
+    force(&mut cluster[0]).await?;
+    cluster[2].spawn()?;
+    cluster[2].logs("but m1 may still have the data of the old cluster").await?;
+    cluster[0].terminate().await?;
+    ensure!(!cluster[2].log().contains("joined the running cluster"), "{}", cluster[2].log_tail());
+    cluster[0].start_again().await?;
+    put_eventually(&cluster, 2, "later", "").await?;
+    serves_later_write(&cluster, 0).await?;
+    cluster.finish().await
+}
+
 /// The forced member has all writes, but the two others may go on without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_member_does_not_end_a_majority_for_good() -> Result<()> {

@@ -44,6 +44,8 @@ pub const FOUNDING: &str = "/founding";
 pub const EMPTY: &str = "/empty";
 /// The header of a member that serves clients, or is about to.
 pub const SERVING: &str = "x-quorate-serving";
+/// The header of a member that runs with `--force-new-cluster`.
+pub const FORCED: &str = "x-quorate-forced";
 /// The header with the term and the index of the last entry in a member's log, with a space between them.
 pub const LOG_END: &str = "x-quorate-log-end";
 
@@ -110,6 +112,7 @@ pub struct PeerHttp {
     would_found: Arc<OnceLock<u64>>,
     is_empty: Arc<AtomicBool>,
     is_serving: Arc<AtomicBool>,
+    is_forced: Arc<AtomicBool>,
 }
 
 impl PeerHttp {
@@ -141,6 +144,11 @@ impl PeerHttp {
     /// Sets whether [`MEMBERS`] has the header [`SERVING`].
     pub fn set_serving(&self, is_serving: bool) {
         self.is_serving.store(is_serving, Ordering::SeqCst);
+    }
+
+    /// Sets whether [`MEMBERS`] has the header [`FORCED`].
+    pub fn set_forced(&self, is_forced: bool) {
+        self.is_forced.store(is_forced, Ordering::SeqCst);
     }
 
     /// The adapter, if the member follows etcd and the path belongs to etcd's protocol.
@@ -188,8 +196,10 @@ impl PeerHttp {
                 {
                     response.headers_mut().insert(LOG_END, end);
                 }
-                if self.is_serving.load(Ordering::SeqCst) {
-                    response.headers_mut().insert(SERVING, HeaderValue::from_static("true"));
+                for (name, is_set) in [(SERVING, &self.is_serving), (FORCED, &self.is_forced)] {
+                    if is_set.load(Ordering::SeqCst) {
+                        response.headers_mut().insert(name, HeaderValue::from_static("true"));
+                    }
                 }
                 in_cluster(cluster.as_ref(), response)
             }
