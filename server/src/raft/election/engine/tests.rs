@@ -265,7 +265,7 @@ fn the_first_election_follows_the_flag() {
         w.engine = Engine::new(&w.facts, advances);
     }
     check(3, &[
-        ("with the flag, it comes soon after the peers answer", |w| restart(w, true), None, campaign(450)),
+        ("with the flag, it comes soon after the peers answer", |w| restart(w, true), None, campaign(212)),
         ("but only in its turn while a peer is missing", |w| { restart(w, true); w.lose(&[3]) }, None, campaign(1_012)),
         ("and not beside a leader", |w| { restart(w, true); w.facts.leader = Some(3) }, Some(3), None),
         ("without the flag, it comes late", |w| restart(w, false), None, campaign(1_512)),

@@ -37,23 +37,27 @@ struct Turn {
 }
 
 impl Turn {
-    /// The time without a leader after which this voter campaigns: an election timeout, and one slot for each earlier
-    /// voter.
+    /// The time without a leader after which this voter campaigns.
     fn patience(self, timeouts: Timeouts) -> Duration {
+        timeouts.election + self.delay(timeouts)
+    }
+
+    /// One slot for each earlier voter.
+    fn delay(self, timeouts: Timeouts) -> Duration {
         let Self { rank, failures, voting, chance } = self;
         // The margin grows, because the measured times may be too low.
         let slot = voting.min(timeouts.silence()) + timeouts.heartbeat * (1 << failures.min(DOUBLINGS_MAX));
         // With `failures` above 0, an election may still be under way. Each voter then waits one more slot, so that it can
         // finish.
         let slots = f64::from(rank + failures.min(1)) + chance / 4.0;
-        timeouts.election + slot.mul_f64(slots)
+        slot.mul_f64(slots)
     }
 }
 
 /// The first election after the start: `--initial-election-tick-advance`, as in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum First {
-    /// With the flag: the member campaigns soon after its peers answer. By then it would have heard from a leader.
+    /// With the flag: the turns begin two heartbeats after the peers answer. By then it would have heard from a leader.
     AwaitsPeers,
     /// It campaigns at this time, unless it has heard a leader or this term has ended.
     Early(Instant, u64),
@@ -110,7 +114,7 @@ impl Timer {
         let has_voted = std::mem::replace(&mut self.vote, vote) != vote;
         let has_heard = std::mem::replace(&mut self.heard_at, heard_at) != heard_at;
         let impatient = mutants::simulated(Simulated::ImpatientCandidate) && !vote.is_committed();
-        let is_early = self.step_first(facts);
+        let is_early = self.step_first(facts, preference);
         let rests =
             facts.leads() || matches!(self.first, First::Late(_)) || facts.is_storing_vote && !impatient;
         let has_rested = std::mem::replace(&mut self.rests, rests);
@@ -138,13 +142,13 @@ impl Timer {
     }
 
     /// Returns true if the early election is due.
-    fn step_first(&mut self, facts: &Facts) -> bool {
+    fn step_first(&mut self, facts: &Facts, preference: Preference) -> bool {
         let Timeouts { heartbeat, election } = facts.timeouts;
         let term = facts.vote.leader_id.term;
         match self.first {
             First::AwaitsPeers if facts.answers().count() >= facts.peers.len().clamp(1, PEERS_ENOUGH) => {
-                self.first =
-                    First::Early(facts.now + 2 * heartbeat + election.mul_f64(facts.chance / 2.0), term);
+                let delay = self.turn(facts, preference).delay(facts.timeouts);
+                self.first = First::Early(facts.now + 2 * heartbeat + delay, term);
             }
             First::Early(at, first_term) if facts.now >= at => {
                 self.first = First::Over;
@@ -156,15 +160,18 @@ impl Timer {
         false
     }
 
-    fn patience(&self, facts: &Facts, preference: Preference) -> Duration {
+    fn turn(&self, facts: &Facts, preference: Preference) -> Turn {
         let of_peers = facts.answers().map(|(id, answer)| (id, answer.preference));
         let preferences = of_peers.chain([(facts.me, preference)]).collect();
         let rank = rank(facts.me, facts.members.voter_ids().collect(), &preferences, &self.vote);
-        let turn = Turn { rank, failures: self.failures, voting: facts.voting_time(), chance: self.chance };
+        Turn { rank, failures: self.failures, voting: facts.voting_time(), chance: self.chance }
+    }
+
+    fn patience(&self, facts: &Facts, preference: Preference) -> Duration {
         // A member with `never` waits longer, so that the other voters have time for a second election before it campaigns.
         let second_attempt =
             if preference == Preference::NEVER { facts.timeouts.silence() } else { Duration::ZERO };
-        turn.patience(facts.timeouts) + second_attempt
+        self.turn(facts, preference).patience(facts.timeouts) + second_attempt
     }
 }
 
