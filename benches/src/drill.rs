@@ -14,7 +14,7 @@ use self::clients::Clients;
 use self::steps::Step;
 use crate::backup::Side;
 use crate::process::{bytes_below, pid, reset_peak, usage};
-use crate::report::{mib, number};
+use crate::report::{median, mib, number};
 
 /// A cluster during the drill.
 struct Drill {
@@ -59,12 +59,16 @@ pub async fn run(name: &str, side: Side, megabytes: u64) -> Result<()> {
 
 impl Drill {
     async fn measure(&mut self, step: Step) -> Result<()> {
-        self.prepare(step).await?;
-        self.pids().into_iter().try_for_each(reset_peak)?;
-        self.clients.take();
-        let began = Instant::now();
-        self.perform(step).await?;
-        let seconds = number(began.elapsed().as_secs_f64());
+        let mut times = Vec::new();
+        for _ in 0..step.turns() {
+            self.prepare(step).await?;
+            self.pids().into_iter().try_for_each(reset_peak)?;
+            self.clients.take();
+            let began = Instant::now();
+            self.perform(step).await?;
+            times.push(began.elapsed().as_secs_f64());
+        }
+        let seconds = number(median(times));
         let seen = self.clients.settle().await;
         let peaks = self.pids().into_iter().filter_map(|pid| usage(pid).ok()).map(|usage| usage.rss_peak);
         let memory = number(mib(peaks.max().unwrap_or_default()));

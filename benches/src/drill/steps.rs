@@ -16,6 +16,8 @@ use crate::process::bytes_below;
 
 /// The length of the step without maintenance.
 const QUIET: Duration = Duration::from_secs(20);
+/// The clients write for this time before each restart of all.
+const BETWEEN_CRASHES: Duration = Duration::from_secs(3);
 /// After this time without a response, the probe for the first write tries again.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The compaction leaves the watchers this many revisions.
@@ -76,6 +78,11 @@ impl Step {
         }
     }
 
+    /// A row has the median of the turns' times, and the other figures of the last turn. Chance decides much of the time of an election.
+    pub(super) fn turns(self) -> usize {
+        if self == Self::RestartAll { 5 } else { 1 }
+    }
+
     pub(super) fn has_running_members(self) -> bool {
         !matches!(self, Self::RestartAll | Self::Restore)
     }
@@ -85,16 +92,21 @@ impl Drill {
     /// The work before a step, which does not count.
     pub(super) async fn prepare(&mut self, step: Step) -> Result<()> {
         match step {
-            Step::RollingRestart | Step::Replacement => {
-                for at in 0..self.cluster.len() {
-                    self.serve_again(at).await?;
-                }
+            Step::RollingRestart | Step::Replacement => self.all_serve_again().await?,
+            Step::RestartAll => {
+                self.all_serve_again().await?;
+                sleep(BETWEEN_CRASHES).await;
+                self.kill_all().await?;
             }
-            Step::RestartAll | Step::Restore => {
-                for at in 0..self.cluster.len() {
-                    self.clients.ignore(at);
-                    self.cluster[at].kill().await?;
-                }
+            Step::Snapshot => {
+                // The repair has set the old state aside.
+                let old_states =
+                    (0..self.cluster.len()).map(|at| self.cluster[at].data_dir().join("member/damaged"));
+                old_states.filter(|folder| folder.exists()).try_for_each(std::fs::remove_dir_all)?;
+            }
+            Step::Restore => {
+                self.kill_all().await?;
+                (0..self.cluster.len()).try_for_each(|at| self.cluster[at].wipe())?;
             }
             Step::BaseBackup => {
                 std::fs::remove_file(self.snapshot())?;
@@ -108,9 +120,6 @@ impl Drill {
                 }
             }
             _ => {}
-        }
-        if step == Step::Restore {
-            (0..self.cluster.len()).try_for_each(|at| self.cluster[at].wipe())?;
         }
         Ok(())
     }
@@ -218,6 +227,21 @@ impl Drill {
         run(restore.args(is_ours.then_some("--to-time=now"))).await?;
         member.spawn()?;
         patiently(until(member, Member::is_ready)).await
+    }
+
+    async fn kill_all(&mut self) -> Result<()> {
+        for at in 0..self.cluster.len() {
+            self.clients.ignore(at);
+            self.cluster[at].kill().await?;
+        }
+        Ok(())
+    }
+
+    async fn all_serve_again(&mut self) -> Result<()> {
+        for at in 0..self.cluster.len() {
+            self.serve_again(at).await?;
+        }
+        Ok(())
     }
 
     async fn stop(&mut self, at: usize) -> Result<()> {
