@@ -157,19 +157,20 @@ async fn attempt(
     {
         return Ok(Beginning::Member(founding));
     }
+    // This also holds if an old member answers too: its list leads to the forced one.
+    for forced in running.iter().filter(|cluster| cluster.is_forced) {
+        if let Some(name) = left_behind(new, forced, dialer).await {
+            bail!(
+                "a member runs with --force-new-cluster, but {name} may still have the data of the old cluster: if the forced \
+                 member's data counts, start that member again without the flag; otherwise stop it, start the old members, and run \
+                 `etcdctl doctor`"
+            );
+        }
+    }
     // The list of one member may be out of date. And a member that serves no clients may have a rival.
     running.sort_by_key(|cluster| !cluster.is_serving);
     let mut joined = Err(anyhow!("no cluster"));
     for cluster in &running {
-        if cluster.is_forced
-            && let Some(name) = left_behind(new, cluster, dialer).await
-        {
-            joined = Err(anyhow!(
-                "a member runs with --force-new-cluster, but {name} may still have the data of the old cluster: if the forced \
-                 member's data counts, start that member again without the flag, and otherwise stop it"
-            ));
-            continue;
-        }
         let urls = config.flags.initial_advertise_peer_urls.0.iter().map(Url::to_string).collect();
         joined = join(config, cluster, dialer, Joiner { urls, is_learner: true, was_removed }).await;
         if joined.is_ok() {

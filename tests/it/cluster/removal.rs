@@ -120,6 +120,29 @@ async fn an_empty_member_joins_a_forced_one_only_after_its_start_without_the_fla
     cluster.finish().await
 }
 
+/// Regression: the empty member found the forced one in the list of an old member, and joined it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_list_of_an_old_member_does_not_lead_an_empty_one_to_the_forced_one() -> Result<()> {
+    let mut cluster = used(pods(ours(), 3).with_network()).await?;
+    let id = cluster.id(2).await?;
+    lose_disk(&mut cluster[2]).await?;
+    cluster.remove(id, 1).await?;
+    put_eventually(&cluster, 1, "later", "").await?;
+    cluster[0].kill().await?;
+    // So the old member does not hear of its removal, and keeps answering.
+    cluster.network().refuse(0, 1);
+    cluster.network().refuse(1, 0);
+    force(&mut cluster[0]).await?;
+    put_eventually(&cluster, 0, "other", "").await?;
+    cluster[2].spawn()?;
+    cluster[2].logs("but m1 may still have the data of the old cluster").await?;
+    ensure!(!cluster[2].log().contains("joined the running cluster"), "{}", cluster[2].log_tail());
+    for at in [1, 2] {
+        cluster[at].kill().await?;
+    }
+    cluster.finish().await
+}
+
 /// The forced member has all writes, but the two others may go on without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_member_does_not_end_a_majority_for_good() -> Result<()> {
