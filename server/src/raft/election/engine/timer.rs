@@ -57,7 +57,7 @@ impl Turn {
 /// The first election after the start: `--initial-election-tick-advance`, as in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum First {
-    /// With the flag: the turns begin two heartbeats after the peers answer. By then it would have heard from a leader.
+    /// With the flag: the member campaigns soon after its peers answer. By then it would have heard from a leader.
     AwaitsPeers,
     /// It campaigns at this time, unless it has heard a leader or this term has ended.
     Early(Instant, u64),
@@ -147,7 +147,10 @@ impl Timer {
         let term = facts.vote.leader_id.term;
         match self.first {
             First::AwaitsPeers if facts.answers().count() >= facts.peers.len().clamp(1, PEERS_ENOUGH) => {
-                let delay = self.turn(facts, preference).delay(facts.timeouts);
+                // The earlier voters may be absent or behind, and a start makes their measured times long. So the turn is only
+                // the upper limit of a random wait.
+                let turn = self.turn(facts, preference).delay(facts.timeouts);
+                let delay = election.mul_f64(facts.chance / 2.0).min(turn);
                 self.first = First::Early(facts.now + 2 * heartbeat + delay, term);
             }
             First::Early(at, first_term) if facts.now >= at => {
