@@ -207,7 +207,7 @@ pub(crate) mod commands {
             console("warn", &suspect_text(suspect), &[]);
         }
         if restored.may_be_older {
-            let text = "the archive has no later entries before the requested time: the cluster may have had a newer state";
+            let text = "the archive has no later entries before the requested time: either the cluster was idle, or its last writes are not uploaded";
             console("warn", text, &[("requested", Value::Text(past.to_time.as_deref().unwrap_or_default()))]);
         }
         Ok(Fetched { content, _dir: dir })

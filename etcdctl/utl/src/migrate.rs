@@ -39,10 +39,11 @@ is 0 if the directory can move, and 1 if not. The output is text, or JSON with -
 /// The flags of `migrate`.
 #[derive(Debug, clap::Args)]
 pub struct Migrate {
-    #[arg(long, value_name = "string", help = "the data directory of a stopped member (required)")]
+    #[arg(long, value_name = "string")]
+    #[arg(help = "the data directory of a stopped member (required without --check or --from-etcd)")]
     data_dir: Option<PathBuf>,
     #[arg(long, value_name = "string")]
-    #[arg(help = "the expected version of etcd, \"X.Y\", at least 3.5 (required)")]
+    #[arg(help = "the expected version of etcd, \"X.Y\", at least 3.5 (required without --from-etcd)")]
     target_version: Option<String>,
     #[arg(long, value_name = "string", help = "the data directory of etcd that is converted")]
     from_etcd: Option<PathBuf>,

@@ -101,7 +101,11 @@ impl Poller {
             let login = Arc::clone(login);
             polls.spawn(async move {
                 if let Err(error) = login.get_or_try_init(|| client.log_in(deadline)).await {
-                    let error = format!("the login failed: {error}");
+                    let error = match error {
+                        // A member that is down says nothing about the password.
+                        CallError::DeadlineExceeded => error.to_string(),
+                        CallError::Status(_) => format!("the login failed: {error}"),
+                    };
                     let load = Err(NoLoad::Failed(error.clone()));
                     return (index, MemberSample { endpoint, status: Err(error), load }, Vec::new());
                 }
