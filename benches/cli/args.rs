@@ -86,6 +86,9 @@ pub struct Args {
     /// write, list and watch. `--only ours` or `--only etcd` selects one server. Tools: as for `--backup`.
     #[arg(long, value_name = "MEGABYTES", value_parser = clap::value_parser!(u64).range(1..))]
     pub drill: Option<u64>,
+    /// The drill begins at the step with this text in its name. The restore needs the base backup, and with etcd the snapshot.
+    #[arg(long, value_name = "TEXT", requires = "drill")]
+    pub first_step: Option<String>,
     /// The SVG file to write.
     #[arg(long)]
     pub plot: Option<PathBuf>,

@@ -135,7 +135,7 @@ pub async fn uptimes(etcd: Program, minutes: u64, args: &Args) -> Result<()> {
 pub async fn drills(etcd: Program, megabytes: u64, args: &Args) -> Result<()> {
     for (_, program) in args.servers(etcd)? {
         let name = if program.is_ours() { "Quorate" } else { "etcd" };
-        benches::drill::run(name, tools_of(program)?, megabytes).await?;
+        benches::drill::run(name, tools_of(program)?, megabytes, args.first_step.as_deref()).await?;
     }
     Ok(())
 }

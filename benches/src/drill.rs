@@ -6,7 +6,7 @@ mod steps;
 
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use tests::{Cluster, Shape};
 
@@ -27,11 +27,15 @@ struct Drill {
     backups: TempDir,
 }
 
-/// Loads this many megabytes into each member, runs the steps, and prints a row for each.
+/// Loads this many megabytes into each member, runs the steps, and prints a row for each. With `first`, it
+/// begins at the step that has this text in its name.
 ///
 /// # Errors
 /// When a member ends, or a step cannot be completed. A failed request of the clients is only counted.
-pub async fn run(name: &str, side: Side, megabytes: u64) -> Result<()> {
+pub async fn run(name: &str, side: Side, megabytes: u64, first: Option<&str>) -> Result<()> {
+    let is_first = |step: &Step| first.is_none_or(|text| step.name().contains(text));
+    let steps: Vec<Step> = Step::all(side.server.is_ours()).skip_while(|step| !is_first(step)).collect();
+    ensure!(!steps.is_empty(), "no step of {name} has this text in its name");
     let shape = Shape { heartbeat_ms: 100, election_ms: 1000, ..Shape::new(side.server.clone(), 3) };
     let mut cluster = Cluster::start(shape.arg(format!("--quota-backend-bytes={}", 1_u64 << 36))).await?;
     let leader = cluster.leader().await?;
@@ -45,11 +49,11 @@ pub async fn run(name: &str, side: Side, megabytes: u64) -> Result<()> {
         number(bytes_below(&cluster[leader].data_dir())? as f64 / 1e6),
     );
     println!(
-        "| step | seconds | longest put, ms | failed requests | highest memory, MiB |\n|---|---:|---:|---:|---:|"
+        "| step | seconds | longest put, ms | longest plain sync, ms | failed requests | highest memory, MiB |\n|---|---:|---:|---:|---:|---:|"
     );
     let clients = Clients::start(&cluster, data.objects)?;
     let mut drill = Drill { side, cluster, clients, overhead_before: 0.0, backups: tempfile::tempdir()? };
-    for step in Step::all(drill.side.server.is_ours()) {
+    for step in steps {
         drill.measure(step).await.context(step.name())?;
     }
     println!();
@@ -81,7 +85,8 @@ impl Drill {
             }
             false => (String::new(), String::new()),
         };
-        println!("| {} | {seconds} | {longest} | {failed} | {memory} |", step.name());
+        let sync = number(seen.longest_sync.as_secs_f64() * 1e3);
+        println!("| {} | {seconds} | {longest} | {sync} | {failed} | {memory} |", step.name());
         Ok(())
     }
 

@@ -5,7 +5,7 @@ mod counts;
 mod mix;
 pub(crate) mod objects;
 mod pinging;
-mod syncs;
+pub(crate) mod syncs;
 
 use std::sync::Arc;
 use std::time::Duration;

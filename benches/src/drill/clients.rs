@@ -1,5 +1,5 @@
-//! The clients of the drill. At each member, some write, one lists and one watches. Each waits for its response, without a
-//! timeout of its own.
+//! The clients of the drill. At each member, some write, one lists and one watches. Each waits for its response, for up to
+//! 30 s. A further task syncs a file of its own, which shows the pauses of the disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,11 +17,14 @@ use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use crate::kubernetes::objects::Kind;
+use crate::kubernetes::syncs;
 
 const WRITERS_PER_MEMBER: usize = 4;
 /// The pause of a writer. So all together send at most 120 puts a second.
 const PUT_PAUSE: Duration = Duration::from_millis(100);
 const LIST_PAUSE: Duration = Duration::from_secs(1);
+/// The plain syncs are reported after this time.
+const SYNC_ROUND: Duration = Duration::from_millis(200);
 const PAGE: i64 = 100;
 /// One of this many puts changes a pod. The others renew the lease of a node.
 const PUTS_PER_POD: u32 = 4;
@@ -32,6 +35,7 @@ const NODES: usize = 1000;
 pub(super) struct Seen {
     /// A put that fails counts with the time that it has waited.
     pub longest_put: Duration,
+    pub longest_sync: Duration,
     /// The number of failed requests with each message.
     pub errors: BTreeMap<String, u64>,
 }
@@ -73,6 +77,7 @@ impl Clients {
             tasks.spawn(caller()?.list());
             tasks.spawn(caller()?.watch());
         }
+        tasks.spawn(sync_repeatedly(shared.clone()));
         Ok(Self { shared, _tasks: tasks })
     }
 
@@ -95,6 +100,16 @@ impl Clients {
     pub(super) async fn settle(&self) -> Seen {
         let _no_puts = self.shared.puts.write().await;
         self.take()
+    }
+}
+
+async fn sync_repeatedly(shared: Arc<Shared>) {
+    loop {
+        let syncs = syncs::run(SYNC_ROUND).await.expect("the disk has room for a page");
+        let longest =
+            Duration::from_micros(syncs.latencies_us.iter().copied().max().unwrap_or_default().into());
+        let mut seen = shared.seen.lock().expect("the lock is not poisoned");
+        seen.longest_sync = seen.longest_sync.max(longest);
     }
 }
 

@@ -109,7 +109,9 @@ impl Drill {
                 (0..self.cluster.len()).try_for_each(|at| self.cluster[at].wipe())?;
             }
             Step::BaseBackup => {
-                std::fs::remove_file(self.snapshot())?;
+                if self.snapshot().exists() {
+                    std::fs::remove_file(self.snapshot())?;
+                }
                 let flag = format!("--archive={}", self.archive());
                 // The leader comes last, so that the backup begins only then.
                 let leader = self.cluster.leader().await?;
@@ -195,14 +197,14 @@ impl Drill {
         let revision =
             self.cluster.client(0).status().await?.header.context("no header")?.revision - KEPT_REVISIONS;
         let request = pb::CompactionRequest { revision, physical: true };
-        self.cluster.client(0).kv.compact(request).await?;
+        self.patient_client(0)?.kv.compact(request).await?;
         Ok(())
     }
 
     /// etcd needs a defragmentation of each member for that.
     async fn free_space(&mut self) -> Result<()> {
         for at in (0..self.cluster.len()).filter(|_| !self.side.server.is_ours()) {
-            self.cluster.client(at).maintenance.defragment(pb::DefragmentRequest {}).await?;
+            self.patient_client(at)?.maintenance.defragment(pb::DefragmentRequest {}).await?;
         }
         patiently(async {
             while self.overhead().await? > FREED_FACTOR * self.overhead_before {
@@ -259,6 +261,11 @@ impl Drill {
         first_write(&[self.cluster.client(at)]).await?;
         self.clients.count(at);
         Ok(())
+    }
+
+    /// A client without a timeout.
+    fn patient_client(&self, at: usize) -> Result<Client> {
+        Ok(Client::on(Client::endpoint(&self.cluster[at].client_url(), None)?.connect_lazy()))
     }
 
     async fn follower(&mut self) -> Result<usize> {
