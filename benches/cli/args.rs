@@ -86,7 +86,8 @@ pub struct Args {
     /// write, list and watch. `--only ours` or `--only etcd` selects one server. Tools: as for `--backup`.
     #[arg(long, value_name = "MEGABYTES", value_parser = clap::value_parser!(u64).range(1..))]
     pub drill: Option<u64>,
-    /// The drill begins at the step with this text in its name. The restore needs the base backup, and with etcd the snapshot.
+    /// The drill begins at the step with this text in its name. To end with the restore, begin no later than at "base backup",
+    /// or with etcd at "snapshot".
     #[arg(long, value_name = "TEXT", requires = "drill")]
     pub first_step: Option<String>,
     /// The SVG file to write.

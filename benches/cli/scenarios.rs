@@ -133,9 +133,12 @@ pub async fn uptimes(etcd: Program, minutes: u64, args: &Args) -> Result<()> {
 }
 
 pub async fn drills(etcd: Program, megabytes: u64, args: &Args) -> Result<()> {
-    for (_, program) in args.servers(etcd)? {
-        let name = if program.is_ours() { "Quorate" } else { "etcd" };
-        benches::drill::run(name, tools_of(program)?, megabytes, args.first_step.as_deref()).await?;
+    // A missing tool must not show only after the first drill.
+    let sides: Vec<Tools> =
+        args.servers(etcd)?.map(|(_, program)| tools_of(program)).collect::<Result<_>>()?;
+    for side in sides {
+        let name = if side.server.is_ours() { "Quorate" } else { "etcd" };
+        benches::drill::run(name, side, megabytes, args.first_step.as_deref()).await?;
     }
     Ok(())
 }

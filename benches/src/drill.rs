@@ -35,7 +35,12 @@ struct Drill {
 pub async fn run(name: &str, side: Side, megabytes: u64, first: Option<&str>) -> Result<()> {
     let is_first = |step: &Step| first.is_none_or(|text| step.name().contains(text));
     let steps: Vec<Step> = Step::all(side.server.is_ours()).skip_while(|step| !is_first(step)).collect();
-    ensure!(!steps.is_empty(), "no step of {name} has this text in its name");
+    let names: Vec<&str> = Step::all(side.server.is_ours()).map(Step::name).collect();
+    ensure!(
+        !steps.is_empty(),
+        "no step has this text in its name; the steps of {name} are: {}",
+        names.join("; ")
+    );
     let shape = Shape { heartbeat_ms: 100, election_ms: 1000, ..Shape::new(side.server.clone(), 3) };
     let mut cluster = Cluster::start(shape.arg(format!("--quota-backend-bytes={}", 1_u64 << 36))).await?;
     let leader = cluster.leader().await?;

@@ -8,13 +8,14 @@ packages=(apiserver garbagecollector etcd namespace apimachinery client controlp
 count() { echo 138; }
 
 run() {
-    local module package program names name
+    local module api package program names name
     # Outside such a network, the tests would use any server on port 2379.
-    tests/kube/integration-test true || skip kube-integration "cannot make a network namespace"
+    tests/kube/integration-test true || skip kube-integration "cannot make a network namespace with a veth pair: it needs \`ip\` and user namespaces"
     module=$(copy_module tests/kube k8s.io/kubernetes) || skip kube-integration "cannot download Kubernetes' tests"
     # In Kubernetes' repository, the other modules are in this folder. One test reads their files.
     mkdir -p "$module/staging/src/k8s.io"
-    ln -s "$(copy_module tests/kube k8s.io/api)" "$module/staging/src/k8s.io/api"
+    api=$(copy_module tests/kube k8s.io/api) || skip kube-integration "cannot download k8s.io/api"
+    ln -s "$api" "$module/staging/src/k8s.io/api"
     # A module keeps no modes.
     chmod +x "$module/test/integration/client/testdata/exec-plugin.sh"
     # The tests need more modules than our own.
@@ -26,14 +27,14 @@ run() {
         go test -C tests/kube -modfile "$logs/go.mod" -mod=mod -vet=off -ldflags=-w -c -o "$program" \
             "k8s.io/kubernetes/test/integration/$package"
         # Such a program starts a server even to list its tests. TestMultiWatch always skips itself.
-        names=$(PATH=$logs/bin:$PATH tests/own-network "$program" -test.list '^Test' 2>>"$logs/listing" | grep '^Test')
+        names=$(PATH=$logs/bin:$PATH tests/own-network "$program" -test.list '^Test' | grep '^Test')
         for name in ${names/TestMultiWatch/}; do
             printf '%s\t^%s$\tcd %q && PATH=%q %q %q\n' "$package" "$name" "$module/test/integration/$package" \
                 "$logs/bin:$PATH" "$PWD/tests/kube/integration-test" "$program"
         done
     done >"$logs/list"
+    [ "$(wc -l <"$logs/list")" = "$(count)" ] || { echo "error: \`count\` must print $(wc -l <"$logs/list")" && exit 1; }
     # In one test, 100 patches retry against each other. With each store, they time out if other tests use the cores.
     echo 'alone apiserver ^TestPatchConflicts$' >"$logs/exceptions"
     exceptions=$logs/exceptions each --jobs 3 go <"$logs/list"
-    [ "$(wc -l <"$logs/list")" = "$(count)" ] || { echo "error: \`count\` must print $(wc -l <"$logs/list")" && exit 1; }
 }
