@@ -34,7 +34,5 @@ run() {
         done
     done >"$logs/list"
     [ "$(wc -l <"$logs/list")" = "$(count)" ] || { echo "error: \`count\` must print $(wc -l <"$logs/list")" && exit 1; }
-    # In one test, 100 patches retry against each other. With each store, they time out if other tests use the cores.
-    echo 'alone apiserver ^TestPatchConflicts$' >"$logs/exceptions"
-    exceptions=$logs/exceptions each --jobs 3 go <"$logs/list"
+    exceptions=tests/kube/integration-exceptions.txt each --jobs 3 go <"$logs/list"
 }
