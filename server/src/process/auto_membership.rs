@@ -25,7 +25,7 @@ pub(super) mod survivor;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use datadir::url::{Url, same_but_for_scheme};
+use datadir::url::Url;
 use datadir::{DataDir, Founding, Member, Named};
 use diagnosis::GUIDES;
 use futures::future::join_all;
@@ -187,8 +187,7 @@ async fn left_behind<'a>(
     cluster: &RunningCluster,
     dialer: &Dialer,
 ) -> Option<&'a str> {
-    let listed_urls = || cluster.members.iter().flat_map(|member| &member.peer_urls);
-    let has_listed_url = |url: &String| listed_urls().any(|listed| same_but_for_scheme(listed, url));
+    let has_listed_url = |url: &String| cluster.members.iter().any(|listed| listed.has_url(url));
     let is_listed = |member: &Member| member.peer_urls.iter().any(has_listed_url);
     let (own, others): (Vec<_>, Vec<_>) =
         configured.founders.iter().partition(|member| member.id == configured.identity.member_id);

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use datadir::url::same_but_for_scheme;
 use datadir::{Founding, Identity, Member};
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -39,10 +38,8 @@ pub(super) async fn join(
         cluster.quorate,
         "the other members run etcd: start without --auto-membership, after `etcdctl member add --learner`"
     );
-    let has_url =
-        |member: &Member, url: &str| member.peer_urls.iter().any(|own| same_but_for_scheme(own, url));
     let (former, others): (Vec<Member>, Vec<Member>) =
-        cluster.members.iter().cloned().partition(|member| urls.iter().any(|url| has_url(member, url)));
+        cluster.members.iter().cloned().partition(|member| urls.iter().any(|url| member.has_url(url)));
     let leader =
         Leader { cluster_id: cluster.cluster_id, among: &others, dialer, limit: config.request_timeout() };
     let hold = pb::LeaseTimeToLiveRequest { id: proto::peer::hold_lease(&config.flags.name), keys: false };
@@ -75,7 +72,7 @@ pub(super) async fn join(
     let request = pb::MemberAddRequest { peer_ur_ls: urls, is_learner };
     // Configured members join in turn. But other learners, such as replicas, may never make room.
     let configured = || config.initial_cluster.iter().flat_map(|(_, urls)| urls);
-    let is_configured = |member| configured().any(|url| has_url(member, url.as_str()));
+    let is_configured = |member: &Member| configured().any(|url| member.has_url(url.as_str()));
     let mut learners = others.iter().filter(|member| member.is_learner).peekable();
     let has_only_replicas = learners.peek().is_some() && !learners.any(is_configured);
     // A new voter raises the quorum only when it has caught up.

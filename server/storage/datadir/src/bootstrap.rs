@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use snapshot::directory::Position;
 
 use crate::ids;
-use crate::url::Url;
+use crate::url::{Url, same_but_for_scheme};
 
 /// Names and peer URLs of members, sorted by name.
 pub type Named = [(String, Vec<Url>)];
@@ -55,6 +55,13 @@ pub struct Member {
     /// The URLs for clients. Empty until its first start.
     #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty")]
     pub client_urls: Vec<String>,
+}
+
+impl Member {
+    /// Returns true if the member has this peer URL, with any scheme.
+    pub fn has_url(&self, url: &str) -> bool {
+        self.peer_urls.iter().any(|own| same_but_for_scheme(own, url))
+    }
 }
 
 /// Parses `name=url,name=url2,…`. Returns each name with its URLs, sorted by name.
