@@ -52,19 +52,7 @@ pub async fn create_or_join(config: &Config, members: &Named, dialer: &Dialer) -
 /// The ids of a new cluster with these members.
 pub(super) fn new_founding(config: &Config, members: &Named) -> Result<Founding, String> {
     let flags = &config.flags;
-    let mut founding = new_cluster(
-        members,
-        &flags.name,
-        &flags.initial_cluster_token,
-        &flags.initial_advertise_peer_urls.0,
-    )?;
-    if !flags.discovery_srv.is_empty() {
-        // Each founder writes the first log entry itself, and all must write the same one. But with DNS, each knows only
-        // its own name. It publishes that name later.
-        founding.founders.sort_by_key(|member| member.id);
-        founding.founders.iter_mut().enumerate().for_each(|(at, member)| member.name = at.to_string());
-    }
-    Ok(founding)
+    new_cluster(members, &flags.name, &flags.initial_cluster_token, &flags.initial_advertise_peer_urls.0)
 }
 
 async fn create(config: &Config, members: &Named, dialer: &Dialer) -> Result<Founding, String> {
@@ -79,25 +67,13 @@ async fn create(config: &Config, members: &Named, dialer: &Dialer) -> Result<Fou
     if !known.quorate {
         return Err("the other members run etcd: run `etcdctl member add --learner`, and start this member with --initial-cluster-state=existing".to_owned());
     }
-    Ok(if known.cluster_id == founding.identity.cluster_id { as_founded(founding, known) } else { founding })
-}
-
-/// Follows a founder that has started earlier. All must have the same first log entry, which names the members. But their
-/// `--initial-cluster` may have different names, because the ids depend only on the URLs.
-fn as_founded(mut founding: Founding, known: RunningCluster) -> Founding {
-    if known.members.iter().any(|member| !member.client_urls.is_empty()) {
-        // Published names have replaced those of the first entry. So this member gets that entry from the leader.
-        founding.founders.clear();
-        founding.peers =
-            known.members.into_iter().filter(|it| it.id != founding.identity.member_id).collect();
-        return founding;
+    let has_served = known.members.iter().any(|member| !member.client_urls.is_empty());
+    if has_served && known.cluster_id == founding.identity.cluster_id {
+        // The members may have changed since the cluster began. So this founder writes no first entry, and waits for the leader.
+        let peers = known.members.into_iter().filter(|member| member.id != own).collect();
+        return Ok(Founding { founders: Vec::new(), peers, ..founding });
     }
-    for named in known.members {
-        if let Some(founder) = founding.founders.iter_mut().find(|founder| founder.id == named.id) {
-            founder.name = named.name;
-        }
-    }
-    founding
+    Ok(founding)
 }
 
 async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Founding, String> {

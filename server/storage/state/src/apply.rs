@@ -26,7 +26,7 @@ use proto::etcdserverpb as pb;
 use crate::auth::{self, FirstLeaseKey, Regrant, TokenChange, Users};
 use crate::directories::Directories;
 use crate::error::Stop;
-use crate::fingerprint::Digest;
+use crate::fingerprint::{Digest, is_written_by_each_founder};
 use crate::lease::{self, LeaseChange};
 use crate::mvcc::Mvcc;
 use crate::reader::{self, Reader, Source};
@@ -196,6 +196,7 @@ impl State {
             let revision_before = self.mvcc.revision();
             staged += 1;
             let digest = Digest::of(log_id, &body);
+            let is_founding = is_written_by_each_founder(log_id, &body);
             if let EntryBody::Command(command) = &mut body {
                 let stored_len = command.len();
                 *command = crate::compressed::expand(std::mem::take(command))?;
@@ -224,7 +225,7 @@ impl State {
             );
             reply_bytes += reply.bytes();
             self.applied = log_id;
-            self.entry_hash = match std::mem::take(&mut self.at_etcd_entry) {
+            self.entry_hash = match std::mem::take(&mut self.at_etcd_entry) || is_founding {
                 true => EntryHash::starting_after(log_id.index),
                 false => self.entry_hash.with(digest, &reply),
             };

@@ -16,7 +16,7 @@
 //!  2. An entry adds the same number to the row sum of every member, however the member groups entries and whenever it
 //!     started. So two sums that began at different entries keep a constant distance.
 
-use numbering::LogIndex;
+use numbering::{LogIndex, LogPosition};
 
 use crate::{EntryBody, LogId, Reply};
 
@@ -69,8 +69,8 @@ pub(crate) fn row_hash(key: &[u8], value: &[u8]) -> u64 {
 /// The hash of the applied entries in 64 bits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct EntryHash {
-    /// The index of the last entry before the hash begins. It is 0, unless the state was restored from a snapshot or
-    /// comes from a release without fingerprints.
+    /// The index of the last entry before the hash begins. It is 0 with one founder and 1 with several, unless the state was
+    /// restored from a snapshot or comes from an older release.
     pub since: LogIndex,
     /// The hash of all entries after `since` and of their results. After a restore it begins with a hash of the
     /// snapshot.
@@ -117,6 +117,13 @@ impl Digest {
         };
         Self { log_id, kind, len: bytes.len(), crc: crc32c::crc32c(bytes) }
     }
+}
+
+/// Returns true for the first entry of a cluster with several founders. Each of them writes it from its own `--initial-cluster`,
+/// which may have other names for the members. So the entry hash begins after it.
+pub(crate) fn is_written_by_each_founder(log_id: LogId, body: &EntryBody) -> bool {
+    let has_several = matches!(body, EntryBody::Membership { nodes, .. } if nodes.len() > 1);
+    has_several && log_id.index == LogPosition::FIRST.log_index()
 }
 
 /// Extends a hash by one word.
