@@ -2,8 +2,9 @@
 //!
 //! A new voter is listed to clients at once, but may wait for its vote as a learner of openraft. Invariant: each majority
 //! of the listed voters contains a majority of the members that really vote. This allows one waiting member while the
-//! number of real voters is odd, which is when one more vote would raise the quorum. The invariant has one exception:
-//! further members wait too if, with one more vote, the voters that answer would not be a quorum.
+//! number of real voters is odd, which is when one more vote would raise the quorum. The invariant has two exceptions.
+//! Further members wait too if, with one more vote, the voters that answer would not be a quorum. And while several members wait
+//! and are half of the listed voters, as after a move in place, the votes go to those that have the data first.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,14 @@ impl Votes {
     /// the member list.
     pub fn next(&self, coming: usize, readiness: impl Fn(u64) -> Readiness) -> Option<u64> {
         let first = self.first_waiting(&readiness)?;
-        if readiness(first) == Readiness::CaughtUp || self.has_free_vote() {
+        if readiness(first) == Readiness::CaughtUp {
+            return Some(first);
+        }
+        // A vote for a member that is slow, or dies during its copy, would keep the others from getting theirs.
+        if self.waiting.len() > 1 && self.waiting.len() >= self.voting.len() {
+            return None;
+        }
+        if self.has_free_vote() {
             return Some(first);
         }
         let with_first = || self.voting.iter().chain([&first]);
@@ -102,6 +110,21 @@ mod tests {
             ("Vww", 0, "Vww"),
         ] {
             assert_eq!(settled(members, coming), expected, "{members}");
+        }
+    }
+
+    /// Regression: after a move in place, the first member that answered got a vote. If it died, the cluster had no quorum.
+    #[test]
+    fn the_first_majority_consists_of_members_with_the_data() {
+        for (members, expected) in [
+            ("VWW", "VWW"),
+            ("VWw", "VWw"),
+            ("VWC", "VVV"),
+            ("VCWW", "VVWW"),
+            ("VCWWW", "VVWWW"),
+            ("VCCWw", "VVVVv"),
+        ] {
+            assert_eq!(settled(members, 0), expected, "{members}");
         }
     }
 
