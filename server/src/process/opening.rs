@@ -50,7 +50,12 @@ pub(super) async fn open_member(
         // If the stored data is unusable, `retire` either ends the start with an error, or gives up the member id. In the
         // second case, the next round of the loop joins the cluster under a new id.
         match parts::inspect(config, &founding, repairs.clone()) {
-            Ok(stored) => return Ok(Opened { dir, founding, stored, survival, is_restart }),
+            Ok(stored) => {
+                if config.flags.force_new_cluster {
+                    adoption::copies::check_forced(&founding, stored.applied())?;
+                }
+                return Ok(Opened { dir, founding, stored, survival, is_restart });
+            }
             Err(refusal) => replacement::retire(config, dir, &repairs, refusal, dialer).await?,
         }
         opened = open_directory(config)?;

@@ -57,6 +57,13 @@ pub(super) struct Stored {
     repairs: Repairs,
 }
 
+impl Stored {
+    /// The last entry in the state. `None`: the state is unusable.
+    pub(super) fn applied(&self) -> Option<LogIndex> {
+        self.usable.stands_in.is_none().then(|| self.usable.state.applied().index)
+    }
+}
+
 /// Reads the stored data, and changes nothing. The error has no advice yet.
 pub(super) fn inspect(config: &Config, founding: &Founding, repairs: Repairs) -> anyhow::Result<Stored> {
     let places = repairs.places();

@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
@@ -87,6 +88,43 @@ async fn the_majority_replaces_the_data_of_a_damaged_member() -> Result<()> {
         ensure!(price.as_ref().is_some_and(|price| price.value == "GOOD-VALUE"), "{price:?}");
     }
     eventually("the alarm no longer blocks writes", || async { Ok(client.put("new", "v").await?) }).await?;
+    cluster.finish().await
+}
+
+/// Regression: the member ignored the flag, and waited for ever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_member_without_its_copy_names_the_way_back() -> Result<()> {
+    let Some(etcd) = etcd() else { return Ok(()) };
+    let mut cluster = Cluster::start(Shape::new(etcd, 3).with_network()).await?;
+    cluster.client(0).put("k", "v").await?;
+    for at in 0..3 {
+        cluster[at].kill().await?;
+    }
+    // The copy needs several round trips, which leaves time to cut the members apart.
+    cluster.network().delay(Duration::from_millis(700));
+    for at in 0..3 {
+        let options = cluster[at].options_mut();
+        options.program = program();
+        options.args.push("--adopt".to_owned());
+        cluster[at].spawn()?;
+    }
+    let joiner = eventually("a member gives up its data", || async {
+        let joins = |at: &usize| cluster[*at].log().contains("another member has continued the cluster");
+        (0..3).find(joins).context("none has joined")
+    });
+    let joiner = joiner.await?;
+    for at in cluster.others(&[joiner]) {
+        cluster[at].kill().await?;
+    }
+    cluster[joiner].logs("opened the state").await?;
+    cluster[joiner].kill().await?;
+
+    cluster[joiner].options_mut().args.push("--force-new-cluster".to_owned());
+    cluster[joiner].spawn()?;
+    let status = cluster[joiner].wait_exit(Duration::from_secs(60)).await?;
+    let log = cluster[joiner].log_tail();
+    ensure!(!status.success() && log.contains("go back to etcd's files in the folder member.etcd"), "{log}");
+    ensure!(cluster[joiner].data_dir().join("member.etcd/snap/db").exists());
     cluster.finish().await
 }
 

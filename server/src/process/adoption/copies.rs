@@ -4,7 +4,10 @@
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use datadir::Founding;
+use diagnosis::GUIDES;
+use numbering::LogIndex;
 use tracing::info;
 
 use super::cluster::PAUSE;
@@ -24,7 +27,21 @@ pub(in crate::process) fn moved_members(founding: &Founding) -> Vec<u64> {
     known.map(|member| member.id).chain([founding.identity.member_id]).collect()
 }
 
-/// Returns when most of these members vote. Learners and removed members do not count.
+/// Checks that `--force-new-cluster` has data to continue with. `applied` is the last entry in the member's state.
+///
+/// # Errors
+/// If the member has moved in place, and still waits for its copy.
+pub(in crate::process) fn check_forced(founding: &Founding, applied: Option<LogIndex>) -> anyhow::Result<()> {
+    let awaits_copy = applied == Some(LogIndex::NONE) && !moved_members(founding).is_empty();
+    ensure!(
+        !awaits_copy,
+        "--force-new-cluster is set, but this member has not received the data since the move from etcd: start a member that has it; \
+         if all of those are lost, go back to etcd's files in the folder member.etcd: see {GUIDES}/server/docs/moving-from-etcd.md#move-in-place"
+    );
+    Ok(())
+}
+
+/// Returns when most of these members vote. Until then, only a member with the data gets a vote. Learners and removed members do not count.
 pub(in crate::process) async fn until_majority_votes(node: &Node, moved: &[u64]) {
     let logged = Repeats::every(REPEAT);
     loop {

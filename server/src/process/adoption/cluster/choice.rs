@@ -41,7 +41,7 @@ impl StoppedCluster {
             let missing = missing.join(", ");
             let newest = newest_trusted.map_or_else(|| "a member with a vote".to_owned(), member_name);
             return Ok(Step::Wait(format!(
-                "waiting for {missing}: if these members run, check the network, this member's --peer-* flags and the warnings above. If the cluster moves one member at a time, or must be able to go back, start with --adopt-reversibly: then a majority is enough. To move the cluster as a whole, stop etcd on all members, and start them all with --adopt. If a member is lost, start {newest} with --force-new-cluster too: then it continues alone, without the writes that only the lost member had"
+                "waiting for {missing}: if these members run, check the network, this member's --peer-* flags and the warnings above. If the cluster moves one member at a time, or must be able to go back, start with --adopt-reversibly: then a majority is enough. To move the cluster as a whole, stop etcd on all members, and start them all with --adopt. If a member is lost or damaged, start etcd again, replace that member, and repeat the move. Or start {newest} with --force-new-cluster too: then it continues alone, without the writes that only the lost member had"
             )));
         }
         let own_doubt = verdict.distrusted.get(&self.member_id).copied();
