@@ -178,8 +178,8 @@ fn beside_a_leader(cluster: &Cluster, member: &Member) -> Option<Finding> {
                 "" => format!("{label} runs, but serves no clients: it has never been ready"),
                 endpoint => format!("{label} runs, but serves no clients at {endpoint}: {}", reason(member)),
             };
-            let advice = "It is starting, does not reach the other members, or hangs. Its log names the cause, or the \
-                 leader's does, if the leader cannot send it the state.";
+            let advice = "It is starting, does not reach the other members, or hangs. Its log names the cause, such as an \
+                 expired peer certificate. If the leader cannot send it the state, the leader's log does.";
             Finding::fault("answer", fact, advice).run([LOG])
         }
         State::NotRunning => not_running(cluster, member),

@@ -35,9 +35,15 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
             .filter_map(|certificate| ends(Some(member), certificate, cluster.unix_seconds))
     });
     findings.extend(certificates);
-    let own = cluster.certificates.iter();
+    let own = cluster.certificates.iter().filter(|certificate| certificate.end >= cluster.unix_seconds);
     findings.extend(own.filter_map(|certificate| ends(None, certificate, cluster.unix_seconds)));
     findings
+}
+
+/// Reports the observer's certificate if it has ended. That explains why members do not answer, so it comes first.
+pub fn ended_own_certificate(cluster: &Cluster) -> Vec<Finding> {
+    let ended = cluster.certificates.iter().filter(|certificate| certificate.end < cluster.unix_seconds);
+    ended.filter_map(|certificate| ends(None, certificate, cluster.unix_seconds)).collect()
 }
 
 fn disk(member: &Member) -> Option<Finding> {

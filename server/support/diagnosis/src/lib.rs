@@ -121,7 +121,8 @@ impl Finding {
 
 /// All findings about a cluster. The most urgent ones come first.
 pub fn diagnose(cluster: &Cluster) -> Vec<Finding> {
-    let mut findings = answers::check(cluster);
+    let mut findings = host::ended_own_certificate(cluster);
+    findings.extend(answers::check(cluster));
     findings.extend(following::check(cluster));
     findings.extend(members::check(cluster));
     findings.extend(storage::check(cluster));

@@ -75,6 +75,18 @@ fn the_flags_follow_the_slowest_link_or_disk() {
 }
 
 #[test]
+fn an_ended_certificate_of_the_client_comes_before_its_consequences() {
+    let mut cluster = healthy();
+    cluster.members.iter_mut().for_each(silence);
+    let own = Certificate { used_for: "--cert".into(), file: String::new(), begin: 0, end: NOW - DAY };
+    cluster.certificates = vec![own];
+    let findings = diagnose(&cluster);
+    let place = findings.iter().rposition(|it| it.fact.starts_with("The certificate of this client"));
+    assert_eq!(place, Some(0), "{findings:#?}");
+    assert!(findings.len() > 1);
+}
+
+#[test]
 fn an_expired_certificate_must_be_renewed() {
     for error in [
         "certificate has expired or is not yet valid: current time",
