@@ -45,6 +45,7 @@ mod quota;
 mod raw;
 mod replay;
 mod response_limit;
+mod restore_guide;
 mod script;
 mod snapshot;
 mod square;
