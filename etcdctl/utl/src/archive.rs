@@ -349,7 +349,7 @@ keys that are still missing.";
             let to = Path::new(to);
             if to.exists() {
                 return Err(Failure::general(format!(
-                    "{} exists already: choose another name",
+                    "{} exists already: move it away, or choose another name",
                     to.display()
                 )));
             }

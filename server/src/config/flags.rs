@@ -304,7 +304,7 @@ flags! {
         /// File for the audit log: a JSON line for each request of a client, rotated as in --log-rotation-config-json.
         audit_log: String = "",
         /// File with a password. If authentication is off, the member adds the user root with it, and turns authentication
-        /// on before it serves clients.
+        /// on before it serves clients. A line break at the end is part of the password.
         root_password_file: String = "",
     }
     "Profiling and Monitoring" {

@@ -50,7 +50,7 @@ pub async fn authenticate(
             if name == "root" && node.auth().root_password_has_line_end.load(Ordering::Relaxed) {
                 warn!(
                     "a login of root has failed, and --root-password-file ends with a line break, which is part of the \
-                     password: log in with it, and run `etcdctl user passwd root`"
+                     password: log in with it, in bash with --user $'root:PASSWORD\\n', and run `etcdctl user passwd root`"
                 );
             }
             return Err(refused(AuthError::LoginFailed));
