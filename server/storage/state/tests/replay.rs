@@ -115,7 +115,8 @@ fn entries_apply_once() {
 /// If one command differs, the fingerprints differ from there on, even if all later commands are equal.
 #[test]
 fn a_different_command_changes_the_fingerprint() {
-    seeds::run(2, &[], |seed| {
+    // With this seed, the log begins with the entry of several founders.
+    seeds::run(2, &[152_399_581], |seed| {
         let mut generator = Generator::new(seed);
         let bodies: Vec<_> = (0..60).map(|_| generator.entry(&Naive::default())).collect();
         let run = |bodies: &[EntryBody]| {
@@ -124,7 +125,10 @@ fn a_different_command_changes_the_fingerprint() {
             (world.state().fingerprint(), world.fingerprints)
         };
         let (last, all) = run(&bodies);
-        for at in [0, generator.rng.random_range(0..bodies.len())] {
+        // Founders may write different first entries, so their hash begins after it.
+        let has_founders = matches!(&bodies[0], EntryBody::Membership { nodes, .. } if nodes.len() > 1);
+        let first = usize::from(has_founders);
+        for at in [first, generator.rng.random_range(first..bodies.len())] {
             let mut other = bodies.clone();
             other[at] = EntryBody::Command(proto_put());
             let (other_last, other_all) = run(&other);
