@@ -34,8 +34,9 @@ struct Drill {
 /// When a member ends, or a step cannot be completed. A failed request of the clients is only counted.
 pub async fn run(name: &str, side: Side, megabytes: u64, first: Option<&str>) -> Result<()> {
     let is_first = |step: &Step| first.is_none_or(|text| step.name().contains(text));
-    let steps: Vec<Step> = Step::all(side.server.is_ours()).skip_while(|step| !is_first(step)).collect();
-    let names: Vec<&str> = Step::all(side.server.is_ours()).map(Step::name).collect();
+    let all: Vec<Step> = Step::all(side.server.is_ours()).collect();
+    let names: Vec<&str> = all.iter().map(|step| step.name()).collect();
+    let steps: Vec<Step> = all.into_iter().skip_while(|step| !is_first(step)).collect();
     ensure!(
         !steps.is_empty(),
         "no step has this text in its name; the steps of {name} are: {}",

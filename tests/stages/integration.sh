@@ -42,5 +42,5 @@ run() {
         done
     done >"$logs/list"
     each --jobs 3 --limit 300 go <"$logs/list"
-    [ "$(wc -l <"$logs/list")" = "$(count)" ] || { echo "error: \`count\` must print $(wc -l <"$logs/list")" && exit 1; }
+    check_count "$logs/list"
 }

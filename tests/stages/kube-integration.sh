@@ -33,6 +33,6 @@ run() {
                 "$logs/bin:$PATH" "$PWD/tests/kube/integration-test" "$program"
         done
     done >"$logs/list"
-    [ "$(wc -l <"$logs/list")" = "$(count)" ] || { echo "error: \`count\` must print $(wc -l <"$logs/list")" && exit 1; }
+    check_count "$logs/list"
     exceptions=tests/kube/integration-exceptions.txt each --jobs 3 go <"$logs/list"
 }

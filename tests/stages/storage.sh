@@ -20,7 +20,7 @@ run() {
             printf '%s\t^%s$\tcd %q && %q %q\n' "$package" "$name" "$module/pkg/$package" "$PWD/tests/storage/one" "$program"
         done
     done >"${logs:?}/list"
-    [ "$(wc -l <"$logs/list")" = "$(count)" ] || { echo "error: \`count\` must print $(wc -l <"$logs/list")" && exit 1; }
+    check_count "$logs/list"
     # This test needs the features of the server, which an earlier test in its process has asked for.
     edit "$logs/list" 's/\^(TestWatchListIsSynchronisedWhenNoEventsFromStoreReceived)/^(TestCreate|\1)/'
     each --jobs 3 --limit 300 go <"$logs/list"

@@ -50,6 +50,13 @@ go_tests() {
 # The number of tests in these source files.
 count_tests() { git grep -hE '^func Test|^ *#\[(tokio::)?test\b' -- "$@" | wc -l; }
 
+# check_count LIST: ends the stage unless its function `count` prints the number of tests in the file.
+check_count() {
+    local listed
+    listed=$(wc -l <"$1")
+    [ "$listed" = "$(count)" ] || { echo "error: \`count\` must print $listed" && exit 1; }
+}
+
 # A share of the cells of the matrix, or all:  jepsen_matrix JEPSEN NAME FLAG...
 jepsen_matrix() {
     local out=$logs/$2 code=0
