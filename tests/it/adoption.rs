@@ -67,14 +67,20 @@ async fn write_until_the_end(cluster: &mut Cluster, end: End) -> Result<Vec<i64>
     Ok(counts.iter().map(|count| count.load(Ordering::Relaxed)).collect())
 }
 
-/// Starts this server on the directories of a stopped etcd.
-async fn adopt(cluster: &mut Cluster, end: End) -> Result<()> {
+/// Starts this server on the directories of a stopped etcd, and does not wait.
+fn begin_to_adopt(cluster: &mut Cluster) -> Result<()> {
     for at in 0..cluster.len() {
         let options = cluster[at].options_mut();
         options.program = program();
         options.args.push("--adopt".to_owned());
         cluster[at].spawn()?;
     }
+    Ok(())
+}
+
+/// Moves a stopped etcd to this server.
+async fn adopt(cluster: &mut Cluster, end: End) -> Result<()> {
+    begin_to_adopt(cluster)?;
     let newest = eventually("a member takes over its directory", || async {
         let began = |at: &usize| cluster[*at].log().contains("taking over the directory");
         (0..cluster.len()).find(began).context("none has begun")

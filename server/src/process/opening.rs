@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use datadir::{DataDir, Founding, Repairs};
+use diagnosis::GUIDES;
 use tracing::warn;
 
 use super::auto_membership::survivor::{self, Survival};
@@ -51,8 +52,9 @@ pub(super) async fn open_member(
         // second case, the next round of the loop joins the cluster under a new id.
         match parts::inspect(config, &founding, repairs.clone()) {
             Ok(stored) => {
-                if config.flags.force_new_cluster {
-                    adoption::copies::check_forced(&founding, stored.applied())?;
+                // As etcd does, the first start ignores the flag.
+                if config.flags.force_new_cluster && is_restart {
+                    check_forced(&founding, &stored)?;
                 }
                 return Ok(Opened { dir, founding, stored, survival, is_restart });
             }
@@ -60,6 +62,23 @@ pub(super) async fn open_member(
         }
         opened = open_directory(config)?;
     }
+}
+
+/// Refuses `--force-new-cluster` on a member that has joined others, and has not received their data.
+fn check_forced(founding: &Founding, stored: &Stored) -> anyhow::Result<()> {
+    let has_joined = !founding.peers.is_empty() && !founding.follows_etcd;
+    let last_resort = match founding.adopted {
+        Some(_) => format!(
+            "go back to etcd's files in the folder member.etcd: see {GUIDES}/server/docs/moving-from-etcd.md#move-in-place"
+        ),
+        None => format!("restore a backup: see {GUIDES}/server/docs/backups.md#restore"),
+    };
+    ensure!(
+        !(has_joined && stored.is_empty()),
+        "--force-new-cluster is set, but this member has not received the data of its cluster: start a member that has it; \
+         if all of those are lost, {last_resort}"
+    );
+    Ok(())
 }
 
 /// Opens and locks the data directory.

@@ -58,9 +58,10 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// The last entry in the state. `None`: the state is unusable.
-    pub(super) fn applied(&self) -> Option<LogIndex> {
-        self.usable.stands_in.is_none().then(|| self.usable.state.applied().index)
+    /// Returns true if neither the state nor the log has an entry.
+    pub(super) fn is_empty(&self) -> bool {
+        let recovery::Usable { state, log, stands_in, .. } = &self.usable;
+        stands_in.is_none() && state.applied().index == LogIndex::NONE && log.state().last.is_none()
     }
 }
 

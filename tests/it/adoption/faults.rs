@@ -14,7 +14,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use serde_json::Value;
 use tests::{Cluster, Member, Options, Program, Shape, eventually};
 
-use super::{End, adopt, etcd};
+use super::{End, adopt, begin_to_adopt, etcd};
 use crate::program;
 
 /// Replaces a text in the database of a stopped etcd.
@@ -102,12 +102,7 @@ async fn a_forced_member_without_its_copy_names_the_way_back() -> Result<()> {
     }
     // The copy needs several round trips, which leaves time to cut the members apart.
     cluster.network().delay(Duration::from_millis(700));
-    for at in 0..3 {
-        let options = cluster[at].options_mut();
-        options.program = program();
-        options.args.push("--adopt".to_owned());
-        cluster[at].spawn()?;
-    }
+    begin_to_adopt(&mut cluster)?;
     let joiner = eventually("a member gives up its data", || async {
         let joins = |at: &usize| cluster[*at].log().contains("another member has continued the cluster");
         (0..3).find(joins).context("none has joined")

@@ -1,6 +1,7 @@
 //! Recovery with `--force-new-cluster` after the majority was lost.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb::MemberAddRequest;
@@ -46,6 +47,34 @@ async fn the_last_member_becomes_a_new_cluster() -> Result<()> {
     .await?;
     written.check(&cluster, &[0, 1]).await?;
     cluster.leader().await?;
+    cluster.finish().await
+}
+
+/// Regression test: the member ignored the flag, and waited for ever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joined_member_without_data_refuses_to_become_a_new_cluster() -> Result<()> {
+    let mut cluster = Cluster::start(shape(3)).await?;
+    let joiner = cluster.add_learner(program(), &[]).await?;
+    let leader = cluster.leader().await?;
+    let follower = (leader + 1) % 3;
+    // A follower without a majority names the members, but sends no data.
+    cluster.client(follower).members(true).await?;
+    let lost = cluster.others(&[follower, joiner]);
+    for &at in &lost {
+        cluster[at].kill().await?;
+    }
+    cluster[joiner].spawn()?;
+    cluster[joiner].logs("opened the state").await?;
+    cluster[joiner].kill().await?;
+
+    cluster[joiner].options_mut().args.push("--force-new-cluster".to_owned());
+    cluster[joiner].spawn()?;
+    let status = cluster[joiner].wait_exit(Duration::from_secs(60)).await?;
+    let log = cluster[joiner].log_tail();
+    ensure!(!status.success() && log.contains("has not received the data of its cluster"), "{log}");
+    for at in lost {
+        cluster[at].start_again().await?;
+    }
     cluster.finish().await
 }
 

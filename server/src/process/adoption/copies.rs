@@ -4,10 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
 use datadir::Founding;
-use diagnosis::GUIDES;
-use numbering::LogIndex;
 use tracing::info;
 
 use super::cluster::PAUSE;
@@ -25,20 +22,6 @@ pub(in crate::process) fn moved_members(founding: &Founding) -> Vec<u64> {
     }
     let known = founding.founders.iter().chain(&founding.peers);
     known.map(|member| member.id).chain([founding.identity.member_id]).collect()
-}
-
-/// Checks that `--force-new-cluster` has data to continue with. `applied` is the last entry in the member's state.
-///
-/// # Errors
-/// If the member has moved in place, and still waits for its copy.
-pub(in crate::process) fn check_forced(founding: &Founding, applied: Option<LogIndex>) -> anyhow::Result<()> {
-    let awaits_copy = applied == Some(LogIndex::NONE) && !moved_members(founding).is_empty();
-    ensure!(
-        !awaits_copy,
-        "--force-new-cluster is set, but this member has not received the data since the move from etcd: start a member that has it; \
-         if all of those are lost, go back to etcd's files in the folder member.etcd: see {GUIDES}/server/docs/moving-from-etcd.md#move-in-place"
-    );
-    Ok(())
 }
 
 /// Returns when most of these members vote. Until then, only a member with the data gets a vote. Learners and removed members do not count.
