@@ -14,7 +14,7 @@ use crate::load::connect;
 
 /// How long puts are measured before the compaction.
 const BASELINE: Duration = Duration::from_secs(5);
-/// How long puts are measured from the request to defragment, at least. Our server goes on after its response.
+/// How long puts are measured from the request to defragment, at least.
 const DEFRAGMENTATION: Duration = Duration::from_secs(10);
 
 /// The measurements of a compaction, and of the defragmentation after it.

@@ -85,6 +85,21 @@ async fn the_quota_stops_writers_until_space_is_freed() -> Result<()> {
     Ok(())
 }
 
+/// Regression: the response came at once, so a script that then looked at the disk still saw the old files.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_defragmentation_has_ended_when_its_response_arrives() -> Result<()> {
+    let member = Member::start(program()).await?;
+    let mut client = member.connect().await?;
+    for round in 1..=3 {
+        for number in 0..20 {
+            client.put(format!("k{number}"), vec![b'x'; 512 * 1024]).await?;
+        }
+        client.maintenance.defragment(DefragmentRequest {}).await?;
+        assert_eq!(member.metric("etcd_disk_backend_defrag_duration_seconds_count")?, f64::from(round));
+    }
+    Ok(())
+}
+
 /// The member itself compacts revisions that are older than the retention time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn auto_compaction_removes_old_revisions() -> Result<()> {

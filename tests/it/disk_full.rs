@@ -190,7 +190,6 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
         client.put(rng.random::<[u8; 4_000]>().to_vec(), "").await?;
     }
     client.maintenance.defragment(DefragmentRequest {}).await?;
-    member.logs("finished defragment").await?;
     // The next merge rewrites 4 MB of keys for this one.
     client.put("k", "1").await?;
     let filler = disk.dir.path().join("filler");

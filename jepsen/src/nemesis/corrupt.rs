@@ -268,7 +268,7 @@ async fn until_repaired(cluster: &mut Cluster, at: usize) -> Result<()> {
     }
 }
 
-/// Makes a Quorate member write its state to files, and waits for the end: that is after the response.
+/// Makes a Quorate member write its state to files, and waits for the end. 1.0.0-rc.1 responds before that.
 async fn write_files(cluster: &Cluster, at: usize) -> Result<()> {
     let finished = || cluster.member(at).log().matches("finished defragment").count();
     let before = finished();

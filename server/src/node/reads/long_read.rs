@@ -9,7 +9,7 @@
 //! [`Connection`]: crate::node::admission::Connection
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use state::cancel::read_while;
@@ -101,20 +101,21 @@ impl WholeReads {
 /// Rewrites the state's files without deleted data, one run at a time.
 #[derive(Default)]
 pub(crate) struct Defragmentation {
-    /// True: a run waits for its turn. It also serves all requests that arrive before it begins.
-    is_queued: AtomicBool,
+    /// The number of runs that have begun.
+    runs: AtomicU64,
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Defragmentation {
-    /// Runs `defragment` on a thread that may wait for the disk. Returns at once if another run has not begun yet: that
-    /// run also serves this request.
+    /// Runs `defragment` on a thread that may wait for the disk, and returns at its end. One run serves all requests that
+    /// arrive before it begins.
     pub(crate) async fn run(&self, defragment: impl FnOnce() + Send + 'static) {
-        if self.is_queued.swap(true, Ordering::Relaxed) {
+        let runs_at_arrival = self.runs.load(Ordering::Relaxed);
+        let _turn = self.turn.lock().await;
+        if self.runs.load(Ordering::Relaxed) != runs_at_arrival {
             return;
         }
-        let _turn = self.turn.lock().await;
-        self.is_queued.store(false, Ordering::Relaxed);
+        self.runs.fetch_add(1, Ordering::Relaxed);
         blocking(move || {
             let storage = &METRICS.storage;
             let _seconds = storage.backend_defrag_seconds.start_timer();
@@ -149,6 +150,22 @@ mod tests {
             drop(reads);
             assert_eq!(blocking(|| 7).await, 7);
         });
+    }
+
+    #[tokio::test]
+    async fn requests_during_a_defragmentation_wait_for_one_more_run() {
+        let defragmentation = Defragmentation::default();
+        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let mut first = Box::pin(defragmentation.run(move || ended.recv().expect("the test ends it")));
+        assert!((&mut first).now_or_never().is_none());
+        let mut later: Vec<_> = (0..3).map(|_| Box::pin(defragmentation.run(|| ()))).collect();
+        for request in &mut later {
+            assert!(request.now_or_never().is_none(), "its run has not begun");
+        }
+        end.send(()).expect("the run waits");
+        first.await;
+        futures::future::join_all(later).await;
+        assert_eq!(defragmentation.runs.load(Ordering::Relaxed), 2);
     }
 
     /// Reads of the whole state must leave threads for lists.
