@@ -421,9 +421,16 @@ impl Node {
     }
 
     /// Lets RocksDB rewrite its files without deleted data. Reads and writes continue meanwhile.
-    pub async fn defragment(&self) {
+    ///
+    /// # Errors
+    /// When the disk is full, or a file is damaged.
+    pub async fn defragment(&self) -> Result<(), Failure> {
         let reader = self.shared.reader.clone();
-        self.shared.defragmentation.run(move || reader.rocksdb_compaction()).await;
+        let failure = |fault: Fault| match fault.is_bad_block() {
+            true => state::Refusal::Corrupt.into(),
+            false => Failure::Defragmentation(fault.to_string()),
+        };
+        self.shared.defragmentation.run(move || reader.defragment().map_err(failure)).await
     }
 
     /// Waits until the entries that are committed now are applied.

@@ -195,7 +195,8 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
     let filler = disk.dir.path().join("filler");
     fill(&filler)?;
     File::options().write(true).open(&filler)?.set_len(filler.metadata()?.len() - (1 << 20))?;
-    client.maintenance.defragment(DefragmentRequest {}).await?;
+    let failed = client.maintenance.defragment(DefragmentRequest {}).await.expect_err("a merge needs space");
+    ensure!(failed.message().contains("no space left on device; enlarge the disk"), "{failed}");
 
     member.logs("this member refuses writes").await?;
     let refused = client.put("k", "2").await.expect_err("a put needs space");
@@ -205,6 +206,7 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
     std::fs::remove_file(&filler)?;
     member.logs("the disk has space again").await?;
     client.put("k", "3").await?;
+    client.maintenance.defragment(DefragmentRequest {}).await?;
     Ok(())
 }
 

@@ -23,7 +23,8 @@ pub(super) fn operations() -> Vec<Operation> {
         operation!("N leases expire", 1_000, Grows, expire),
         operation!("Lock and Unlock by N clients at once", 200, Grows, lock),
         operation!("Campaign, Proclaim and Resign by N clients at once", 200, Grows, campaign),
-        operation!("Leader of an election with N candidates", 200, Stays, leader),
+        // The leader is the oldest candidate, and the keys are not in that order.
+        operation!("Leader of an election with N candidates", 200, Scans, leader),
         operation!("Observe: a Proclaim for N clients", 100, Grows, observe),
     ]
 }

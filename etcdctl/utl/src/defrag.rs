@@ -58,9 +58,7 @@ fn defragment(dir: &Path, settings: &Settings) -> Result<(), String> {
         ],
     );
     let start = Instant::now();
-    directory.reader.rocksdb_compaction();
-    // RocksDB reports a failed compaction only in this way.
-    directory.reader.shortage().map_err(|error| error.to_string())?;
+    directory.reader.defragment().map_err(|error| error.to_string())?;
     let after = size()?;
     let took = gotext::duration(start.elapsed());
     console(

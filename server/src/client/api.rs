@@ -273,9 +273,7 @@ async fn rare(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure>
 
         Method::Alarm => call.unary(message, maintenance::alarm).await,
         Method::Status => call.unary(message, maintenance::status).await,
-        Method::Defragment => {
-            call.unary(message, |node, request| maintenance::defragment(node, request, call.deadline())).await
-        }
+        Method::Defragment => call.unary(message, maintenance::defragment).await,
         Method::Hash => call.unary(message, maintenance::hash).await,
         Method::HashKv => call.unary(message, maintenance::hash_kv).await,
         Method::Snapshot => snapshot::send(&call, message).await,

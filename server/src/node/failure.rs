@@ -45,6 +45,9 @@ pub enum Failure {
     /// A read could not be completed. The state itself is intact.
     #[error("the answer broke off: {0}")]
     IncompleteAnswer(String),
+    /// The files could not be rewritten. The data in them is unchanged.
+    #[error("cannot defragment: {0}")]
+    Defragmentation(String),
     /// The deadline that the client set has passed.
     #[error("context deadline exceeded")]
     DeadlineExceeded,

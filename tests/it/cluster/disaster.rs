@@ -117,7 +117,12 @@ async fn members_on_empty_disks_do_not_replace_a_longer_history() -> Result<()> 
         Cluster::start(shape(3).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10")).await?;
     let survivor = cluster.client(2);
     let fill = async |client: &Client, count| {
-        eventually("puts", || fill(std::slice::from_ref(client), 0, count, 1)).await
+        // Each attempt of `eventually` has a time limit.
+        const PIECE: usize = 500;
+        for from in (0..count).step_by(PIECE) {
+            eventually("puts", || fill(std::slice::from_ref(client), from, PIECE, 1)).await?;
+        }
+        anyhow::Ok(())
     };
     fill(&survivor, 3 * ENTRIES).await?;
     cluster[2].terminate().await?;

@@ -94,6 +94,18 @@ async fn a_logged_entry_is_never_skipped() -> Result<()> {
     Ok(())
 }
 
+/// Regression: the call succeeded, although the damage had stopped the run.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_defragmentation_that_finds_damage_fails() -> Result<()> {
+    let (mut member, _) = stopped().await?;
+    tables::flip(&member.data_dir(), "rev", Block::Data)?;
+    // With this flag, the run reads each file of the records.
+    member.options_mut().args.push("--compress-state".to_owned());
+    member.start_again().await?;
+    let mut client = member.connect().await?;
+    is_refused(client.maintenance.defragment(pb::DefragmentRequest {}).await)
+}
+
 /// Regression: the export read the rows that a compaction had deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_works_once_no_live_record_is_damaged() -> Result<()> {

@@ -16,6 +16,7 @@ use state::cancel::read_while;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
+use crate::node::Failure;
 use crate::observe::metrics::METRICS;
 
 /// If a client reads nothing of a long response for this time, it does not get the rest. Until then the data in the
@@ -103,27 +104,32 @@ impl WholeReads {
 pub(crate) struct Defragmentation {
     /// The number of runs that have begun.
     runs: AtomicU64,
-    turn: tokio::sync::Mutex<()>,
+    /// The failure of the last run. A run holds the lock.
+    last_failure: tokio::sync::Mutex<Option<Failure>>,
 }
 
 impl Defragmentation {
     /// Runs `defragment` on a thread that may wait for the disk, and returns at its end. One run serves all requests that
     /// arrive before it begins.
-    pub(crate) async fn run(&self, defragment: impl FnOnce() + Send + 'static) {
+    pub(crate) async fn run(
+        &self,
+        defragment: impl FnOnce() -> Result<(), Failure> + Send + 'static,
+    ) -> Result<(), Failure> {
         let runs_at_arrival = self.runs.load(Ordering::Relaxed);
-        let _turn = self.turn.lock().await;
-        if self.runs.load(Ordering::Relaxed) != runs_at_arrival {
-            return;
+        let mut last_failure = self.last_failure.lock().await;
+        if self.runs.load(Ordering::Relaxed) == runs_at_arrival {
+            self.runs.fetch_add(1, Ordering::Relaxed);
+            let measured = move || {
+                let storage = &METRICS.storage;
+                let _seconds = storage.backend_defrag_seconds.start_timer();
+                storage.defrag_inflight.set(1);
+                let ended = defragment();
+                storage.defrag_inflight.set(0);
+                ended
+            };
+            *last_failure = blocking(measured).await.err();
         }
-        self.runs.fetch_add(1, Ordering::Relaxed);
-        blocking(move || {
-            let storage = &METRICS.storage;
-            let _seconds = storage.backend_defrag_seconds.start_timer();
-            storage.defrag_inflight.set(1);
-            defragment();
-            storage.defrag_inflight.set(0);
-        })
-        .await;
+        last_failure.clone().map_or(Ok(()), Err)
     }
 }
 
@@ -155,16 +161,17 @@ mod tests {
     #[tokio::test]
     async fn requests_during_a_defragmentation_wait_for_one_more_run() {
         let defragmentation = Defragmentation::default();
-        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let (end, ended) = std::sync::mpsc::channel();
+        let failed = || Err(Failure::Defragmentation("the disk is full".into()));
         let mut first = Box::pin(defragmentation.run(move || ended.recv().expect("the test ends it")));
         assert!((&mut first).now_or_never().is_none());
-        let mut later: Vec<_> = (0..3).map(|_| Box::pin(defragmentation.run(|| ()))).collect();
+        let mut later: Vec<_> = (0..3).map(|_| Box::pin(defragmentation.run(failed))).collect();
         for request in &mut later {
             assert!(request.now_or_never().is_none(), "its run has not begun");
         }
-        end.send(()).expect("the run waits");
-        first.await;
-        futures::future::join_all(later).await;
+        end.send(Ok(())).expect("the run waits");
+        assert_eq!(first.await, Ok(()));
+        assert_eq!(futures::future::join_all(later).await, vec![failed(); 3]);
         assert_eq!(defragmentation.runs.load(Ordering::Relaxed), 2);
     }
 

@@ -385,8 +385,15 @@ impl Reader {
     }
 
     /// Makes RocksDB rewrite its files without deleted data. Blocks only the caller.
-    pub fn rocksdb_compaction(&self) {
-        self.source.load_full().storage.rocksdb_compaction();
+    ///
+    /// # Errors
+    /// If the disk is full, or a file is damaged.
+    pub fn defragment(&self) -> Result<(), Fault> {
+        let source = self.source.load_full();
+        let ended = source.storage.defragment();
+        // The files of a replaced state are deleted, so their faults do not matter.
+        let is_replaced = !Arc::ptr_eq(&source, &self.source.load());
+        if is_replaced { Ok(()) } else { ended }
     }
 }
 

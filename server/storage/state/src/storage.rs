@@ -320,7 +320,20 @@ impl Storage {
     }
 
     /// Rewrites the files without deleted data. This can take long; reads and writes continue meanwhile.
-    pub(crate) fn rocksdb_compaction(&self) {
+    pub(crate) fn defragment(&self) -> Result<(), Fault> {
+        // RocksDB reports a failed compaction only among the failures of its work in the background.
+        let before = self.shortage()?;
+        self.rocksdb_compaction();
+        let after = self.shortage()?;
+        if after.fails_writes || after.failures > before.failures {
+            let advice = "no space left on device; enlarge the disk, or move other files off it";
+            let source = std::io::Error::new(std::io::ErrorKind::StorageFull, advice);
+            return Err(Fault::Io { path: self.dir().to_owned(), source });
+        }
+        Ok(())
+    }
+
+    fn rocksdb_compaction(&self) {
         if self.inner.is_given_up.load(Ordering::Relaxed) {
             return;
         }

@@ -89,7 +89,7 @@ mod tests {
                 (0..500_u32).for_each(|at| batch.put(Column::Rev, &at.to_be_bytes(), value(at).as_bytes()));
                 storage.write(batch).and_then(|()| storage.flush()).unwrap();
             }
-            reader.rocksdb_compaction();
+            reader.defragment().unwrap();
             let values = storage.scan(Column::Rev, b"", None).map(|row| row.unwrap().1);
             assert!(values.eq((0..500).map(value)));
             storage.size_on_disk().unwrap()

@@ -58,11 +58,6 @@ impl<'a> Call<'a> {
         self.method
     }
 
-    /// The time until which the client waits.
-    pub fn deadline(&self) -> Deadline {
-        self.deadline
-    }
-
     /// Checks whether a unary call may run. Handlers reach the member only through the returned value.
     ///
     /// # Errors

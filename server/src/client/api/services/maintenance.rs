@@ -3,11 +3,9 @@
 use proto::command::command::Op;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use state::Response;
-use tokio::time::{Instant, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::base::error::Unavailable;
-use crate::client::api::call::interceptor::Deadline;
 use crate::client::api::call::timing;
 use crate::node::cluster::downgrade;
 use crate::node::peers::calls;
@@ -38,34 +36,27 @@ pub async fn status(node: Node, _request: pb::StatusRequest) -> Result<pb::Statu
     Ok(node.reported_status())
 }
 
-/// Removes deleted data from the files. Reads and writes are served meanwhile.
-///
-/// As in etcd, the response comes at the end. But a long run does not fail the call: the response then comes earlier.
+/// Removes deleted data from the files, and responds at the end. Reads and writes are served meanwhile.
 pub async fn defragment(
     node: Node,
     _request: pb::DefragmentRequest,
-    deadline: Deadline,
 ) -> Result<pb::DefragmentResponse, Failure> {
     // RocksDB merges no files of a damaged state.
     if node.reader().is_damaged() {
         return Err(state::Refusal::Corrupt.into());
     }
     info!("starting defragment");
-    // A task of its own runs on after an early response, and after the client has gone.
+    // As in etcd, the run goes on after the client has gone.
     let run = tokio::spawn(async move {
-        node.defragment().await;
-        info!("finished defragment");
+        let ended = node.defragment().await;
+        match &ended {
+            Ok(()) => info!("finished defragment"),
+            Err(error) => warn!(%error, "failed to defragment"),
+        }
+        ended
     });
-    wait_within(deadline, run).await;
+    run.await.map_err(|_cancelled| Unavailable::Stopped)??;
     Ok(pb::DefragmentResponse { header: None })
-}
-
-/// Waits for `work`, but for at most half of the time until the deadline. The other half is left for the response.
-async fn wait_within(deadline: Deadline, work: impl Future) {
-    match deadline {
-        Some(deadline) => drop(timeout((deadline - Instant::now()) / 2, work).await),
-        None => drop(work.await),
-    }
 }
 
 /// The hash of all data of this member.
@@ -118,23 +109,4 @@ pub async fn move_leader(
 pub async fn downgrade(node: Node, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, Failure> {
     let version = downgrade::downgrade(&node, request.action, &request.version).await?;
     Ok(pb::DowngradeResponse { header: Some(node.header_now()), version: version.short() })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use tokio::time::sleep;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_defragmentation_is_awaited_for_half_of_the_timeout() {
-        for (limit, run, expected) in [(Some(10), 2, 2), (Some(10), 60, 5), (None, 60, 60)] {
-            let began = Instant::now();
-            let deadline = limit.map(|limit| began + Duration::from_secs(limit));
-            wait_within(deadline, sleep(Duration::from_secs(run))).await;
-            assert_eq!(began.elapsed().as_secs(), expected, "a run of {run} s within {limit:?}");
-        }
-    }
 }

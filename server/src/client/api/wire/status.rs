@@ -55,6 +55,7 @@ pub fn code_and_text(failure: &Failure) -> (Code, Cow<'static, str>) {
         Failure::LockOrElection(why) => (Code::Unknown, of_lock_or_election(*why).into()),
         Failure::WithoutCode(failure) => (Code::Unknown, code_and_text(failure).1),
         Failure::IncompleteAnswer(_) => (Code::Internal, format!("etcdserver: {failure}").into()),
+        Failure::Defragmentation(_) => (Code::Unknown, failure.to_string().into()),
         Failure::DeadlineExceeded => (Code::DeadlineExceeded, "context deadline exceeded".into()),
         Failure::Relayed { code, text } => (*code, text.clone().into()),
         Failure::ConnectionLost => {
