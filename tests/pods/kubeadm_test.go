@@ -108,7 +108,8 @@ func TestKubeadmCluster(t *testing.T) {
 	n2.run("mv /etc/kubernetes/manifests/etcd.yaml /root; while pgrep -x etcd; do sleep 1; done")
 	n1.run(s.block("--force-new-cluster"))
 	s.check(1)
-	n1.run("kubectl delete node n2")
+	// The kubelet may still restart kube-apiserver, whose probes failed while the majority was lost.
+	n1.await("kubectl delete node n2 --ignore-not-found")
 	n2.run("kubeadm reset --force; rm -rf /var/lib/etcd")
 	hosts(t, "join", "n2")
 	hosts(t, "join", "n3")
