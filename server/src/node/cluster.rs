@@ -9,7 +9,8 @@
 //! never started, or that have answered for less than five seconds, count as
 //! missing. The member that serves the client decides with its
 //! `--strict-reconfig-check` whether this is checked. For promotions, the
-//! leader's flag decides.
+//! leader's flag decides. Before the leader itself is removed, the member that
+//! serves the client also checks its own connections, as in etcd.
 
 mod change_lock;
 pub mod downgrade;
@@ -71,6 +72,11 @@ pub async fn remove(
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, Failure> {
     let strict = node.settings().strict_reconfig;
+    if strict && request.id == node.status().leader {
+        let members = node.reader().members();
+        let checked = ClusterView::of(node, &members).may_lose_leader(request.id);
+        checked.inspect_err(|why| log_refused_removal(request.id, *why))?;
+    }
     let method = if strict { Method::MemberRemove } else { Method::MemberRemoveUnchecked };
     let here = || remove_here(node, &request, strict);
     let answer: pb::MemberRemoveResponse = decide(node, method, &request, here).await?;
@@ -198,7 +204,7 @@ async fn remove_in_turn(
 ) -> Result<pb::MemberRemoveResponse, Failure> {
     let members = turn.members.clone();
     if strict && let Err(why) = ClusterView::of(node, &members).may_remove(request.id) {
-        warn!("requested-member-remove-id" = hex(request.id), error = %why, "rejecting member remove request");
+        log_refused_removal(request.id, why);
         return Err(why.into());
     }
     if !members.iter().any(|member| member.id == request.id) {
@@ -208,6 +214,10 @@ async fn remove_in_turn(
     info!("removed-remote-peer-id" = hex(request.id), "removed member");
     let members = members.into_iter().filter(|member| member.id != request.id).collect();
     Ok(pb::MemberRemoveResponse { header: None, members })
+}
+
+fn log_refused_removal(id: u64, why: Reconfiguration) {
+    warn!("requested-member-remove-id" = hex(id), error = %why, "rejecting member remove request");
 }
 
 pub(super) async fn update_here(
@@ -275,16 +285,16 @@ fn taken(members: &[pb::Member], except: u64, urls: &[String]) -> bool {
     others.flat_map(|member| &member.peer_ur_ls).any(|url| urls.contains(url))
 }
 
-/// The data for the leader's decision about a change.
+/// The data for this member's decision about a change.
 struct ClusterView<'a> {
-    leader: u64,
+    local: u64,
     members: &'a [pb::Member],
     contacts: Vec<Contact>,
 }
 
 impl<'a> ClusterView<'a> {
     fn of(node: &Node, members: &'a [pb::Member]) -> Self {
-        Self { leader: node.member_id(), members, contacts: node.raft().contacts() }
+        Self { local: node.member_id(), members, contacts: node.raft().contacts() }
     }
 
     fn may_add(&self, is_learner: bool) -> Result<(), Reconfiguration> {
@@ -308,12 +318,9 @@ impl<'a> ClusterView<'a> {
         if self.members.iter().any(|member| member.id == id && member.is_learner) {
             return Ok(());
         }
-        let rest = || self.voters().filter(|member| member.id != id);
-        if started(rest()) < quorum(rest().count()) {
-            return Err(Reconfiguration::NotEnoughStarted);
-        }
+        self.check_started_without(id)?;
         // A member that does not answer is not part of the current quorum.
-        if id != self.leader && self.contact(id).and_then(|contact| contact.active_since).is_none() {
+        if !self.answers(id) {
             return Ok(());
         }
         // The remaining healthy members must be a quorum of the remaining voters.
@@ -323,9 +330,26 @@ impl<'a> ClusterView<'a> {
         Ok(())
     }
 
+    /// The leader may be the only member that reaches a quorum, and it cannot see that itself.
+    fn may_lose_leader(&self, leader: u64) -> Result<(), Reconfiguration> {
+        self.check_started_without(leader)?;
+        let answering = self.voters_without(leader).filter(|member| self.answers(member.id));
+        if answering.count() < quorum(self.voters_without(leader).count()) {
+            return Err(Reconfiguration::Unhealthy);
+        }
+        Ok(())
+    }
+
+    fn check_started_without(&self, id: u64) -> Result<(), Reconfiguration> {
+        if started(self.voters_without(id)) < quorum(self.voters_without(id).count()) {
+            return Err(Reconfiguration::NotEnoughStarted);
+        }
+        Ok(())
+    }
+
     fn may_promote(&self, id: u64, committed: LogIndex, strict: bool) -> Result<(), Reconfiguration> {
         let member = self.members.iter().find(|member| member.id == id).ok_or(Reconfiguration::NotFound)?;
-        if id != self.leader {
+        if id != self.local {
             let matched = self.contact(id).and_then(|contact| contact.matched).unwrap_or_default();
             if matched.get().saturating_mul(READY.1) < committed.get().saturating_mul(READY.0) {
                 return Err(Reconfiguration::LearnerNotReady);
@@ -342,17 +366,25 @@ impl<'a> ClusterView<'a> {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
+    fn voters_without(&self, id: u64) -> impl Iterator<Item = &'a pb::Member> {
+        self.voters().filter(move |member| member.id != id)
+    }
+
+    fn answers(&self, id: u64) -> bool {
+        id == self.local || self.contact(id).is_some_and(|contact| contact.active_since.is_some())
+    }
+
     fn contact(&self, id: u64) -> Option<&Contact> {
         self.contacts.iter().find(|contact| contact.id == id)
     }
 
-    /// The number of voters that have answered for long enough. The leader always counts.
+    /// The number of voters that have answered for long enough. This member always counts.
     fn healthy(&self) -> usize {
         let reached = |id| {
             let since = self.contact(id).and_then(|contact| contact.active_since);
             since.is_some_and(|since| Instant::now().duration_since(since) > HEALTHY_AFTER)
         };
-        self.voters().filter(|member| member.id == self.leader || reached(member.id)).count()
+        self.voters().filter(|member| member.id == self.local || reached(member.id)).count()
     }
 }
 
@@ -365,7 +397,7 @@ fn started<'a>(members: impl Iterator<Item = &'a pb::Member>) -> usize {
 mod tests {
     use super::*;
 
-    /// Members 1, 2 and so on. Member 1 leads. `d`: down, `n`: answers since now, `s`: not started, `l`: learner,
+    /// Members 1, 2 and so on. Member 1 decides. `d`: down, `n`: answers since now, `s`: not started, `l`: learner,
     /// others: healthy.
     fn cluster(states: &str) -> (Vec<pb::Member>, Vec<Contact>) {
         let now = Instant::now();
@@ -390,7 +422,7 @@ mod tests {
 
     fn decide<T>(states: &str, check: impl FnOnce(&ClusterView<'_>) -> T) -> T {
         let (members, contacts) = cluster(states);
-        check(&ClusterView { leader: 1, members: &members, contacts })
+        check(&ClusterView { local: 1, members: &members, contacts })
     }
 
     #[test]
@@ -429,6 +461,25 @@ mod tests {
             ("+++++", 5, Ok(())),
         ] {
             assert_eq!(decide(states, |view| view.may_remove(id)), expected, "{states} without {id}");
+        }
+    }
+
+    /// Regression: the leader reached two members that could not reach each other, and so it allowed its own removal.
+    #[test]
+    fn the_leader_goes_when_a_follower_reaches_a_quorum_of_the_rest() {
+        use Reconfiguration::{NotEnoughStarted, Unhealthy};
+        for (states, expected) in [
+            ("++", Ok(())),
+            ("+++", Ok(())),
+            ("++n", Ok(())),
+            ("+d+", Ok(())),
+            ("++d", Err(Unhealthy)),
+            ("++dl", Err(Unhealthy)),
+            ("++s", Err(NotEnoughStarted)),
+            ("++++d", Ok(())),
+            ("+++dd", Err(Unhealthy)),
+        ] {
+            assert_eq!(decide(states, |view| view.may_lose_leader(2)), expected, "{states}");
         }
     }
 
