@@ -102,11 +102,13 @@ func fillShop(t *testing.T, s *undoSite) {
 	}
 }
 
-// manualCommands returns the five commands of the manual for a namespace.
+// manualCommands returns the five commands of the manual for a namespace, without their comments.
 func manualCommands(t *testing.T) []string {
 	page, err := os.ReadFile("../../server/docs/emergencies.md")
 	must(t, err)
+	comment := regexp.MustCompile(` +# .*`)
 	for _, paragraph := range strings.Split(string(page), "\n\n") {
+		paragraph = comment.ReplaceAllString(paragraph, "")
 		lines := strings.Split(strings.ReplaceAll(paragraph, "    ", ""), "\n")
 		if strings.Contains(paragraph, "--k8s-namespace") && len(lines) == 5 {
 			return lines
