@@ -59,7 +59,8 @@ impl Lone {
                 Ok(list) => return writes.are_in(&list).map(|()| "serves all".to_owned()),
                 Err(error) => error,
             };
-            ensure!(member.log().contains(FINDING), "it does not report the damage: {error:#}");
+            // A background job may have met the damage first. It logs only after it has stored the fence.
+            member.logs(FINDING).await.with_context(|| format!("it does not report the damage: {error:#}"))?;
             ensure!(member.data_dir().join(damaged).exists(), "the damaged file is deleted");
             if member.runs() {
                 member.kill().await?;
