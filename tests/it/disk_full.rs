@@ -14,7 +14,8 @@ use proto::etcdserverpb::{
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tests::{Member, Options, Program, eventually, skipped};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use tests::{Client, Member, Options, Program, eventually, skipped};
 
 use crate::program;
 
@@ -38,6 +39,19 @@ impl Disk {
         let status = Command::new("mount").args(["-o", &size]).arg(self.dir.path()).status()?;
         ensure!(status.success(), "the disk cannot grow");
         Ok(())
+    }
+
+    /// Uses up the free space except for some MiB. Returns the file that has the rest.
+    fn fill_but(&self, mebibytes: u64) -> Result<PathBuf> {
+        let filler = self.dir.path().join("filler");
+        let bytes = self.free_bytes()? - (mebibytes << 20);
+        fallocate(File::create(&filler)?, FallocateFlags::empty(), 0, bytes)?;
+        Ok(filler)
+    }
+
+    fn free_bytes(&self) -> Result<u64> {
+        let disk = statvfs(self.dir.path())?;
+        Ok(disk.f_bavail * disk.f_frsize)
     }
 
     fn path(&self) -> PathBuf {
@@ -181,24 +195,33 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
         skipped("a full disk under a merge", "tmpfs cannot be mounted here");
         return Ok(());
     };
-    let mut options = Options::new(program());
+    // The member flushes after about 100 entries.
+    let mut options = Options::new(program()).arg("--snapshot-count=20");
     options.data_dir = Some(disk.path());
-    let member = Member::start_with(options).await?;
+    let mut member = Member::start_with(options).await?;
     let mut client = member.connect().await?;
     let mut rng = StdRng::seed_from_u64(0);
     for _ in 0..1_000 {
         client.put(rng.random::<[u8; 4_000]>().to_vec(), "").await?;
     }
     client.maintenance.defragment(DefragmentRequest {}).await?;
-    // The next merge rewrites 4 MB of keys for this one.
-    client.put("k", "1").await?;
-    let filler = disk.dir.path().join("filler");
-    fill(&filler)?;
-    File::options().write(true).open(&filler)?.set_len(filler.metadata()?.len() - (1 << 20))?;
-    let failed = client.maintenance.defragment(DefragmentRequest {}).await.expect_err("a merge needs space");
-    ensure!(failed.message().contains("no space left on device; enlarge the disk"), "{failed}");
+    // Each stop flushes. After the eighth flush, a merge rewrites the 4 MB of keys, unless the new ones are very few.
+    for _ in 0..7 {
+        for _ in 0..25 {
+            client.put(rng.random::<[u8; 4_000]>().to_vec(), "").await?;
+        }
+        member.terminate().await?;
+        member.start_again().await?;
+        client = member.connect().await?;
+    }
+    let filler = disk.fill_but(1)?;
+    for _ in 0..150 {
+        // The member may already refuse the last ones.
+        client.put("k", "1").await.ok();
+    }
 
     member.logs("this member refuses writes").await?;
+    lacks_space_to_defragment(&client).await?;
     let refused = client.put("k", "2").await.expect_err("a put needs space");
     ensure!(refused.message() == "etcdserver: mvcc: database space exceeded", "{refused}");
     let delete = DeleteRangeRequest { key: "k".into(), ..Default::default() };
@@ -207,6 +230,52 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
     member.logs("the disk has space again").await?;
     client.put("k", "3").await?;
     client.maintenance.defragment(DefragmentRequest {}).await?;
+    Ok(())
+}
+
+/// Regression: after a defragmentation had failed, the member refused writes. After a second one, it exited.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_defragmentation_needs_room_for_the_live_data_and_does_no_harm_without_it() -> Result<()> {
+    let Some(disk) = Disk::mount(400)? else {
+        skipped("a defragmentation on a full disk", "tmpfs cannot be mounted here");
+        return Ok(());
+    };
+    let mut options = Options::new(program());
+    options.data_dir = Some(disk.path());
+    let member = Member::start_with(options).await?;
+    let mut client = member.connect().await?;
+    let mut rng = StdRng::seed_from_u64(0);
+    for at in 0..300 {
+        client.put(format!("k/{at:03}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
+    }
+    client.maintenance.defragment(DefragmentRequest {}).await?;
+    let mut deleter = client.kv.clone();
+    let mut forget = async |from: &'static str, to: &'static str| -> Result<()> {
+        let delete = DeleteRangeRequest { key: from.into(), range_end: to.into(), ..Default::default() };
+        let revision = deleter.delete_range(delete).await?.into_inner().header.context("a header")?.revision;
+        deleter.compact(CompactionRequest { revision, physical: true }).await?;
+        Ok(())
+    };
+    forget("k/100", "k/110").await?;
+    disk.fill_but(10)?;
+    for _ in 0..10 {
+        lacks_space_to_defragment(&client).await?;
+        client.put("after", "1").await?;
+    }
+
+    forget("k/020", "k/300").await?;
+    let before = disk.free_bytes()?;
+    client.maintenance.defragment(DefragmentRequest {}).await?;
+    ensure!(disk.free_bytes()? > before + 12_000_000, "the space of 14 MB of values is free");
+    client.put("after", "2").await?;
+    ensure!(client.count("k/").await? == 20, "the other keys are there");
+    Ok(())
+}
+
+async fn lacks_space_to_defragment(client: &Client) -> Result<()> {
+    let answer = client.maintenance.clone().defragment(DefragmentRequest {}).await;
+    let failed = answer.err().context("a defragmentation needs space")?;
+    ensure!(failed.message().contains("no space left on device; enlarge the disk"), "{failed}");
     Ok(())
 }
 

@@ -60,7 +60,10 @@ impl Lone {
                 Err(error) => error,
             };
             // A background job may have met the damage first. It logs only after it has stored the fence.
-            member.logs(FINDING).await.with_context(|| format!("it does not report the damage: {error:#}"))?;
+            member
+                .logs(FINDING)
+                .await
+                .with_context(|| format!("it does not report the damage: {error:#}"))?;
             ensure!(member.data_dir().join(damaged).exists(), "the damaged file is deleted");
             if member.runs() {
                 member.kill().await?;

@@ -7,6 +7,7 @@
 
 mod bulk;
 mod damage;
+mod defragment;
 mod exit;
 mod read;
 mod write_stall;
@@ -319,38 +320,6 @@ impl Storage {
         self.db().flush_cfs_opt(&columns, &options).map_err(|e| self.fault(e))
     }
 
-    /// Rewrites the files without deleted data. This can take long; reads and writes continue meanwhile.
-    pub(crate) fn defragment(&self) -> Result<(), Fault> {
-        // RocksDB reports a failed compaction only among the failures of its work in the background.
-        let before = self.shortage()?;
-        self.rocksdb_compaction();
-        let after = self.shortage()?;
-        if after.fails_writes || after.failures > before.failures {
-            let advice = "no space left on device; enlarge the disk, or move other files off it";
-            let source = std::io::Error::new(std::io::ErrorKind::StorageFull, advice);
-            return Err(Fault::Io { path: self.dir().to_owned(), source });
-        }
-        Ok(())
-    }
-
-    fn rocksdb_compaction(&self) {
-        if self.inner.is_given_up.load(Ordering::Relaxed) {
-            return;
-        }
-        for (column, _) in COLUMNS {
-            self.db().compact_range_cf(self.handle(column), None::<&[u8]>, None::<&[u8]>);
-        }
-        // That skips the files of the last level, which may have kept deleted records for a snapshot, or still have LZ4.
-        let rewrites_all = self.inner.uses_zstd.load(Ordering::Relaxed);
-        for file in self.db().live_files().into_iter().flatten() {
-            if file.column_family_name == COLUMNS[Column::Rev as usize].1
-                && (rewrites_all || file.num_deletions > 0)
-            {
-                self.rewrite(Column::Rev, &file, &file);
-            }
-        }
-    }
-
     /// Merges adjacent small files. RocksDB only moves a file that overlaps no other one. So where keys ascend, as
     /// revisions do, each flush would leave a file.
     pub(crate) fn merge_small_files(&self) -> Result<(), Fault> {
@@ -577,9 +546,9 @@ mod tests {
 
         let snapshot = storage.snapshot();
         write(&|batch| batch.delete(Column::Rev, b"1"));
-        storage.rocksdb_compaction();
+        storage.defragment().expect("rewritten");
         drop(snapshot);
-        storage.rocksdb_compaction();
+        storage.defragment().expect("rewritten");
         assert_eq!(files(), [""; 0]);
     }
 }

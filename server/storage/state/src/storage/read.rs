@@ -155,10 +155,7 @@ impl DbSnapshot<'_> {
         column: Column,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
-        options.set_readahead_size(READ_AHEAD);
-        let mut rows = self.snapshot.raw_iterator_cf_opt(self.storage.handle(column), options);
+        let mut rows = self.snapshot.raw_iterator_cf_opt(self.storage.handle(column), options_for_all_rows());
         rows.seek_to_first();
         while let Some((key, value)) = rows.item() {
             visit(key, value)?;
@@ -199,6 +196,14 @@ impl Read for DbSnapshot<'_> {
         let rows = self.snapshot.raw_iterator_cf_opt(self.storage.handle(column), options);
         Cursor { rows, storage: self.storage }
     }
+}
+
+/// The options of a scan over a whole column. Its rows are not added to the block cache.
+pub(super) fn options_for_all_rows() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options.set_readahead_size(READ_AHEAD);
+    options
 }
 
 fn options_up_to(end: Option<&[u8]>) -> ReadOptions {

@@ -1,0 +1,132 @@
+//! Rewrites the files without deleted data, if the disk has room for that.
+//!
+//! A merge that finds the disk full leaves a failure in RocksDB. While it lasts, the next flush stops all writes, and with
+//! them the member. A request to defragment must not cost that. So no merge begins that may not fit.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use rocksdb::{ErrorKind, WaitForCompactOptions, properties};
+
+use super::read::options_for_all_rows;
+use super::{COLUMNS, Column, Storage};
+use crate::Fault;
+use crate::error::is_full_disk;
+
+/// A table file needs at most about this many bytes for a row, besides its key and its value.
+const ROW_OVERHEAD: u64 = 16;
+/// So many bytes of the disk stay free for the writes during a merge.
+const SPARE_BYTES: u64 = 1 << 20;
+/// The binding has no constant for this property. It is 0 if there is no snapshot.
+const OLDEST_SNAPSHOT_SEQUENCE: &str = "rocksdb.oldest-snapshot-sequence";
+
+impl Storage {
+    /// Rewrites the files without deleted data. This can take long; reads and writes continue meanwhile.
+    pub(crate) fn defragment(&self) -> Result<(), Fault> {
+        if self.is_given_up() {
+            return Ok(());
+        }
+        self.ensure_no_failure()?;
+        self.ensure_room()?;
+        for (column, _) in COLUMNS {
+            self.db().compact_range_cf(self.handle(column), None::<&[u8]>, None::<&[u8]>);
+            self.ensure_no_failure()?;
+        }
+        // That skips the files of the last level, which may have kept deleted records for a snapshot, or still have LZ4.
+        let rewrites_all = self.inner.uses_zstd.load(Ordering::Relaxed);
+        for file in self.db().live_files().map_err(|e| self.fault(e))? {
+            let has_records = file.column_family_name == COLUMNS[Column::Rev as usize].1;
+            if has_records && (rewrites_all || file.num_deletions > 0) {
+                self.rewrite(Column::Rev, &file, &file);
+                self.ensure_no_failure()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails while RocksDB has not recovered from a failed flush or merge. The binding returns no result of a merge, but a
+    /// wait for merges returns such a failure at once.
+    fn ensure_no_failure(&self) -> Result<(), Fault> {
+        let mut options = WaitForCompactOptions::default();
+        options.set_timeout(1);
+        match self.db().wait_for_compact(&options) {
+            Ok(()) => Ok(()),
+            Err(error) if error.kind() == ErrorKind::TimedOut => Ok(()),
+            Err(error) if is_full_disk(&error) => Err(self.lacks_space()),
+            Err(error) => Err(self.fault(error)),
+        }
+    }
+
+    /// Fails unless the disk has room for a flush, and for a second copy of each column in turn.
+    fn ensure_room(&self) -> Result<(), Fault> {
+        let unflushed = self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?;
+        let room = self.free_bytes()?.checked_sub(unflushed + SPARE_BYTES);
+        let room = room.ok_or_else(|| self.lacks_space())?;
+        for (column, _) in COLUMNS {
+            let files = self.number(column, properties::LIVE_SST_FILES_SIZE)?;
+            let buffers = self.number(column, properties::CUR_SIZE_ALL_MEM_TABLES)?;
+            if files + buffers > room && !self.kept_rows_fit(column, room)? {
+                return Err(self.lacks_space());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the rows that a merge keeps need at most `room` bytes, even without compression.
+    fn kept_rows_fit(&self, column: Column, room: u64) -> Result<bool, Fault> {
+        let sequence = self.db().latest_sequence_number();
+        let mut bytes = 0;
+        let mut rows = self.db().raw_iterator_cf_opt(self.handle(column), options_for_all_rows());
+        rows.seek_to_first();
+        while let Some((key, value)) = rows.item() {
+            bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD;
+            if bytes > room {
+                return Ok(false);
+            }
+            rows.next();
+        }
+        rows.status().map_err(|e| self.fault(e))?;
+        // A merge also keeps the deleted rows that an older snapshot can read.
+        let oldest = self.db().property_int_value(OLDEST_SNAPSHOT_SEQUENCE).map_err(|e| self.fault(e))?;
+        Ok(oldest.is_none_or(|oldest| oldest == 0 || oldest >= sequence))
+    }
+
+    /// The bytes of the disk that this process may use. A file system can keep some blocks for root.
+    fn free_bytes(&self) -> Result<u64, Fault> {
+        let disk = rustix::fs::statvfs(self.dir())
+            .map_err(|errno| Fault::Io { path: self.dir().to_owned(), source: errno.into() })?;
+        let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
+        Ok(blocks * disk.f_frsize)
+    }
+
+    fn lacks_space(&self) -> Fault {
+        let advice = "no space left on device; enlarge the disk, or move other files off it";
+        Fault::Io { path: self.dir().to_owned(), source: io::Error::new(io::ErrorKind::StorageFull, advice) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+    use crate::storage::Memory;
+
+    #[test]
+    fn deleted_rows_need_room_only_while_a_snapshot_can_read_them() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let storage = Storage::open(dir.path(), true, &Memory::new(&Options::new(""))).expect("open");
+        let fits = |room| storage.kept_rows_fit(Column::Rev, room).expect("read");
+        let mut batch = storage.batch();
+        (0..10_u8).for_each(|key| batch.put(Column::Rev, &[key], &[0; 1_000]));
+        storage.write(batch).expect("written");
+        assert_eq!([5_000, 11_000].map(fits), [false, true]);
+
+        let snapshot = storage.snapshot();
+        let mut batch = storage.batch();
+        (1..10_u8).for_each(|key| batch.delete(Column::Rev, &[key]));
+        storage.write(batch).expect("written");
+        assert!(!fits(5_000));
+        drop(snapshot);
+        assert_eq!([1_000, 5_000].map(fits), [false, true]);
+    }
+}
