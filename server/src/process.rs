@@ -32,6 +32,7 @@ mod signals;
 pub mod simulated;
 pub mod systemd;
 pub mod tasks;
+mod twin;
 
 use std::pin::pin;
 use std::process::ExitCode;
@@ -57,7 +58,7 @@ use crate::observe::logging;
 use crate::observe::metrics::METRICS;
 use crate::observe::profile;
 use crate::observe::spans;
-use crate::raft::transport::http::{Cluster, PeerHttp};
+use crate::raft::transport::http::PeerHttp;
 
 use crate::config::value::DbMarker;
 use auto_membership::survivor::{self, Survival};
@@ -196,8 +197,11 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     health.set(node.clone());
     let moved = adoption::copies::moved_members(&founding);
     let cluster = PeerView::new(&node, founding);
+    if let Err(error) = twin::check(&cluster, &config, &dialer).await {
+        node.raft().clone().shutdown().await;
+        return Err(error);
+    }
     peers.answer_for(&config, &node, cluster.clone());
-    bootstrap::check_name(&cluster.members(), node.member_id(), &config);
     let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
     if !has_newest_format {
         tasks.raise_format(&dir);

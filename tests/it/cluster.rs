@@ -26,6 +26,7 @@ mod removal;
 mod replicas;
 mod rolling;
 mod slow_links;
+mod twin;
 mod votes;
 pub mod watcher;
 

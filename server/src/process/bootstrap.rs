@@ -14,7 +14,6 @@ use diagnosis::GUIDES;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use numbering::{EtcdTerm, LogIndex};
-use proto::etcdserverpb as pb;
 use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::{debug, warn};
@@ -25,7 +24,9 @@ use crate::config::version::Version;
 use crate::net::dial::Dialer;
 use crate::observe::repeats::Repeats;
 use crate::raft::etcd;
-use crate::raft::transport::http::{CLUSTER_ID, DOWNGRADE, FORCED, LOG_END, MEMBERS, PROGRAM, SERVING};
+use crate::raft::transport::http::{
+    CLUSTER_ID, DOWNGRADE, FORCED, LOG_END, MEMBER_ID, MEMBERS, PROGRAM, SERVING,
+};
 
 /// The advice when `--initial-cluster` does not match the members of the running cluster.
 const LIST_ADVICE: &str =
@@ -116,22 +117,12 @@ fn bootstrapped(member_id: u64, config: &Config) -> String {
     )
 }
 
-/// Warns if another member has the same name. Usually this member was then started with the wrong data directory.
-pub fn check_name(members: &[pb::Member], own: u64, config: &Config) {
-    let name = &config.flags.name;
-    if let Some(other) = members.iter().find(|member| member.id != own && member.name == *name) {
-        warn!(
-            data_dir = %config.data_dir.display(),
-            "this is the data directory of member {own:x}, but {name} is the name of member {:x}: check --data-dir and --name",
-            other.id
-        );
-    }
-}
-
 /// A running cluster, as one of its members describes it.
 #[derive(Debug)]
 pub(super) struct RunningCluster {
     pub(super) cluster_id: u64,
+    /// The id of the member that has answered, if it tells it.
+    pub(super) member_id: Option<u64>,
     pub(super) members: Vec<Member>,
     /// Whether the cluster speaks Quorate's peer protocol, not etcd's.
     pub(super) quorate: bool,
@@ -181,8 +172,9 @@ pub(super) async fn fetch_members_from(url: &str, dialer: &Dialer) -> anyhow::Re
     let got = dialer.get(url, MEMBERS).await?;
     anyhow::ensure!(got.status().is_success(), "{}", got.status());
     let header = |name| got.headers().get(name).and_then(|value| value.to_str().ok());
-    let cluster_id = header(CLUSTER_ID).and_then(|id| u64::from_str_radix(id, 16).ok());
-    let cluster_id = cluster_id.ok_or_else(|| anyhow::anyhow!("no cluster id in the answer"))?;
+    let id = |name| header(name).and_then(|id| u64::from_str_radix(id, 16).ok());
+    let member_id = id(MEMBER_ID);
+    let cluster_id = id(CLUSTER_ID).ok_or_else(|| anyhow::anyhow!("no cluster id in the answer"))?;
     let mut members: Vec<Member> = serde_json::from_slice(got.body())?;
     anyhow::ensure!(!members.is_empty(), "the answer lists no members");
     members.sort_by_key(|member| member.id);
@@ -193,7 +185,7 @@ pub(super) async fn fetch_members_from(url: &str, dialer: &Dialer) -> anyhow::Re
     let log_end = log_end.and_then(|(term, index)| {
         Some((EtcdTerm::new(term.parse().ok()?), LogIndex::new(index.parse().ok()?)))
     });
-    Ok(RunningCluster { cluster_id, members, quorate, is_serving, is_forced, log_end })
+    Ok(RunningCluster { cluster_id, member_id, members, quorate, is_serving, is_forced, log_end })
 }
 
 /// Matches each member of the running cluster with a configured one. Returns this member's id.
@@ -345,6 +337,7 @@ async fn cluster_version(peer: &Member, dialer: &Dialer) -> Option<Version> {
 
 #[cfg(test)]
 mod tests {
+    use proto::etcdserverpb as pb;
     use std::collections::BTreeMap;
     use std::net::TcpListener;
     use std::pin::Pin;

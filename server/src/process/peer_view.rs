@@ -41,6 +41,10 @@ impl Cluster for PeerView {
         self.node.cluster_id()
     }
 
+    fn member_id(&self) -> Option<u64> {
+        Some(self.node.member_id())
+    }
+
     fn members(&self) -> Vec<pb::Member> {
         let members = self.node.reader().members();
         if !members.is_empty() {

@@ -25,6 +25,8 @@ use crate::net::http::{plain_error, respond, version_body};
 
 /// The header that names the cluster in hexadecimal.
 pub const CLUSTER_ID: &str = "x-etcd-cluster-id";
+/// The header of [`MEMBERS`] that names the answering member in hexadecimal.
+pub const MEMBER_ID: &str = "x-quorate-member-id";
 /// The header that only members of this server send, not those of etcd.
 pub const PROGRAM: &str = "x-quorate-version";
 /// The path of the list of members.
@@ -53,6 +55,10 @@ pub const LOG_END: &str = "x-quorate-log-end";
 pub trait Cluster: Send + Sync + 'static {
     /// The cluster's id.
     fn id(&self) -> u64;
+    /// The id of the answering member.
+    fn member_id(&self) -> Option<u64> {
+        None
+    }
     /// The members.
     fn members(&self) -> Vec<pb::Member>;
     /// The version of the cluster; `None` until the members have agreed on one.
@@ -195,6 +201,9 @@ impl PeerHttp {
                     cluster.log_end().and_then(|(term, index)| format!("{term} {index}").parse().ok())
                 {
                     response.headers_mut().insert(LOG_END, end);
+                }
+                if let Some(id) = cluster.member_id().and_then(|id| format!("{id:x}").parse().ok()) {
+                    response.headers_mut().insert(MEMBER_ID, id);
                 }
                 for (name, is_set) in [(SERVING, &self.is_serving), (FORCED, &self.is_forced)] {
                     if is_set.load(Ordering::SeqCst) {
