@@ -20,6 +20,8 @@ pub(super) const FORCE: &str = "--force-new-cluster";
 pub(super) const EXISTING: &str = "--initial-cluster-state=existing";
 /// How often a member that is forced by mistake starts again if it ends before it is ready.
 const FORCED_RESTARTS: usize = 2;
+/// The other members end within this time after a forced member has called them removed.
+const REMOVED_END_WITHIN: Duration = Duration::from_secs(4);
 
 impl Operator {
     pub async fn kill(&mut self, at: usize) -> Result<()> {
@@ -102,6 +104,8 @@ impl Operator {
         for _ in 0..FORCED_RESTARTS {
             self.start_and_wait(at).await?;
         }
+        // Otherwise the next step would find a leader among them, but only with the store whose member starts faster.
+        tokio::time::sleep(REMOVED_END_WITHIN).await;
         self.hosts[at].is_retired = true;
         self.copies.empty(at);
         Ok(())
