@@ -257,13 +257,16 @@ async fn a_defragmentation_needs_room_for_the_live_data_and_does_no_harm_without
         Ok(())
     };
     forget("k/100", "k/110").await?;
-    disk.fill_but(10)?;
+    let filler = disk.fill_but(10)?;
     for _ in 0..10 {
         lacks_space_to_defragment(&client).await?;
         client.put("after", "1").await?;
     }
 
+    // 1 MB is live. etcd needs no more room than this either.
     forget("k/020", "k/300").await?;
+    std::fs::remove_file(filler)?;
+    disk.fill_but(2)?;
     let before = disk.free_bytes()?;
     client.maintenance.defragment(DefragmentRequest {}).await?;
     ensure!(disk.free_bytes()? > before + 12_000_000, "the space of 14 MB of values is free");

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use rocksdb::{ErrorKind, WaitForCompactOptions, properties};
+use rocksdb::{ErrorKind, ReadOptions, ReadTier, WaitForCompactOptions, properties};
 
 use super::read::options_for_all_rows;
 use super::{COLUMNS, Column, Storage};
@@ -17,6 +17,8 @@ use crate::error::is_full_disk;
 const ROW_OVERHEAD: u64 = 16;
 /// So many bytes of the disk stay free for the writes during a merge.
 const SPARE_BYTES: u64 = 1 << 20;
+/// A write buffer grows in blocks of this many bytes.
+const BUFFER_BLOCK: u64 = 1 << 20;
 /// The binding has no constant for this property. It is 0 if there is no snapshot.
 const OLDEST_SNAPSHOT_SEQUENCE: &str = "rocksdb.oldest-snapshot-sequence";
 
@@ -59,12 +61,12 @@ impl Storage {
 
     /// Fails unless the disk has room for a flush, and for a second copy of each column in turn.
     fn ensure_room(&self) -> Result<(), Fault> {
-        let unflushed = self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?;
-        let room = self.free_bytes()?.checked_sub(unflushed + SPARE_BYTES);
+        let unflushed = COLUMNS.iter().map(|(column, _)| self.unflushed_bytes(*column));
+        let unflushed = unflushed.collect::<Result<Vec<u64>, Fault>>()?;
+        let room = self.free_bytes()?.checked_sub(unflushed.iter().sum::<u64>() + SPARE_BYTES);
         let room = room.ok_or_else(|| self.lacks_space())?;
-        for (column, _) in COLUMNS {
+        for ((column, _), buffers) in COLUMNS.into_iter().zip(unflushed) {
             let files = self.number(column, properties::LIVE_SST_FILES_SIZE)?;
-            let buffers = self.number(column, properties::CUR_SIZE_ALL_MEM_TABLES)?;
             if files + buffers > room && !self.kept_rows_fit(column, room)? {
                 return Err(self.lacks_space());
             }
@@ -72,23 +74,40 @@ impl Storage {
         Ok(())
     }
 
+    /// Estimates the room for a flush of a column. RocksDB reports whole blocks, and the last one may be nearly empty.
+    fn unflushed_bytes(&self, column: Column) -> Result<u64, Fault> {
+        let blocks = self.number(column, properties::CUR_SIZE_ALL_MEM_TABLES)?;
+        let mut only_buffers = ReadOptions::default();
+        only_buffers.set_read_tier(ReadTier::Memtable);
+        let rows = self.bytes_of_rows(column, only_buffers, blocks)?;
+        // The scan does not see deletions and replaced rows.
+        Ok(rows.max(blocks.saturating_sub(BUFFER_BLOCK)))
+    }
+
     /// Returns true if the rows that a merge keeps need at most `room` bytes, even without compression.
     fn kept_rows_fit(&self, column: Column, room: u64) -> Result<bool, Fault> {
         let sequence = self.db().latest_sequence_number();
-        let mut bytes = 0;
-        let mut rows = self.db().raw_iterator_cf_opt(self.handle(column), options_for_all_rows());
-        rows.seek_to_first();
-        while let Some((key, value)) = rows.item() {
-            bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD;
-            if bytes > room {
-                return Ok(false);
-            }
-            rows.next();
+        if self.bytes_of_rows(column, options_for_all_rows(), room)? > room {
+            return Ok(false);
         }
-        rows.status().map_err(|e| self.fault(e))?;
         // A merge also keeps the deleted rows that an older snapshot can read.
         let oldest = self.db().property_int_value(OLDEST_SNAPSHOT_SEQUENCE).map_err(|e| self.fault(e))?;
         Ok(oldest.is_none_or(|oldest| oldest == 0 || oldest >= sequence))
+    }
+
+    /// The room that the rows of a scan need without compression. The scan stops as soon as they exceed `limit`.
+    fn bytes_of_rows(&self, column: Column, options: ReadOptions, limit: u64) -> Result<u64, Fault> {
+        let mut bytes = 0;
+        let mut rows = self.db().raw_iterator_cf_opt(self.handle(column), options);
+        rows.seek_to_first();
+        while bytes <= limit
+            && let Some((key, value)) = rows.item()
+        {
+            bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD;
+            rows.next();
+        }
+        rows.status().map_err(|e| self.fault(e))?;
+        Ok(bytes)
     }
 
     /// The bytes of the disk that this process may use. A file system can keep some blocks for root.
@@ -110,6 +129,21 @@ mod tests {
     use super::*;
     use crate::Options;
     use crate::storage::Memory;
+
+    #[test]
+    fn a_flush_needs_room_for_the_buffered_rows_and_not_for_whole_blocks() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let storage = Storage::open(dir.path(), true, &Memory::new(&Options::new(""))).expect("open");
+        let put = |keys: std::ops::Range<u8>| {
+            let mut batch = storage.batch();
+            keys.for_each(|key| batch.put(Column::Rev, &[key], &[0; 1_000]));
+            storage.write(batch).expect("written");
+        };
+        put(0..100);
+        storage.flush().expect("flushed");
+        put(100..110);
+        assert_eq!(storage.unflushed_bytes(Column::Rev).expect("read"), 10 * (1_001 + ROW_OVERHEAD));
+    }
 
     #[test]
     fn deleted_rows_need_room_only_while_a_snapshot_can_read_them() {
