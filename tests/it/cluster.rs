@@ -24,6 +24,7 @@ mod peers;
 mod preference;
 mod removal;
 mod replicas;
+mod restored_alone;
 mod rolling;
 mod slow_links;
 mod twin;

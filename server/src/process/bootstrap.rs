@@ -337,10 +337,11 @@ async fn cluster_version(peer: &Member, dialer: &Dialer) -> Option<Version> {
 
 #[cfg(test)]
 mod tests {
-    use proto::etcdserverpb as pb;
     use std::collections::BTreeMap;
     use std::net::TcpListener;
     use std::pin::Pin;
+
+    use proto::etcdserverpb as pb;
 
     use super::*;
     use crate::net::listen::Listener;

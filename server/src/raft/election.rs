@@ -128,7 +128,8 @@ impl Elections {
         self.vote_response(self.ask(|engine, facts| engine.would_vote(facts, candidate)))
     }
 
-    fn vote_response(&self, granted: bool) -> VoteResponse<TypeConfig> {
+    /// The answer to a candidate, with this member's vote and the end of its log.
+    pub fn vote_response(&self, granted: bool) -> VoteResponse<TypeConfig> {
         VoteResponse::new(self.consensus.status.vote(), last_log_id(&self.consensus.log), granted)
     }
 

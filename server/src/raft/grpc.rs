@@ -40,6 +40,7 @@ use to_leader::ToLeader;
 /// The sending side of the protocol.
 pub(crate) struct Grpc {
     peers: Peers,
+    status: Arc<Shared>,
     heartbeats: Arc<Heartbeats>,
     snapshots: Arc<SendState>,
     proposals: Arc<ToLeader>,
@@ -56,7 +57,7 @@ impl Grpc {
         let to_leader = |kind| Arc::new(ToLeader::new(peers.clone(), Arc::clone(status), kind));
         let proposals = to_leader(ConnectionKind::Append);
         let reads = to_leader(ConnectionKind::Control);
-        Self { peers, heartbeats, snapshots, proposals, reads }
+        Self { peers, status: Arc::clone(status), heartbeats, snapshots, proposals, reads }
     }
 }
 
@@ -108,7 +109,7 @@ impl Transport for Grpc {
         request: VoteRequest<TypeConfig>,
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, Status> {
-        let request = wire::vote_request(&request);
+        let request = wire::vote_request(&request, self.status.origin.encode());
         let limit = self.peers.timeouts().request();
         let answer = self.peers.control(to, limit, request, |mut client, r| async move {
             if is_pre_vote { client.pre_vote(r).await } else { client.vote(r).await }

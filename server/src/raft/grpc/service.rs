@@ -60,6 +60,9 @@ impl Service {
     /// # Errors
     /// When the request is malformed, or consensus has ended.
     pub async fn on_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
+        if let Some(refusal) = self.refuse_another_origin(&request) {
+            return Ok(refusal);
+        }
         Ok(wire::vote_response(&self.elections.vote(wire::to_candidate(request)?).await.map_err(ended)?))
     }
 
@@ -68,7 +71,16 @@ impl Service {
     /// # Errors
     /// When the request is malformed.
     pub fn on_pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
+        if let Some(refusal) = self.refuse_another_origin(&request) {
+            return Ok(refusal);
+        }
         Ok(wire::vote_response(&self.elections.pre_vote(&wire::to_candidate(request)?)))
+    }
+
+    fn refuse_another_origin(&self, request: &pb::VoteRequest) -> Option<pb::VoteResponse> {
+        let status = &self.consensus.status;
+        let refuses = status.origin.refuses(status.status().applied, request);
+        refuses.then(|| wire::vote_response(&self.elections.vote_response(false)))
     }
 
     /// Accepts entries and heartbeats from a leader. `from` is the leader's name in metrics. Responses come in the

@@ -42,6 +42,10 @@ pub(crate) trait Machine: Send + 'static {
     fn awaits_import(&self) -> bool {
         false
     }
+    /// How the history of the state began. `None`: unknown.
+    fn origin(&self) -> Option<state::Origin> {
+        None
+    }
     /// The last entry whose effects would survive a crash.
     fn persisted(&self) -> Result<LogId, Fault>;
     /// The approximate size of the state in bytes. 0: unknown.
@@ -130,6 +134,11 @@ impl Machine for Persistent {
 
     fn awaits_import(&self) -> bool {
         self.awaits_import
+    }
+
+    fn origin(&self) -> Option<state::Origin> {
+        // The read itself reports a damaged block.
+        self.reader.origin().ok().filter(|_| self.stands_in.is_none())
     }
 
     fn persisted(&self) -> Result<LogId, Fault> {

@@ -437,7 +437,7 @@ fn damaged_messages_cause_no_panic() {
                 })
             }
             4 => {
-                let request = peer::VoteRequest { vote, last, leader_agrees: random.random() };
+                let request = peer::VoteRequest { vote, last, leader_agrees: random.random(), origin: None };
                 through(random, &request).map(wire::to_candidate).and_then(Result::ok).map(drop)
             }
             5 => {
@@ -494,7 +494,7 @@ fn an_index_that_nothing_can_follow_is_refused() {
     for request in requests {
         assert!(wire::to_append_request(request).is_err());
     }
-    assert!(wire::to_candidate(peer::VoteRequest { vote, last, leader_agrees: false }).is_err());
+    assert!(wire::to_candidate(peer::VoteRequest { vote, last, ..Default::default() }).is_err());
 }
 
 /// A peer may announce any state. The receiver writes nothing outside its directory, and no more than was announced.

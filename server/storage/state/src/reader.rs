@@ -18,7 +18,10 @@ use crate::lease::{self, Lease};
 use crate::mvcc::{self, View, Views};
 use crate::snapshot::Image;
 use crate::storage::{Column, Storage};
-use crate::{Checkpoint, Fault, LogId, PinnedRows, Refusal, alarm, archived, members, prefix_quota, quota};
+use crate::{
+    Checkpoint, Fault, LogId, Origin, PinnedRows, Refusal, alarm, archived, members, origin, prefix_quota,
+    quota,
+};
 
 /// A flush is repeated up to this many times, with a pause of [`FLUSH_RETRY`] after each: ten seconds in total.
 const FLUSH_ATTEMPTS_MAX: u32 = 10_000;
@@ -173,6 +176,15 @@ impl Reader {
     /// If RocksDB cannot read.
     pub fn archived(&self) -> Result<Option<Archived>, Fault> {
         archived::read(&self.source.load_full().storage)
+    }
+
+    /// How the history of this state began.
+    ///
+    /// # Errors
+    /// If RocksDB cannot read.
+    pub fn origin(&self) -> Result<Origin, Fault> {
+        let snapshot = origin::snapshot(&self.source.load_full().storage)?;
+        Ok(Origin { since: self.view().entry_hash().since, snapshot })
     }
 
     /// The storage quota of the cluster in bytes. Negative: no limit. `None`: each member has its own.
