@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp,
-    TxnRequest,
+    SnapshotRequest, TxnRequest,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -272,6 +272,37 @@ async fn a_defragmentation_needs_room_for_the_live_data_and_does_no_harm_without
     ensure!(disk.free_bytes()? > before + 12_000_000, "the space of 14 MB of values is free");
     client.put("after", "2").await?;
     ensure!(client.count("k/").await? == 20, "the other keys are there");
+    Ok(())
+}
+
+/// Regression: the download kept the old files, so a second merge found the disk full, and the member refused writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_defragmentation_beside_a_stalled_download_leaves_room_for_writes() -> Result<()> {
+    let Some(disk) = Disk::mount(400)? else {
+        skipped("a defragmentation beside a download", "tmpfs cannot be mounted here");
+        return Ok(());
+    };
+    let mut options = Options::new(program());
+    options.data_dir = Some(disk.path());
+    let member = Member::start_with(options).await?;
+    let mut client = member.connect().await?;
+    let mut rng = StdRng::seed_from_u64(0);
+    for at in 0..800 {
+        client.put(format!("k/{at:03}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
+    }
+    client.maintenance.defragment(DefragmentRequest {}).await?;
+    let mut download = member.connect().await?.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+    download.message().await?;
+    let delete = DeleteRangeRequest { key: "k/100".into(), range_end: "k/800".into(), ..Default::default() };
+    let revision = client.kv.delete_range(delete).await?.into_inner().header.context("a header")?.revision;
+    client.kv.compact(CompactionRequest { revision, physical: true }).await?;
+
+    disk.fill_but(60)?;
+    lacks_space_to_defragment(&client).await?;
+    for at in 0..200 {
+        client.put(format!("after/{at}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
+    }
+    ensure!(!member.log().contains("the disk is full"), "a merge has failed");
     Ok(())
 }
 

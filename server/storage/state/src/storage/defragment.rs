@@ -29,8 +29,10 @@ impl Storage {
             return Ok(());
         }
         self.ensure_no_failure()?;
-        self.ensure_room()?;
+        COLUMNS.iter().try_for_each(|(column, _)| self.ensure_room_for_column(*column))?;
+        // Each merge is checked again: a slow reader, such as a download of a snapshot, keeps the files that were replaced.
         for (column, _) in COLUMNS {
+            self.ensure_room_for_column(column)?;
             self.db().compact_range_cf(self.handle(column), None::<&[u8]>, None::<&[u8]>);
             self.ensure_no_failure()?;
         }
@@ -39,6 +41,7 @@ impl Storage {
         for file in self.db().live_files().map_err(|e| self.fault(e))? {
             let has_records = file.column_family_name == COLUMNS[Column::Rev as usize].1;
             if has_records && (rewrites_all || file.num_deletions > 0) {
+                self.ensure_room(Column::Rev, file.size as u64)?;
                 self.rewrite(Column::Rev, &file, &file);
                 self.ensure_no_failure()?;
             }
@@ -59,19 +62,23 @@ impl Storage {
         }
     }
 
-    /// Fails unless the disk has room for a flush, and for a second copy of each column in turn.
-    fn ensure_room(&self) -> Result<(), Fault> {
-        let unflushed = COLUMNS.iter().map(|(column, _)| self.unflushed_bytes(*column));
-        let unflushed = unflushed.collect::<Result<Vec<u64>, Fault>>()?;
-        let room = self.free_bytes()?.checked_sub(unflushed.iter().sum::<u64>() + SPARE_BYTES);
-        let room = room.ok_or_else(|| self.lacks_space())?;
-        for ((column, _), buffers) in COLUMNS.into_iter().zip(unflushed) {
-            let files = self.number(column, properties::LIVE_SST_FILES_SIZE)?;
-            if files + buffers > room && !self.kept_rows_fit(column, room)? {
-                return Err(self.lacks_space());
-            }
+    /// Fails unless the disk has room for a flush, and for a second copy of a column.
+    fn ensure_room_for_column(&self, column: Column) -> Result<(), Fault> {
+        let files = self.number(column, properties::LIVE_SST_FILES_SIZE)?;
+        self.ensure_room(column, files + self.unflushed_bytes(column)?)
+    }
+
+    /// Fails unless the disk has room for a flush, and for a merge that reads `bytes` of a column.
+    fn ensure_room(&self, column: Column, bytes: u64) -> Result<(), Fault> {
+        let free = self.free_bytes()?;
+        // Most disks have enough room even for whole buffers, which takes no scan to find out.
+        if bytes + self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)? + SPARE_BYTES <= free {
+            return Ok(());
         }
-        Ok(())
+        let unflushed = COLUMNS.iter().map(|(column, _)| self.unflushed_bytes(*column));
+        let room = free.checked_sub(unflushed.sum::<Result<u64, Fault>>()? + SPARE_BYTES);
+        let room = room.ok_or_else(|| self.lacks_space())?;
+        if bytes <= room || self.kept_rows_fit(column, room)? { Ok(()) } else { Err(self.lacks_space()) }
     }
 
     /// Estimates the room for a flush of a column. RocksDB reports whole blocks, and the last one may be nearly empty.
