@@ -17,6 +17,7 @@ use tonic::Status;
 
 use crate::base::error::Unavailable;
 use crate::base::threads;
+use crate::raft::election::restored::RestoreCheck;
 use crate::raft::replication::heartbeats::Heartbeats;
 use crate::raft::replication::network::{Network, Parts};
 use crate::raft::status::Shared;
@@ -58,6 +59,7 @@ pub(crate) struct Consensus {
     pub heartbeats: Arc<Heartbeats>,
     pub snapshots: Arc<SendState>,
     pub retention: Arc<Retention>,
+    pub restore_check: Arc<RestoreCheck>,
     pub transports: Arc<Transports>,
     pub openraft: Current,
 }

@@ -2,6 +2,7 @@
 //! then runs the elections.
 
 mod engine;
+pub(super) mod restored;
 mod transfer;
 
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::raft::storage::log_store::last_log_id;
 use crate::raft::transport::Feature;
 use crate::raft::transport::link::Link;
 use crate::raft::types::preference::Preference;
-use crate::raft::types::{Candidate, TypeConfig};
+use crate::raft::types::{Candidate, Indexed, TypeConfig};
 use engine::facts::{Facts, Peer};
 use engine::timer::First;
 use engine::{Action, Engine, Output};
@@ -150,6 +151,9 @@ impl Elections {
 }
 
 async fn start_election(consensus: &Consensus, pre_vote: bool) {
+    if consensus.restore_check.abstains(last_log_id(&consensus.log).log_index()) {
+        return;
+    }
     let core = consensus.core();
     let transport = consensus.transport();
     let _log = transport.hold_log().await;

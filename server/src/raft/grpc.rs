@@ -25,6 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
 use crate::base::error::Unavailable;
+use crate::raft::election::restored::RestoreCheck;
 use crate::raft::replication::heartbeats::Heartbeats;
 use crate::raft::status::Shared;
 use crate::raft::storage::send_snapshot::SendState;
@@ -40,9 +41,9 @@ use to_leader::ToLeader;
 /// The sending side of the protocol.
 pub(crate) struct Grpc {
     peers: Peers,
-    status: Arc<Shared>,
     heartbeats: Arc<Heartbeats>,
     snapshots: Arc<SendState>,
+    restore_check: Arc<RestoreCheck>,
     proposals: Arc<ToLeader>,
     reads: Arc<ToLeader>,
 }
@@ -53,11 +54,12 @@ impl Grpc {
         status: &Arc<Shared>,
         heartbeats: Arc<Heartbeats>,
         snapshots: Arc<SendState>,
+        restore_check: Arc<RestoreCheck>,
     ) -> Self {
         let to_leader = |kind| Arc::new(ToLeader::new(peers.clone(), Arc::clone(status), kind));
         let proposals = to_leader(ConnectionKind::Append);
         let reads = to_leader(ConnectionKind::Control);
-        Self { peers, status: Arc::clone(status), heartbeats, snapshots, proposals, reads }
+        Self { peers, heartbeats, snapshots, restore_check, proposals, reads }
     }
 }
 
@@ -109,7 +111,7 @@ impl Transport for Grpc {
         request: VoteRequest<TypeConfig>,
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, Status> {
-        let request = wire::vote_request(&request, self.status.origin.encode());
+        let request = wire::vote_request(&request, self.restore_check.has_run(to));
         let limit = self.peers.timeouts().request();
         let answer = self.peers.control(to, limit, request, |mut client, r| async move {
             if is_pre_vote { client.pre_vote(r).await } else { client.vote(r).await }

@@ -5,7 +5,6 @@ pub(super) mod delays;
 pub(super) mod divergence;
 pub(super) mod fence;
 pub(super) mod forwarded;
-mod origin;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -20,7 +19,6 @@ use crate::raft::status::delays::Delays;
 use crate::raft::status::divergence::Fingerprints;
 use crate::raft::status::fence::Fence;
 use crate::raft::status::forwarded::Forwarded;
-use crate::raft::status::origin::OwnOrigin;
 use crate::raft::types::Vote;
 use crate::raft::types::timeouts::Timeouts;
 
@@ -86,7 +84,6 @@ pub(crate) struct Shared {
     /// Notified after each group commit of the log.
     pub log_synced: Notify,
     pub fingerprints: Fingerprints,
-    pub origin: OwnOrigin,
     pub fence: Fence,
     /// Long writes of the log.
     pub log_writes: Delays,
@@ -129,7 +126,6 @@ impl Shared {
             check_again: Notify::new(),
             log_synced: Notify::new(),
             fingerprints: Fingerprints::default(),
-            origin: OwnOrigin::default(),
             fence,
             log_writes: Delays::default(),
             applies: Delays::default(),

@@ -7,10 +7,10 @@ use tests::{Cluster, Program, Shape, eventually};
 
 use super::put_eventually;
 
-const REFUSAL: &str = "refuses its vote to a member that was not restored from the same snapshot";
+const REFUSAL: &str = "refuses to vote after its restore";
 
-async fn save(cluster: &Cluster, name: &str) -> Result<PathBuf> {
-    let file = cluster.dir().join(name);
+async fn save(cluster: &Cluster) -> Result<PathBuf> {
+    let file = cluster.dir().join("snapshot");
     std::fs::write(&file, crate::snapshot::stream(&cluster.client(0)).await?)?;
     Ok(file)
 }
@@ -33,14 +33,13 @@ fn restore(cluster: &mut Cluster, at: usize, snapshot: &Path) -> Result<()> {
 }
 
 /// Only the members 0 and 1 have a write. Then 0 is restored, and meets 2.
-async fn keeps_the_write(mut cluster: Cluster) -> Result<()> {
-    put_eventually(&cluster, 0, "saved", "v").await?;
-    let snapshot = save(&cluster, "later").await?;
+async fn keeps_the_write(mut cluster: Cluster, snapshot: &Path) -> Result<()> {
+    put_eventually(&cluster, 2, "known to all", "v").await?;
     cluster[2].terminate().await?;
     put_eventually(&cluster, 0, "acknowledged", "v").await?;
     cluster[0].kill().await?;
     cluster[1].kill().await?;
-    restore(&mut cluster, 0, &snapshot)?;
+    restore(&mut cluster, 0, snapshot)?;
 
     cluster[0].spawn()?;
     cluster[2].spawn()?;
@@ -57,13 +56,15 @@ async fn keeps_the_write(mut cluster: Cluster) -> Result<()> {
 /// Regression: the restored member elected the lagging one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_restored_alone_elects_no_lagging_member() -> Result<()> {
-    keeps_the_write(Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?).await
+    let cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
+    let snapshot = save(&cluster).await?;
+    keeps_the_write(cluster, &snapshot).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_member_votes_only_for_a_member_of_the_same_restore() -> Result<()> {
+async fn a_restored_member_votes_at_a_late_start_but_not_after_a_second_restore() -> Result<()> {
     let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
-    let snapshot = save(&cluster, "first").await?;
+    let snapshot = save(&cluster).await?;
     kill_all(&mut cluster).await?;
     for at in 0..3 {
         restore(&mut cluster, at, &snapshot)?;
@@ -79,5 +80,27 @@ async fn a_restored_member_votes_only_for_a_member_of_the_same_restore() -> Resu
     cluster[2].spawn()?;
     put_eventually(&cluster, 2, "late", "v").await?;
     cluster[1].start_again().await?;
-    keeps_the_write(cluster).await
+    keeps_the_write(cluster, &snapshot).await
+}
+
+/// Regression: the two restored members refused the third, and then served without its writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_restored_members_elect_no_leader_until_the_old_member_stops() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
+    let snapshot = save(&cluster).await?;
+    put_eventually(&cluster, 2, "acknowledged", "v").await?;
+    kill_all(&mut cluster).await?;
+    cluster[2].spawn()?;
+    for at in [0, 1] {
+        restore(&mut cluster, at, &snapshot)?;
+        cluster[at].spawn()?;
+        cluster[at].logs(REFUSAL).await?;
+    }
+    cluster[0].logs("failed to publish local member").await?;
+    ensure!(!cluster[0].log().contains("the cluster has a leader"), "the restored members have a leader");
+
+    cluster[2].kill().await?;
+    put_eventually(&cluster, 0, "k", "v").await?;
+    ensure!(cluster.client(1).get("acknowledged").await?.is_none(), "the cluster is back at the snapshot");
+    Ok(())
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use diagnosis::GUIDES;
-use numbering::{LogIndex, LogPosition};
+use numbering::{EtcdTerm, LogIndex, LogPosition};
 use proto::peer as pb;
 use state::LogId;
 use tonic::Status;
@@ -62,10 +62,13 @@ impl History {
         if !self.is_contradicted.swap(true, Ordering::SeqCst) {
             error!(
                 "the leader belongs to another history: its entry {} has term {}, but this member has applied entry {} in \
-                 term {}. Either this member or the leader has started on a restore, an old copy or an empty disk. If only one \
-                 member has, replace it: see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member; if a majority has, stop \
-                 all members, keep their directories, and see {GUIDES}/server/docs/emergencies.md#the-majority-is-lost",
-                other.index, other.term, applied.index, applied.term
+                 term {}. Either this member or the leader has started on a restore, an old copy or an empty disk, or the leader \
+                 was elected by such a member. Keep all directories, and see \
+                 {GUIDES}/server/docs/emergencies.md#members-have-different-histories",
+                other.index,
+                EtcdTerm::from_consensus(other.term),
+                applied.index,
+                EtcdTerm::from_consensus(applied.term)
             );
         }
         Err(refusal())

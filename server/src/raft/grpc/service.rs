@@ -60,7 +60,7 @@ impl Service {
     /// # Errors
     /// When the request is malformed, or consensus has ended.
     pub async fn on_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        if let Some(refusal) = self.refuse_another_origin(&request) {
+        if let Some(refusal) = self.refuse_after_restore(&request) {
             return Ok(refusal);
         }
         Ok(wire::vote_response(&self.elections.vote(wire::to_candidate(request)?).await.map_err(ended)?))
@@ -71,15 +71,15 @@ impl Service {
     /// # Errors
     /// When the request is malformed.
     pub fn on_pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        if let Some(refusal) = self.refuse_another_origin(&request) {
+        if let Some(refusal) = self.refuse_after_restore(&request) {
             return Ok(refusal);
         }
         Ok(wire::vote_response(&self.elections.pre_vote(&wire::to_candidate(request)?)))
     }
 
-    fn refuse_another_origin(&self, request: &pb::VoteRequest) -> Option<pb::VoteResponse> {
-        let status = &self.consensus.status;
-        let refuses = status.origin.refuses(status.status().applied, request);
+    fn refuse_after_restore(&self, request: &pb::VoteRequest) -> Option<pb::VoteResponse> {
+        let log_end = last_log_id(&self.consensus.log).log_index();
+        let refuses = self.consensus.restore_check.refuses(request, log_end);
         refuses.then(|| wire::vote_response(&self.elections.vote_response(false)))
     }
 

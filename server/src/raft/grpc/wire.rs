@@ -100,12 +100,12 @@ pub(crate) fn to_append_response(response: pb::AppendResponse) -> Result<AppendR
     })
 }
 
-pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>, origin: Option<pb::Origin>) -> pb::VoteRequest {
+pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>, voter_has_run: bool) -> pb::VoteRequest {
     pb::VoteRequest {
         vote: Some(vote(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id),
         leader_agrees: request.leadership_transfer_from.is_some(),
-        origin,
+        voter_has_run,
     }
 }
 

@@ -18,6 +18,7 @@ use crate::base::threads;
 use crate::raft::consensus::config::RaftConfig;
 use crate::raft::consensus::{Consensus, Current};
 use crate::raft::election::Elections;
+use crate::raft::election::restored::RestoreCheck;
 use crate::raft::etcd::{self, Etcd};
 use crate::raft::grpc::service::Service;
 use crate::raft::grpc::{Grpc, probe_all};
@@ -189,6 +190,7 @@ fn assemble(
         record: Record::new(config.log_end_dir.clone(), config.member_id),
         repairs: config.repairs.clone(),
     };
+    let restore_check = Arc::new(RestoreCheck::new(machine.reader(), config.timeouts.election));
     let (applier, thread) = Applier::start(machine, sink, surroundings)?;
     let retention = Consensus::retention(&config, &log, &snapshots);
     let mut store = LogStore::new(log.clone(), Arc::clone(&status));
@@ -196,12 +198,28 @@ fn assemble(
     let behind_max = config.snapshot_count.saturating_mul(5);
     let machine = StateMachine::new(config.member_id, applier, store, behind_max, Arc::clone(&retention));
     let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status)));
-    let grpc = Grpc::new(peers.clone(), &status, Arc::clone(&heartbeats), Arc::clone(&snapshots));
+    let grpc = Grpc::new(
+        peers.clone(),
+        &status,
+        Arc::clone(&heartbeats),
+        Arc::clone(&snapshots),
+        Arc::clone(&restore_check),
+    );
     let transports = Arc::new(Transports::new(Arc::new(grpc)));
     let openraft = Current::default();
     let ending = Ending(log.clone(), recorder.clone());
-    let consensus =
-        Consensus { config, log, status, peers, heartbeats, snapshots, retention, transports, openraft };
+    let consensus = Consensus {
+        config,
+        log,
+        status,
+        peers,
+        heartbeats,
+        snapshots,
+        retention,
+        restore_check,
+        transports,
+        openraft,
+    };
     let consensus = Arc::new(consensus);
     let repair =
         Repair { consensus: Arc::clone(&consensus), applier: machine.applier().clone(), receive: fetched };

@@ -135,7 +135,6 @@ impl Applier {
                 return Err(error);
             }
         }
-        status.origin.set(machine.origin());
         status.set_committed(machine.applied().index);
         status.set_applied(machine.applied().index);
         let (jobs, inbox) = mpsc::channel(JOBS_MAX);

@@ -42,8 +42,8 @@ pub(crate) trait Machine: Send + 'static {
     fn awaits_import(&self) -> bool {
         false
     }
-    /// How the history of the state began. `None`: unknown.
-    fn origin(&self) -> Option<state::Origin> {
+    /// The reader of the state, if it has one.
+    fn reader(&self) -> Option<state::Reader> {
         None
     }
     /// The last entry whose effects would survive a crash.
@@ -136,9 +136,8 @@ impl Machine for Persistent {
         self.awaits_import
     }
 
-    fn origin(&self) -> Option<state::Origin> {
-        // The read itself reports a damaged block.
-        self.reader.origin().ok().filter(|_| self.stands_in.is_none())
+    fn reader(&self) -> Option<state::Reader> {
+        Some(self.reader.clone())
     }
 
     fn persisted(&self) -> Result<LogId, Fault> {

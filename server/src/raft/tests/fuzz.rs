@@ -437,7 +437,8 @@ fn damaged_messages_cause_no_panic() {
                 })
             }
             4 => {
-                let request = peer::VoteRequest { vote, last, leader_agrees: random.random(), origin: None };
+                let request =
+                    peer::VoteRequest { vote, last, leader_agrees: random.random(), voter_has_run: false };
                 through(random, &request).map(wire::to_candidate).and_then(Result::ok).map(drop)
             }
             5 => {

@@ -18,10 +18,7 @@ use crate::lease::{self, Lease};
 use crate::mvcc::{self, View, Views};
 use crate::snapshot::Image;
 use crate::storage::{Column, Storage};
-use crate::{
-    Checkpoint, Fault, LogId, Origin, PinnedRows, Refusal, alarm, archived, members, origin, prefix_quota,
-    quota,
-};
+use crate::{Checkpoint, Fault, LogId, PinnedRows, Refusal, alarm, archived, members, prefix_quota, quota};
 
 /// A flush is repeated up to this many times, with a pause of [`FLUSH_RETRY`] after each: ten seconds in total.
 const FLUSH_ATTEMPTS_MAX: u32 = 10_000;
@@ -144,6 +141,18 @@ impl Reader {
         self.source.load().cluster.load().members.values().cloned().collect()
     }
 
+    /// The index of the entry at which a restore of several members has put this state, if it has applied none since.
+    pub fn just_restored_at(&self) -> Option<LogIndex> {
+        let view = self.view();
+        let applied = view.applied().index;
+        let members = self.members();
+        // A restore counts one entry for each member. The hash also begins anew in a state of the first release, but there
+        // the members have published their URLs.
+        let is_restore = view.entry_hash().since == applied && applied.get() == members.len() as u64;
+        let is_unused = members.iter().all(|member| member.client_ur_ls.is_empty());
+        (members.len() > 1 && is_restore && is_unused).then_some(applied)
+    }
+
     /// Whether the member with this id was removed from the cluster. Such an id is never used again.
     pub fn removed(&self, id: u64) -> bool {
         self.source.load().cluster.load().removed.contains_key(&id)
@@ -176,15 +185,6 @@ impl Reader {
     /// If RocksDB cannot read.
     pub fn archived(&self) -> Result<Option<Archived>, Fault> {
         archived::read(&self.source.load_full().storage)
-    }
-
-    /// How the history of this state began.
-    ///
-    /// # Errors
-    /// If RocksDB cannot read.
-    pub fn origin(&self) -> Result<Origin, Fault> {
-        let snapshot = origin::snapshot(&self.source.load_full().storage)?;
-        Ok(Origin { since: self.view().entry_hash().since, snapshot })
     }
 
     /// The storage quota of the cluster in bytes. Negative: no limit. `None`: each member has its own.

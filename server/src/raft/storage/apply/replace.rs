@@ -89,7 +89,6 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         );
         self.sink.replaced(position.applied);
         self.status.fingerprints.replaced();
-        self.status.origin.set(self.machine.origin());
         self.skipped = None;
         self.status.forwarded.entries_skipped();
         self.status.set_committed(position.applied.index);

@@ -18,7 +18,7 @@ use super::{ImportError, Problem, STORAGE_VERSION, version};
 use crate::directories::Directories;
 use crate::mvcc::{FIRST_REVISION, IMPORTING, ImportedState, Mvcc, applied};
 use crate::storage::Storage;
-use crate::{EntryHash, Fault, LogId, Node, Options, alarm, auth, lease, members, origin, reader};
+use crate::{EntryHash, Fault, LogId, Node, Options, alarm, auth, lease, members, reader};
 
 /// The parts of the new state that do not come from the snapshot.
 #[derive(Debug, Clone)]
@@ -161,9 +161,6 @@ fn build(
         .fold(u64::from(crc), |before, number| before.rotate_left(21) ^ number.cast_unsigned());
     // Each of etcd's members has another file for the same state.
     let entry_hash = EntryHash { since: applied.index, value: if follows_etcd { 0 } else { value } };
-    if restore.is_some() {
-        origin::put_snapshot(mvcc.batch(), value);
-    }
     mvcc.finish_import(ImportedState { revision, compacted, finished, applied, entry_hash })?;
     reader::flush(&storage, applied)?;
     let keys_without_lease = lease::count_keys_without_lease(&storage, |id| leases.contains(&id.get()))?;
