@@ -10,14 +10,15 @@ use super::put_eventually;
 const REFUSAL: &str = "refuses to vote after its restore";
 
 async fn save(cluster: &Cluster) -> Result<PathBuf> {
+    cluster[0].storage_is_current().await?;
     let file = cluster.dir().join("snapshot");
     std::fs::write(&file, crate::snapshot::stream(&cluster.client(0)).await?)?;
     Ok(file)
 }
 
-async fn kill_all(cluster: &mut Cluster) -> Result<()> {
+async fn stop_all(cluster: &mut Cluster) -> Result<()> {
     for at in 0..cluster.len() {
-        cluster[at].kill().await?;
+        cluster[at].terminate().await?;
     }
     Ok(())
 }
@@ -65,7 +66,7 @@ async fn a_member_that_is_restored_alone_elects_no_lagging_member() -> Result<()
 async fn a_restored_member_votes_at_a_late_start_but_not_after_a_second_restore() -> Result<()> {
     let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
     let snapshot = save(&cluster).await?;
-    kill_all(&mut cluster).await?;
+    stop_all(&mut cluster).await?;
     for at in 0..3 {
         restore(&mut cluster, at, &snapshot)?;
     }
@@ -89,7 +90,7 @@ async fn two_restored_members_elect_no_leader_until_the_old_member_stops() -> Re
     let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
     let snapshot = save(&cluster).await?;
     put_eventually(&cluster, 2, "acknowledged", "v").await?;
-    kill_all(&mut cluster).await?;
+    stop_all(&mut cluster).await?;
     cluster[2].spawn()?;
     for at in [0, 1] {
         restore(&mut cluster, at, &snapshot)?;
