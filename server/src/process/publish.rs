@@ -32,7 +32,7 @@ pub async fn publish(node: &Node, config: &Config) {
     let logged = Repeats::every(REPEAT);
     let propose = async || {
         node.raft().fence().until_stuck(false).await;
-        // Others conclude from the URLs that this member has entries, so it catches up first (`raft/election/restored.rs`).
+        // Others conclude from the URLs that this member has entries, so it catches up first (`raft/consensus/restored.rs`).
         if node.reader().just_restored_at().is_some() {
             node.linearizable_view().await?;
         }

@@ -2,6 +2,7 @@
 
 pub(super) mod config;
 pub(super) mod forged;
+pub(super) mod restored;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,6 @@ use tonic::Status;
 
 use crate::base::error::Unavailable;
 use crate::base::threads;
-use crate::raft::election::restored::RestoreCheck;
 use crate::raft::replication::heartbeats::Heartbeats;
 use crate::raft::replication::network::{Network, Parts};
 use crate::raft::status::Shared;
@@ -30,6 +30,7 @@ use crate::raft::transport::roster::Fact;
 use crate::raft::transport::{Transport, Transports};
 use crate::raft::types::{Indexed, OpenraftNode, TypeConfig, peer_urls};
 use config::{KEPT_MIN, RaftConfig};
+use restored::RestoreCheck;
 
 /// A member has caught up when it lacks no more entries than this.
 pub(crate) const LAG_MAX: u64 = 1_000;

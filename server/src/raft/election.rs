@@ -2,7 +2,6 @@
 //! then runs the elections.
 
 mod engine;
-pub(super) mod restored;
 mod transfer;
 
 use std::sync::Arc;

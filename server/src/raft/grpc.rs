@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
 use crate::base::error::Unavailable;
-use crate::raft::election::restored::RestoreCheck;
+use crate::raft::consensus::restored::RestoreCheck;
 use crate::raft::replication::heartbeats::Heartbeats;
 use crate::raft::status::Shared;
 use crate::raft::storage::send_snapshot::SendState;
