@@ -112,6 +112,12 @@ impl Cluster for PeerView {
 
     fn adoption(&self) -> Option<String> {
         let identity = Identity { cluster_id: self.node.cluster_id(), member_id: self.node.member_id() };
-        self.adopted.map(|end| adoption::running_report(identity, end, self.node.raft().voters()))
+        let end = self.adopted?;
+        // The leader may give a vote to a member that has not joined yet. Only one that has published its URLs has run.
+        let members = self.members();
+        let has_run =
+            |id: &u64| members.iter().any(|member| member.id == *id && !member.client_ur_ls.is_empty());
+        let voters = self.node.raft().voters().into_iter().filter(has_run);
+        Some(adoption::running_report(identity, end, voters.collect()))
     }
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use serde_json::Value;
-use tests::{Cluster, Member, Options, Program, Shape, eventually};
+use tests::{Cluster, Member, Options, Program, Shape, eventually, http};
 
 use super::{End, adopt, begin_to_adopt, etcd};
 use crate::program;
@@ -89,6 +89,26 @@ async fn the_majority_replaces_the_data_of_a_damaged_member() -> Result<()> {
     }
     eventually("the alarm no longer blocks writes", || async { Ok(client.put("new", "v").await?) }).await?;
     cluster.finish().await
+}
+
+/// Regression: the slowest member got its vote before it had joined, and then took that for a second start on etcd's files.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_a_vote_counts_as_joined_only_after_it_has_run() -> Result<()> {
+    let Some(etcd) = etcd() else { return Ok(()) };
+    let mut cluster = Cluster::start(Shape::new(etcd, 2)).await?;
+    for at in 0..2 {
+        cluster[at].terminate().await?;
+    }
+    adopt(&mut cluster, End::Stopped).await?;
+    // Beside two voters, a third gets its vote at once.
+    let absent = cluster.create_member().await?;
+    let absent = cluster.add(absent, false, 0).await?;
+    cluster.client(0).put("k", "v").await?;
+
+    let (.., report) = http(cluster[0].peer_port(), "GET", "/adoption")?;
+    ensure!(report.contains(&cluster.id(1).await?.to_string()), "{report}");
+    ensure!(!report.contains(&absent.to_string()), "{report}");
+    Ok(())
 }
 
 /// Regression: the member ignored the flag, and waited for ever.

@@ -67,7 +67,7 @@ enum MemberState {
     Running {
         /// The last entry of the log with which the cluster continued.
         adopted: Position,
-        /// The members that have a vote now.
+        /// The members that have a vote now, and have run.
         voters: Vec<u64>,
     },
 }
