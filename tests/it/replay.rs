@@ -2,12 +2,12 @@
 //!
 //! Meanwhile, members are killed. `ARCHIVE_REVISIONS=1000` compares more revisions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use archive::{catalog, restore};
+use archive::{Base, catalog, restore};
 use objects::Store;
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::{self as pb, request_op::Request};
@@ -190,17 +190,22 @@ async fn run(cluster: &mut Cluster, load: &mut Load, count: usize) -> Result<Vec
     Ok(noted)
 }
 
+/// The base backups of the newest branch.
+async fn bases(store: &Store) -> Result<Vec<Base>> {
+    let branch = catalog::periods(store).await?.last().context("a period")?.branch;
+    Ok(catalog::bases(store, branch).await?.into_iter().map(|base| base.name).collect())
+}
+
 /// Applies the entries of the newest branch to its first state, one after the other, and calls `visit` with each state.
 async fn replay(store: &Store, dir: &Path, visit: &mut dyn FnMut(&Reader) -> Result<()>) -> Result<()> {
-    let branch = catalog::periods(store).await?.last().context("a period")?.branch;
-    let first = catalog::bases(store, branch).await?.first().context("a state")?.name;
+    let first = *bases(store).await?.first().context("a state")?;
     let file = dir.join("first.db");
     std::fs::write(&file, store.read(&first.to_string()).await?)?;
     let options = state::Options::new(dir.join("state"));
     state::snapshot::continue_from(options.clone(), &Database::open(&file)?)?;
     let (mut state, reader) = state::State::open(options)?;
     visit(&reader)?;
-    for log in catalog::logs(store, branch).await? {
+    for log in catalog::logs(store, first.branch).await? {
         ensure!(log.name.first <= state.applied().index.get() + 1, "entries before {} are missing", log.name);
         for entry in restore::read(store, &log.name).await?.entries {
             if entry.log_id.index > state.applied().index {
@@ -254,6 +259,8 @@ async fn the_archive_has_every_state_of_a_living_cluster() -> Result<()> {
     let mut exact = Vec::new();
     let mut before = 0;
     let store = Store::open(&format!("file://{}", archive.display()))?;
+    let bases = bases(&store).await?;
+    let mut hashes_of_bases = BTreeMap::new();
     let mut visit = |reader: &Reader| -> Result<()> {
         let revision = reader.view().revision();
         let compacted = reader.view().compacted().max(0);
@@ -267,15 +274,20 @@ async fn the_archive_has_every_state_of_a_living_cluster() -> Result<()> {
                 exact.push(noted);
             }
         }
+        if bases.iter().any(|base| base.at.index == reader.view().applied().index.get()) {
+            hashes_of_bases.insert(revision, reader.hash_kv(revision)??.hash);
+        }
         before = revision;
         Ok(())
     };
     replay(&store, dir.path(), &mut visit).await?;
     ensure!(missing.is_empty(), "the archive has no such states: {missing:?}");
 
-    // `etcdutl` restores the first state with a revision, so a later compaction is not part of it.
+    // `etcdutl` restores the first state with a revision, unless a base backup has that revision. A compaction between
+    // these two states changes the hash.
     for _ in 0..RESTORES {
         let Noted { revision, hash, .. } = exact[load.rng.random_range(0..exact.len())];
+        let hash = hashes_of_bases.get(&revision).copied().unwrap_or(hash);
         let found = restored(&archive, dir.path(), revision)?;
         ensure!(
             found.starts_with(&format!("{hash}, {revision}, ")),
