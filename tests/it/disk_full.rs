@@ -240,23 +240,8 @@ async fn a_defragmentation_needs_room_for_the_live_data_and_does_no_harm_without
         skipped("a defragmentation on a full disk", "tmpfs cannot be mounted here");
         return Ok(());
     };
-    let mut options = Options::new(program());
-    options.data_dir = Some(disk.path());
-    let member = Member::start_with(options).await?;
-    let mut client = member.connect().await?;
-    let mut rng = StdRng::seed_from_u64(0);
-    for at in 0..300 {
-        client.put(format!("k/{at:03}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
-    }
-    client.maintenance.defragment(DefragmentRequest {}).await?;
-    let mut deleter = client.kv.clone();
-    let mut forget = async |from: &'static str, to: &'static str| -> Result<()> {
-        let delete = DeleteRangeRequest { key: from.into(), range_end: to.into(), ..Default::default() };
-        let revision = deleter.delete_range(delete).await?.into_inner().header.context("a header")?.revision;
-        deleter.compact(CompactionRequest { revision, physical: true }).await?;
-        Ok(())
-    };
-    forget("k/100", "k/110").await?;
+    let (_member, mut client) = member_with_merged_values(&disk, 300).await?;
+    forget(&mut client, "k/100", "k/110").await?;
     let filler = disk.fill_but(10)?;
     for _ in 0..10 {
         lacks_space_to_defragment(&client).await?;
@@ -264,7 +249,7 @@ async fn a_defragmentation_needs_room_for_the_live_data_and_does_no_harm_without
     }
 
     // 1 MB is live. etcd needs no more room than this either.
-    forget("k/020", "k/300").await?;
+    forget(&mut client, "k/020", "k/300").await?;
     std::fs::remove_file(filler)?;
     disk.fill_but(2)?;
     let before = disk.free_bytes()?;
@@ -282,27 +267,40 @@ async fn a_defragmentation_beside_a_stalled_download_leaves_room_for_writes() ->
         skipped("a defragmentation beside a download", "tmpfs cannot be mounted here");
         return Ok(());
     };
+    let (member, mut client) = member_with_merged_values(&disk, 800).await?;
+    let mut download = member.connect().await?.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+    download.message().await?;
+    forget(&mut client, "k/100", "k/800").await?;
+
+    disk.fill_but(60)?;
+    lacks_space_to_defragment(&client).await?;
+    let mut rng = StdRng::seed_from_u64(1);
+    for at in 0..200 {
+        client.put(format!("after/{at}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
+    }
+    ensure!(!member.log().contains("the disk is full"), "a merge has failed");
+    Ok(())
+}
+
+/// Starts a member whose files have `count` values of 50 KB, from the key `k/000`.
+async fn member_with_merged_values(disk: &Disk, count: usize) -> Result<(Member, Client)> {
     let mut options = Options::new(program());
     options.data_dir = Some(disk.path());
     let member = Member::start_with(options).await?;
     let mut client = member.connect().await?;
     let mut rng = StdRng::seed_from_u64(0);
-    for at in 0..800 {
+    for at in 0..count {
         client.put(format!("k/{at:03}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
     }
     client.maintenance.defragment(DefragmentRequest {}).await?;
-    let mut download = member.connect().await?.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
-    download.message().await?;
-    let delete = DeleteRangeRequest { key: "k/100".into(), range_end: "k/800".into(), ..Default::default() };
+    Ok((member, client))
+}
+
+/// Deletes a range of keys, and compacts their history.
+async fn forget(client: &mut Client, from: &'static str, to: &'static str) -> Result<()> {
+    let delete = DeleteRangeRequest { key: from.into(), range_end: to.into(), ..Default::default() };
     let revision = client.kv.delete_range(delete).await?.into_inner().header.context("a header")?.revision;
     client.kv.compact(CompactionRequest { revision, physical: true }).await?;
-
-    disk.fill_but(60)?;
-    lacks_space_to_defragment(&client).await?;
-    for at in 0..200 {
-        client.put(format!("after/{at}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
-    }
-    ensure!(!member.log().contains("the disk is full"), "a merge has failed");
     Ok(())
 }
 

@@ -210,8 +210,7 @@ fn restore_end_of_move(dir: &DataDir, founding: &Founding) -> anyhow::Result<()>
 
 /// The members at this one's first start, until it has caught up. Its own client URLs are later in the log.
 fn first_peers(founding: &Founding, reader: &state::Reader) -> Vec<(u64, Vec<String>)> {
-    let own = reader.members().into_iter().find(|member| member.id == founding.identity.member_id);
-    if own.is_some_and(|own| !own.client_ur_ls.is_empty()) {
+    if reader.has_published(founding.identity.member_id) {
         return Vec::new();
     }
     founding.peers.iter().map(|peer| (peer.id, peer.peer_urls.clone())).collect()

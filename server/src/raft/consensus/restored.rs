@@ -41,8 +41,7 @@ impl RestoreCheck {
 
     /// On the candidate: returns true if this voter has published its client URLs.
     pub fn has_run(&self, voter: u64) -> bool {
-        let mut members = self.reader.iter().flat_map(Reader::members);
-        members.any(|member| member.id == voter && !member.client_ur_ls.is_empty())
+        self.reader.as_ref().is_some_and(|reader| reader.has_published(voter))
     }
 
     /// On the voter: returns true if it must refuse the candidate, and logs the reason. `log_end` is its own last entry.

@@ -141,6 +141,12 @@ impl Reader {
         self.source.load().cluster.load().members.values().cloned().collect()
     }
 
+    /// Returns true if this member has published its client URLs, which each member does before it serves clients.
+    pub fn has_published(&self, id: u64) -> bool {
+        let cluster = self.source.load().cluster.load();
+        cluster.members.get(&id).is_some_and(|member| !member.client_ur_ls.is_empty())
+    }
+
     /// The index of the entry at which a restore of several members has put this state, if it has applied none since.
     pub fn just_restored_at(&self) -> Option<LogIndex> {
         let view = self.view();

@@ -65,16 +65,23 @@ impl Storage {
     /// Fails unless the disk has room for a flush, and for a second copy of a column.
     fn ensure_room_for_column(&self, column: Column) -> Result<(), Fault> {
         let files = self.number(column, properties::LIVE_SST_FILES_SIZE)?;
+        if self.has_ample_room(files + self.number(column, properties::CUR_SIZE_ALL_MEM_TABLES)?)? {
+            return Ok(());
+        }
         self.ensure_room(column, files + self.unflushed_bytes(column)?)
+    }
+
+    /// Returns true if the disk has room for `bytes` and for whole buffers. Most disks have, and this takes no scan.
+    fn has_ample_room(&self, bytes: u64) -> Result<bool, Fault> {
+        Ok(bytes + self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)? + SPARE_BYTES <= self.free_bytes()?)
     }
 
     /// Fails unless the disk has room for a flush, and for a merge that reads `bytes` of a column.
     fn ensure_room(&self, column: Column, bytes: u64) -> Result<(), Fault> {
-        let free = self.free_bytes()?;
-        // Most disks have enough room even for whole buffers, which takes no scan to find out.
-        if bytes + self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)? + SPARE_BYTES <= free {
+        if self.has_ample_room(bytes)? {
             return Ok(());
         }
+        let free = self.free_bytes()?;
         let unflushed = COLUMNS.iter().map(|(column, _)| self.unflushed_bytes(*column));
         let room = free.checked_sub(unflushed.sum::<Result<u64, Fault>>()? + SPARE_BYTES);
         let room = room.ok_or_else(|| self.lacks_space())?;
