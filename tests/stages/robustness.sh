@@ -20,6 +20,8 @@ adapt() {
     cp tests/robustness/blackbox_test.go "$1"
     edit "$1/main_test.go" 's/failpoint\.PickRandom\(/namedFault(/'
     edit "$1/main_test.go" 's/report\.PersistedRequestsCluster\(lg, c\)/observedRequests(t, clientReports)/'
+    cp tests/robustness/pause.go "$1/failpoint"
+    edit "$1/failpoint/network.go" 's/return waitTillSnapshot\(ctx, t, /return pauseUntilSnapshot(ctx, /'
     # Only the first scenario: the exploratory one.
     edit "$1/scenarios/scenarios.go" '0,/WithGoFailEnabled\(true\)/s//WithGoFailEnabled(false)/'
     # The observed history has no compactions, so one that failed may have been applied.
