@@ -18,7 +18,7 @@ clippy_for() {
 
 run() {
     # cargo checks the standard library from its source, so one package serves all targets.
-    local toolchain=${tools_dir:?}/rust-${rust_version:?}-with-source
+    local toolchain=${tools_dir:?}/rust-${rust_version:?}-with-source package
     [ -x "$toolchain/bin/cargo" ] ||
         from_conda_forge "$toolchain" {rust,rust-src,"rust-std-$(uname -m)-unknown-linux-gnu"}="$rust_version" --no-deps ||
         skip "other targets" "micromamba cannot install the source of Rust $rust_version"
@@ -27,5 +27,8 @@ run() {
     export BINDGEN_EXTRA_CLANG_ARGS=-ffreestanding
     check Windows clippy_for x86_64-pc-windows-msvc --package etcdctl
     check macOS clippy_for aarch64-apple-darwin --package etcdctl
-    check arm64 clippy_for aarch64-unknown-linux-gnu --package server --package etcdctl --package etcdutl
+    # Each package alone, as `cargo install` builds it: the others add features to its dependencies.
+    for package in server etcdctl etcdutl; do
+        check "arm64: $package" clippy_for aarch64-unknown-linux-gnu --package "$package"
+    done
 }

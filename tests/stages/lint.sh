@@ -34,6 +34,8 @@ run() {
         record skipped 0 "cargo deny" "it cannot be installed here"
     fi
     check clippy cargo clippy --workspace --all-targets --features jepsen/faults --quiet -- -D warnings
+    # `cargo install` builds etcdctl without etcdutl's default feature.
+    check "clippy without default features" cargo clippy --workspace --no-default-features --lib --bins --examples --quiet -- -D warnings
     # A simulation compiles other code. `--examples` selects the same features of the dependencies as the tests do, so
     # that cargo does not build the dependencies again. There are no examples.
     check "clippy of the simulation" cargo clippy --workspace --bin sim --examples --features sim/simulation --quiet -- -D warnings

@@ -1,12 +1,13 @@
 //! `snapshot restore`: creates the data directory of a member from a snapshot file.
 
+mod marker;
+
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use datadir::ids;
 use datadir::restore::{self, Done, Phase};
-use datadir::{Places, parse_initial_cluster};
+use datadir::{ids, parse_initial_cluster};
 use gocli::failure::Failure;
 use gocli::log::{Value, console};
 use gocli::progress::Progress;
@@ -16,7 +17,6 @@ use crate::console::Console;
 use crate::file;
 use crate::keys::KeyFile;
 use crate::object::{self, LocalCopy};
-use crate::salvage::{self, Saved};
 
 /// The help text.
 pub const ABOUT: &str =
@@ -91,7 +91,7 @@ impl Restore {
             let text = "is a directory: name a snapshot file in it, or restore an archive with --to-time=now";
             return Err(Failure::general(format!("{} {text}", path.display())));
         }
-        let source_dir = salvage::directory_of_marker(path);
+        let source_dir = marker::directory(path);
         if source_dir.is_none() {
             file::refuse_marker(path)?;
         }
@@ -125,7 +125,7 @@ impl Restore {
                 request.snapshot = copy.insert(Arc::new(LocalCopy::new(&url, beside, keys)?)).path();
             }
         }
-        let _salvaged = source_dir.map(|dir| from_directory(&dir, &mut request)).transpose()?;
+        let _salvaged = source_dir.map(|dir| marker::redirect(&dir, &mut request)).transpose()?;
         let mut checking = Progress::new("checking");
         let mut restoring = Progress::new("restoring");
         let content = past.as_ref().map(|past| &*past.content as _);
@@ -147,29 +147,6 @@ impl Restore {
         log_members(&request, &done?);
         Ok(())
     }
-}
-
-/// Lets the request restore all data of a stopped member. The result holds the file with that data.
-fn from_directory(dir: &Path, request: &mut restore::Restore) -> Result<Saved, Failure> {
-    let command = Places::of(dir, &dir.join("member/wal")).salvage_command();
-    let refusal = |reason: &str| {
-        let marker = request.snapshot.display();
-        Failure::general(format!(
-            "{marker} only marks the directory of a member, {reason}; save its data with `{command}` and its --wal-dir, if it has one, \
-             and restore that file"
-        ))
-    };
-    restore::check(request).map_err(Failure::general)?;
-    if parse_initial_cluster(&request.initial_cluster).is_ok_and(|members| members.len() > 1) {
-        return Err(refusal("and several members must be restored from one file"));
-    }
-    let saved = salvage::save(dir, None, existing_parent(&request.data_dir))?;
-    if let Some(loss) = saved.content.losses.first() {
-        return Err(refusal(&format!("and the files there lack {loss}")));
-    }
-    request.snapshot = saved.file();
-    request.skip_hash_check = true;
-    Ok(saved)
 }
 
 /// The directory in which the data directory will be, or the next one above that exists. Its disk needs enough space in

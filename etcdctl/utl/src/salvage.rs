@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use datadir::Places;
@@ -99,15 +98,6 @@ pub(crate) fn save(dir: &Path, wal_dir: Option<PathBuf>, parent: &Path) -> Resul
     let content = recovery::salvage(&places, scratch.path(), &scratch.path().join(SAVED))
         .map_err(|error| Failure::general(format!("cannot salvage {}: {error:#}", dir.display())))?;
     Ok(Saved { content, scratch })
-}
-
-/// The data directory, if `path` is the marker `member/snap/db` beside a state. A copy of the marker has none.
-pub(crate) fn directory_of_marker(path: &Path) -> Option<PathBuf> {
-    let path = std::path::absolute(path).ok()?;
-    let is_marker = snapshot::marker::is_marker_file(&path) || path.metadata().ok()?.file_type().is_socket();
-    let [_, snap, member, above] = path.ancestors().take(4).collect::<Vec<_>>()[..] else { return None };
-    let dir = if member.ends_with("member") { above } else { member };
-    (is_marker && path.ends_with("snap/db") && snap.join("state").is_dir()).then(|| dir.to_owned())
 }
 
 /// Keeps the member from starting, without a write to its lock file.

@@ -1,0 +1,49 @@
+//! Restores `member/snap/db` of a stopped member. That file is only a marker, so the data comes from the directory around it.
+
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+
+use datadir::restore::Restore;
+use gocli::failure::Failure;
+
+/// The data directory, if `path` is the marker `member/snap/db` beside a state. A copy of the marker has none.
+pub(super) fn directory(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let is_marker = snapshot::marker::is_marker_file(&path) || path.metadata().ok()?.file_type().is_socket();
+    let [_, snap, member, above] = path.ancestors().take(4).collect::<Vec<_>>()[..] else { return None };
+    let dir = if member.ends_with("member") { above } else { member };
+    (is_marker && path.ends_with("snap/db") && snap.join("state").is_dir()).then(|| dir.to_owned())
+}
+
+/// Lets the request restore all data of a stopped member. The result holds the file with that data.
+#[cfg(feature = "state")]
+pub(super) fn redirect(dir: &Path, request: &mut Restore) -> Result<crate::salvage::Saved, Failure> {
+    let command = datadir::Places::of(dir, &dir.join("member/wal")).salvage_command();
+    let refusal = |reason: &str| {
+        let marker = request.snapshot.display();
+        Failure::general(format!(
+            "{marker} only marks the directory of a member, {reason}; save its data with `{command}` and its --wal-dir, if it has one, \
+             and restore that file"
+        ))
+    };
+    datadir::restore::check(request).map_err(Failure::general)?;
+    if datadir::parse_initial_cluster(&request.initial_cluster).is_ok_and(|members| members.len() > 1) {
+        return Err(refusal("and several members must be restored from one file"));
+    }
+    let saved = crate::salvage::save(dir, None, super::existing_parent(&request.data_dir))?;
+    if let Some(loss) = saved.content.losses.first() {
+        return Err(refusal(&format!("and the files there lack {loss}")));
+    }
+    request.snapshot = saved.file();
+    request.skip_hash_check = true;
+    Ok(saved)
+}
+
+/// Refuses, because this program has no RocksDB.
+#[cfg(not(feature = "state"))]
+pub(super) fn redirect(dir: &Path, _: &mut Restore) -> Result<(), Failure> {
+    let dir = dir.display();
+    Err(Failure::args(format!(
+        "this program cannot read the data directory {dir}: use the same command of etcdutl"
+    )))
+}
