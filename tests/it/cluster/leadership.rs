@@ -80,8 +80,7 @@ async fn initial_election_tick_advance_shortens_the_first_election() -> Result<(
     alone.finish().await
 }
 
-/// An election takes at least 4 s here. So if writes pause for less than 3 s, the leader has handed over to another
-/// member.
+/// A leader logs the end of a transfer only when it has seen its successor lead. The long election timeout gives it time for that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_gets_sigterm_hands_over() -> Result<()> {
     let mut shape = shape(3);
@@ -92,17 +91,13 @@ async fn a_leader_that_gets_sigterm_hands_over() -> Result<()> {
     let load = Load::with_timeout(cluster.clients(), "load/", Duration::from_millis(300));
     load.wait_for_writes(100).await?;
     let leader = cluster.leader().await?;
-    let began = Instant::now();
     cluster[leader].terminate().await?;
-    let stopped = began.elapsed();
+    cluster[leader].logs("leadership transfer finished").await?;
     load.wait_for_writes(100).await?;
-    let resumed = began.elapsed();
     cluster.leader().await?;
     cluster[leader].start_again().await?;
     load.wait_for_writes(100).await?;
     let written = load.finish().await?;
-    eprintln!("stopped in {stopped:?}, writes went on after {resumed:?}; longest pause {:?}", written.gap);
-    ensure!(written.gap < Duration::from_secs(3), "writes paused for {:?}", written.gap);
     written.check(&cluster, &[0, 1, 2]).await?;
     cluster.finish().await
 }
