@@ -11,9 +11,6 @@ use snapshot::Buckets;
 #[cfg(feature = "state")]
 use crate::workspace::Workspace;
 
-#[cfg(not(feature = "state"))]
-const NEEDS_ETCDUTL: &str = "this program cannot read an archive: use the same command of etcdutl";
-
 /// The flags that select a state in an archive.
 #[derive(Debug, clap::Args)]
 pub struct PastState {
@@ -70,7 +67,7 @@ impl PastState {
         #[cfg(feature = "state")]
         return commands::read(self, archive, parent, keys, archive::Replayed::into_file);
         #[cfg(not(feature = "state"))]
-        Err(Failure::args(NEEDS_ETCDUTL))
+        Err(crate::needs_etcdutl("an archive"))
     }
 
     /// Like [`PastState::fetch`], but writes no snapshot file.
@@ -88,7 +85,7 @@ impl PastState {
         #[cfg(feature = "state")]
         return commands::read(self, archive, parent, keys, |state| Ok(Box::new(state) as _));
         #[cfg(not(feature = "state"))]
-        Err(Failure::args(NEEDS_ETCDUTL))
+        Err(crate::needs_etcdutl("an archive"))
     }
 
     fn check(&self) -> Result<(), Failure> {
@@ -111,7 +108,7 @@ pub fn owner(archive: &Path) -> Result<Option<u64>, Failure> {
     #[cfg(feature = "state")]
     return commands::owner(archive);
     #[cfg(not(feature = "state"))]
-    Err(Failure::args(NEEDS_ETCDUTL))
+    Err(crate::needs_etcdutl("an archive"))
 }
 
 #[cfg(feature = "state")]

@@ -79,3 +79,10 @@ impl Default for Settings {
         Self { write_out: "simple".to_owned(), lock_timeout: Some(Duration::from_secs(10)) }
     }
 }
+
+/// The error of a program without RocksDB, which cannot read this `source`.
+#[cfg(not(feature = "state"))]
+fn needs_etcdutl(source: &str) -> gocli::failure::Failure {
+    let message = format!("this program cannot read {source}: use the same command of etcdutl");
+    gocli::failure::Failure::args(message)
+}

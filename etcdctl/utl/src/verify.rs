@@ -63,9 +63,7 @@ impl Verify {
             #[cfg(feature = "state")]
             return archive::run(&self, path, format);
             #[cfg(not(feature = "state"))]
-            return Err(Failure::args(
-                "this program cannot read an archive: use the same command of etcdutl",
-            ));
+            return Err(crate::needs_etcdutl("an archive"));
         }
         if self.branch.is_some() || self.max_age.is_some() {
             return Err(Failure::args("--branch and --max-age need the URL of an archive"));

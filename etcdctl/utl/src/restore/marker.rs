@@ -42,8 +42,5 @@ pub(super) fn redirect(dir: &Path, request: &mut Restore) -> Result<crate::salva
 /// Refuses, because this program has no RocksDB.
 #[cfg(not(feature = "state"))]
 pub(super) fn redirect(dir: &Path, _: &mut Restore) -> Result<(), Failure> {
-    let dir = dir.display();
-    Err(Failure::args(format!(
-        "this program cannot read the data directory {dir}: use the same command of etcdutl"
-    )))
+    Err(crate::needs_etcdutl(&format!("the data directory {}", dir.display())))
 }
