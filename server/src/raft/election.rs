@@ -71,8 +71,8 @@ impl Elections {
                 return pause;
             }
             Some(Action::Campaign(term)) => (term, true),
-            Some(Action::StepDown { term, campaigns }) => {
-                tracing::warn!("the leadership transfer did not finish in time: this member steps down");
+            Some(Action::StepDown { term, campaigns, cause }) => {
+                tracing::warn!("{cause}: this member steps down");
                 (Some(term), campaigns)
             }
         };
@@ -165,7 +165,7 @@ async fn start_election(consensus: &Consensus, pre_vote: bool) {
 }
 
 fn facts(consensus: &Consensus) -> Facts {
-    let Consensus { config, status, peers, heartbeats, log, .. } = consensus;
+    let Consensus { config, status, peers, heartbeats, log, restore_check, .. } = consensus;
     let transport = consensus.transport();
     let progress = status.status();
     let metrics = consensus.core().metrics().borrow_watched().clone();
@@ -174,8 +174,11 @@ fn facts(consensus: &Consensus) -> Facts {
     let peer = |link: &Arc<Link>| {
         let id = link.id;
         let probed = *link.probed.lock();
+        let answering = probed.active_since.zip(probed.last);
+        let is_just_restored = answering.is_some_and(|(_, answer)| answer.is_just_restored);
         let peer = Peer {
-            answering: probed.active_since.zip(probed.last),
+            answering,
+            has_forgotten: is_just_restored && restore_check.has_run(id),
             has_stream: transport.has_stream_from(id),
             is_undialable: peers.cannot_call(id) && peers.dial_error(link).is_some(),
             accepted_at: accepted.get(&id).copied(),
@@ -193,6 +196,7 @@ fn facts(consensus: &Consensus) -> Facts {
             Preference::default()
         },
         pre_vote: config.pre_vote || !transport.supports(Feature::VoteRefusals),
+        probes_test_heartbeats: transport.supports(Feature::ProbesWithHeartbeats),
         members: Arc::clone(&metrics.membership_config),
         // While a new vote is being written, `current_leader` can belong to a later term than `metrics.vote`. The filter
         // drops such a leader, so that `leader` and `term` always belong together.

@@ -55,6 +55,8 @@ pub enum Feature {
     Preferences,
     /// A voter answers a candidate of an old term. Without this, only a pre-vote reveals the current term.
     VoteRefusals,
+    /// Probes share their connection with the heartbeats. Without this, a peer may answer only the probes.
+    ProbesWithHeartbeats,
     /// All messages use HTTP/2, so a call may run on another thread than its connection.
     Http2,
     /// A member without data may learn from its peers that the cluster is still unused.

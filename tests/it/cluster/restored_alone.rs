@@ -1,4 +1,4 @@
-//! A restored member meets members that have run, while no leader runs.
+//! A restored member meets members that have run, while no leader has a quorum.
 
 use std::path::{Path, PathBuf};
 
@@ -104,4 +104,32 @@ async fn two_restored_members_elect_no_leader_until_the_old_member_stops() -> Re
     put_eventually(&cluster, 0, "k", "v").await?;
     ensure!(cluster.client(1).get("acknowledged").await?.is_none(), "the cluster is back at the snapshot");
     Ok(())
+}
+
+/// Regression: the leader resumed its heartbeats, and both followers stored a fence.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_that_are_restored_before_their_leader_serve_with_it() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
+    let snapshot = save(&cluster).await?;
+    put_eventually(&cluster, 2, "after the snapshot", "v").await?;
+    let leader = cluster.leader().await?;
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    for at in followers {
+        cluster[at].terminate().await?;
+        restore(&mut cluster, at, &snapshot)?;
+    }
+    cluster[leader].logs("it stops its heartbeats").await?;
+    for at in followers {
+        cluster[at].spawn()?;
+        cluster[at].logs(REFUSAL).await?;
+    }
+
+    cluster[leader].kill().await?;
+    restore(&mut cluster, leader, &snapshot)?;
+    cluster[leader].spawn()?;
+    for at in 0..3 {
+        put_eventually(&cluster, at, "k", "v").await?;
+        ensure!(cluster.client(at).get("after the snapshot").await?.is_none(), "it is not restored");
+    }
+    cluster.finish().await
 }

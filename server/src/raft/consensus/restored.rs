@@ -9,6 +9,9 @@
 //!
 //! While such a candidate keeps asking, the voter takes part in no election at all. Otherwise two restored members would elect
 //! each other, and serve without the writes that the candidate still has.
+//!
+//! A leader that has lost its quorum does not resume with such a voter. Its heartbeat would fence the voter for good, although
+//! the operator may be about to restore the leader too. It steps down, and becomes such a candidate.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +42,7 @@ impl RestoreCheck {
         Self { reader, silence: election_timeout * TIMEOUTS_OF_SILENCE, reminded_at: Mutex::default() }
     }
 
-    /// On the candidate: returns true if this voter has published its client URLs.
+    /// On the candidate or the leader: returns true if this voter has published its client URLs.
     pub fn has_run(&self, voter: u64) -> bool {
         self.reader.as_ref().is_some_and(|reader| reader.has_published(voter))
     }
@@ -64,6 +67,11 @@ impl RestoreCheck {
     /// Returns true if this member must neither vote nor campaign. `log_end` is its last entry.
     pub fn abstains(&self, log_end: LogIndex) -> bool {
         let is_reminded = self.reminded_at.lock().is_some_and(|at| at.elapsed() < self.silence);
-        is_reminded && self.reader.as_ref().and_then(Reader::just_restored_at) == Some(log_end)
+        is_reminded && self.is_just_restored(log_end)
+    }
+
+    /// Returns true if this member has received no entry since a restore. `log_end` is its last entry.
+    pub fn is_just_restored(&self, log_end: LogIndex) -> bool {
+        self.reader.as_ref().and_then(Reader::just_restored_at) == Some(log_end)
     }
 }

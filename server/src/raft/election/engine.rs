@@ -12,6 +12,7 @@
 
 mod check_quorum;
 pub(super) mod facts;
+mod step_down;
 #[cfg(test)]
 mod tests;
 pub(super) mod timer;
@@ -24,6 +25,7 @@ use crate::raft::types::preference::Preference;
 use crate::raft::types::{Candidate, is_quorum};
 use check_quorum::{Condition, Verdict, verdict};
 use facts::Facts;
+use step_down::{Cause, Heartbeats, StepDown};
 use timer::{First, Timer};
 
 /// The decisions of one step.
@@ -46,9 +48,8 @@ pub(super) enum Action {
     Campaign(Option<u64>),
     /// Transfer the leadership to this voter, the heir.
     HandOver(u64, Reason),
-    /// End a failed transfer by becoming a follower in `term`. Otherwise openraft would accept no proposal until another
-    /// member wins an election. If `campaigns` is true, this member then starts an election itself.
-    StepDown { term: u64, campaigns: bool },
+    /// Become a follower in `term`. If `campaigns` is true, this member then starts an election itself.
+    StepDown { term: u64, campaigns: bool, cause: Cause },
 }
 
 impl Action {
@@ -100,8 +101,7 @@ pub(super) struct Engine {
     /// The last attempt to hand over to a better leader. It delays the next attempt, and is cleared when its heir leads or
     /// the transfer is cancelled.
     attempt: Option<Attempt>,
-    /// The term in which openraft has begun a transfer, and until when that may succeed.
-    transfer: Option<(u64, Instant)>,
+    step_down: StepDown,
     /// True if this member has begun a transfer, and has not been elected since.
     has_given_way: bool,
     stopping_since: Option<Instant>,
@@ -128,7 +128,7 @@ impl Engine {
             is_quiet: false,
             led_since: None,
             attempt: None,
-            transfer: None,
+            step_down: StepDown::default(),
             has_given_way: false,
             stopping_since: None,
             term_asked: 0,
@@ -211,10 +211,13 @@ impl Engine {
         if facts.vote.leader_id.term > term {
             return None;
         }
-        // The transfer has timed out. If this member still leads after another election timeout, the step-down is repeated.
-        if self.transfer.is_some_and(|(began_in, until)| began_in == term && now >= until) {
-            self.transfer = Some((term, now + timeouts.election));
-            return Some(Action::StepDown { term: term + 1, campaigns: self.should_campaign(facts) });
+        let heartbeats = match self.leader {
+            Some(_) => Heartbeats::Accepted,
+            None if self.is_quiet => Heartbeats::Off,
+            None => Heartbeats::Unanswered,
+        };
+        if let Some(cause) = self.step_down.due(facts, heartbeats) {
+            return Some(Action::StepDown { term: term + 1, campaigns: self.should_campaign(facts), cause });
         }
         let reason = match verdict {
             _ if facts.is_handing_over => return None,
@@ -309,7 +312,7 @@ impl Engine {
 
     /// Records that a transfer begins in `term`. If this member still leads in that term at `until`, it steps down.
     pub fn transfer_begins(&mut self, term: u64, until: Instant) {
-        self.transfer = Some((term, until));
+        self.step_down.transfer_begins(term, until);
         self.has_given_way = true;
     }
 

@@ -195,7 +195,7 @@ impl Service {
         remote: Option<SocketAddr>,
         request: pb::ProbeRequest,
     ) -> pb::ProbeResponse {
-        let Consensus { status, peers, .. } = &*self.consensus;
+        let Consensus { status, peers, log, restore_check, .. } = &*self.consensus;
         let link = peers.link(from).ok();
         if let (Some(link), Some(remote)) = (&link, remote) {
             peers.called_from(link, remote.ip());
@@ -215,6 +215,7 @@ impl Service {
             cannot_call_back,
             is_fenced: status.fence.finding().is_some(),
             wants_tunnel: link.is_some_and(|link| tunnel::wanted(peers, &link).is_some()),
+            is_just_restored: restore_check.is_just_restored(last_log_id(log).log_index()),
         }
     }
 

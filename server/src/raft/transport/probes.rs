@@ -85,6 +85,8 @@ pub(crate) struct Answer {
     pub cannot_call_back: bool,
     /// True if the peer's data is damaged, or was outvoted.
     pub is_fenced: bool,
+    /// True if the peer's log ends at a restore of a snapshot.
+    pub is_just_restored: bool,
 }
 
 impl Answer {
@@ -100,6 +102,7 @@ impl Answer {
             peers_reached: 0,
             cannot_call_back: false,
             is_fenced: false,
+            is_just_restored: false,
         }
     }
 }

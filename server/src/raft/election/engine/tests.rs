@@ -39,6 +39,7 @@ impl World {
             timeouts: Timeouts::default(),
             preference: Preference::default(),
             pre_vote: true,
+            probes_test_heartbeats: true,
             members: Arc::new(StoredMembership::new(None, members)),
             leader: Some(leader),
             term: TERM,
@@ -119,6 +120,10 @@ const fn hand_over(at_ms: u128, heir: u64, reason: Reason) -> Option<(u128, Acti
     Some((at_ms, Action::HandOver(heir, reason)))
 }
 
+const fn step_down(at_ms: u128, cause: Cause) -> Option<(u128, Action)> {
+    Some((at_ms, Action::StepDown { term: TERM + 1, campaigns: true, cause }))
+}
+
 #[test]
 #[rustfmt::skip]
 fn a_follower_campaigns_in_its_turn_and_reports_a_leader_that_it_can_use() {
@@ -181,10 +186,12 @@ fn a_leader_gives_way_only_to_a_better_one() {
         ("a cancelled one at once", |w| { w.facts.preference = Preference::NEVER; w.step(ms(0)); w.engine.transfer_is_cancelled() }, Some(1), hand_over(0, 3, Preferred)),
         ("its shutdown has a transfer of its own", |w| w.engine.stop_begins(w.facts.now), Some(1), None),
         ("it hands over if it is elected during its shutdown", |w| { w.engine.stop_begins(w.facts.now); elect_again(w) }, Some(1), hand_over(0, 3, Stopping)),
-        ("it ends a transfer that fails", |w| w.engine.transfer_begins(TERM, w.facts.now + LONG), Some(1), Some((3_000, Action::StepDown { term: TERM + 1, campaigns: true }))),
-        ("and again if that is lost", |w| { w.engine.transfer_begins(TERM, w.facts.now); w.step(ms(0)); }, Some(1), Some((1_000, Action::StepDown { term: TERM + 1, campaigns: true }))),
+        ("it ends a transfer that fails", |w| w.engine.transfer_begins(TERM, w.facts.now + LONG), Some(1), step_down(3_000, Cause::FailedTransfer)),
+        ("and again if that is lost", |w| { w.engine.transfer_begins(TERM, w.facts.now); w.step(ms(0)); }, Some(1), step_down(1_000, Cause::FailedTransfer)),
         ("but not after it has voted in a later term", |w| { w.engine.transfer_begins(TERM, w.facts.now); w.facts.vote = Vote::new(TERM + 1, 3) }, Some(1), None),
         ("nor does it hand over while that vote waits for its disk", |w| { w.facts.disk_hangs = true; w.facts.vote = Vote::new(TERM + 1, 3) }, Some(1), None),
+        ("it leads on beside one restored voter", |w| w.peer(2).has_forgotten = true, Some(1), None),
+        ("but steps down if its quorum needs that voter", |w| { w.lose(&[3]); w.step(LONG); w.peer(2).has_forgotten = true }, None, step_down(0, Cause::RestoredVoter)),
         ("it ends no transfer of an earlier term", |w| { w.engine.transfer_begins(TERM, w.facts.now + LONG); elect_again(w) }, Some(1), None),
     ]);
 }
@@ -201,6 +208,24 @@ fn a_leader_without_a_quorum_is_quiet_until_one_is_near_again() {
     assert!(world.step(ms(0)).is_quiet, "a link near the limit does not switch the leader on and off");
     world.silent.remove(&2);
     assert!(!world.step(ms(100)).is_quiet);
+}
+
+/// Regression: in etcd's protocol, one follower heard the leader but could not answer, and the other one answered only probes.
+#[test]
+fn a_leader_that_gets_answers_only_to_probes_steps_down() {
+    let mut world = World::new(1);
+    world.facts.probes_test_heartbeats = false;
+    world.lose(&[2]);
+    world.silent.insert(3);
+    let only_probes = |world: &mut World| {
+        world.answer(3).asked = world.facts.now;
+        world.step(ms(1_000)).action
+    };
+    assert_eq!([(); 3].map(|()| only_probes(&mut world)), [None; 3]);
+    world.peer(3).accepted_at = Some(world.facts.now);
+    assert_eq!([(); 3].map(|()| only_probes(&mut world)), [None; 3], "an answer ends the wait");
+    let cause = Cause::UnansweredHeartbeats;
+    assert_eq!(only_probes(&mut world), Some(Action::StepDown { term: TERM + 1, campaigns: true, cause }));
 }
 
 #[test]
