@@ -54,13 +54,26 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Returns true if this host needs a snapshot of a leader that cannot connect to it. In etcd's protocol, a snapshot is a
+    /// request of the leader.
+    fn is_out_of_reach_for_snapshot(&self, host: Id) -> bool {
+        let member = |id| self.hosts[&id].member_even_if_paused();
+        self.leaders().filter(|leader| !self.common.net.can_dial(*leader, host)).any(|leader| {
+            member(leader).zip(member(host)).is_some_and(|(leader, follower)| {
+                let (_, log_end) = follower.node.raft().log_end();
+                log_end <= leader.node.raft().last_purged().index
+            })
+        })
+    }
+
     /// Finds the healthy hosts and links, and checks the rules of progress.
     pub(super) fn check_progress(&mut self) -> anyhow::Result<()> {
         let now = self.now;
         let delay_max = self.plan.delay_max();
         let is_native = self.common.oracle.lock().is_native;
         for (a, host) in &self.hosts {
-            self.progress.set_healthy(*a, *a, host.is_healthy(now, delay_max), now);
+            let can_catch_up = is_native || !self.is_out_of_reach_for_snapshot(*a);
+            self.progress.set_healthy(*a, *a, can_catch_up && host.is_healthy(now, delay_max), now);
             for b in self.hosts.keys().filter(|b| *b > a) {
                 let healthy =
                     self.common.net.round_trip_max(*a, *b, is_native).is_some_and(|time| time <= delay_max);
