@@ -25,6 +25,7 @@ run() {
     check "a peer port that drops packets, in etcd's protocol" "$sim" --seeds 265631916 --mixed
     check "a leader that can send but gets no answers, in etcd's protocol" "$sim" --seeds 262974536 --mixed
     check "a leader that gets answers only to its probes, in etcd's protocol" "$sim" --seeds 144349816 --mixed
+    check "blocked dials in etcd's protocol" "$sim" --seeds 0..32,148 --fault dial --mixed
     check "the mutant loss-unnoticed" notices_loss "$sim"
     check "the mutant vote-delayed" notices_in_changes "$sim" vote-delayed 'no progress'
     mutant=${mutants[SEED % ${#mutants[@]}]}

@@ -6,6 +6,7 @@ pub(super) mod frames;
 pub(super) mod links;
 pub(super) mod outbox;
 pub(super) mod port;
+mod posts;
 pub(super) mod receive;
 pub(super) mod services;
 

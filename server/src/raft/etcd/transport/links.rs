@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use datadir::mixed::RELEASE;
 use http::{Request, StatusCode};
-use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
@@ -63,19 +62,6 @@ impl Etcd {
                 && let Err(error) = self.record(RELEASE, release.to_string()).await
             {
                 warn!(error = format!("{error:#}"), "cannot record the release of etcd");
-            }
-        }
-    }
-
-    async fn post(&self, link: &Link) {
-        let mut posts = self.outbox.posts(link.id);
-        let timeouts = self.peers.timeouts();
-        while let Some(message) = posts.recv().await {
-            let call = self.client.call(link, Request::post("/raft"), message.encode_to_vec().into());
-            if !matches!(timeout(timeouts.request(), call).await, Ok(Ok(_))) {
-                // The probes report the failure. The waiting messages are old by now.
-                sleep(timeouts.retry_pause()).await;
-                while posts.try_recv().is_ok() {}
             }
         }
     }

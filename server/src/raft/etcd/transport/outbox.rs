@@ -14,13 +14,12 @@ use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::IntervalStream;
 
 use super::frames::{append_frame, frame};
+use super::posts::{Posts, Waiting};
 
 /// Short messages that may wait for one stream. Further ones are lost, as Raft allows.
 const MESSAGES_MAX: usize = 4096;
 /// Messages with entries that may wait for one stream. Further proposals wait, and further appends are lost.
 const LONG_MAX: usize = 256;
-/// Messages that may wait for a member without a stream. Further ones are lost.
-const POSTS_MAX: usize = 16;
 /// etcd closes a stream that is silent for five seconds.
 const PULSE: Duration = Duration::from_secs(1);
 
@@ -29,13 +28,6 @@ pub(crate) struct Outbox {
     streams: Mutex<HashMap<u64, Queues>>,
     appends: Mutex<HashMap<u64, mpsc::Sender<Bytes>>>,
     posts: Mutex<HashMap<u64, Posts>>,
-}
-
-struct Posts {
-    queue: mpsc::Sender<Message>,
-    /// True if the member runs, but opens no stream. Otherwise a proposal would probably be lost, while it could still go to the next
-    /// leader.
-    takes_proposals: bool,
 }
 
 struct Queues {
@@ -89,10 +81,10 @@ impl Outbox {
     }
 
     /// The messages for a member while it has no stream.
-    pub fn posts(&self, to: u64) -> mpsc::Receiver<Message> {
-        let (queue, posts) = mpsc::channel(POSTS_MAX);
-        self.posts.lock().insert(to, Posts { queue, takes_proposals: false });
-        posts
+    pub(super) fn posts(&self, to: u64) -> Waiting {
+        let (posts, waiting) = Posts::new();
+        self.posts.lock().insert(to, posts);
+        waiting
     }
 
     /// Records whether a member answers calls, but cannot connect to this one.
@@ -120,7 +112,7 @@ impl Outbox {
         match self.streams.lock().get(&to).filter(|queues| !queues.messages.is_closed()) {
             Some(queues) if kind == Kind::Append => queues.entries.try_send(frame(&message)).is_ok(),
             Some(queues) => queues.messages.try_send(frame(&message)).is_ok(),
-            None => self.posts.lock().get(&to).is_some_and(|posts| posts.queue.try_send(message).is_ok()),
+            None => self.post(message),
         }
     }
 
@@ -134,9 +126,11 @@ impl Outbox {
             room.send(frame(&message));
             return true;
         }
-        // Half of the queue stays free for the answers to the leader.
-        let has_room = |posts: &&Posts| posts.takes_proposals && posts.queue.capacity() > POSTS_MAX / 2;
-        self.posts.lock().get(&to).filter(has_room).is_some_and(|posts| posts.queue.try_send(message).is_ok())
+        self.post(message)
+    }
+
+    fn post(&self, message: Message) -> bool {
+        self.posts.lock().get(&message.to).is_some_and(|posts| posts.push(message))
     }
 
     fn addressed(&self, kind: Kind, to: u64, message: Message) -> Message {
