@@ -25,6 +25,7 @@ mod ports;
 mod publish;
 mod removal;
 mod replacement;
+mod restored;
 mod root_user;
 mod runbooks;
 mod signals;

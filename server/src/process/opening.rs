@@ -8,6 +8,7 @@ use tracing::warn;
 use super::auto_membership::survivor::{self, Survival};
 use super::auto_membership::{self, Beginning, restore};
 use super::parts::{self, Stored};
+use super::restored::FencedRestore;
 use super::{adoption, bootstrap, describe, discovery, replacement, runbooks};
 use crate::config::Config;
 use crate::net::dial::Dialer;
@@ -48,8 +49,6 @@ pub(super) async fn open_member(
         http.set_forced(config.flags.force_new_cluster && survival != Some(Survival::Due));
         config.flags.force_new_cluster |= survival == Some(Survival::Due);
         describe(config, &founding);
-        // If the stored data is unusable, `retire` either ends the start with an error, or gives up the member id. In the
-        // second case, the next round of the loop joins the cluster under a new id.
         match parts::inspect(config, &founding, repairs.clone()) {
             Ok(stored) => {
                 // As etcd does, the first start ignores the flag.
@@ -58,10 +57,32 @@ pub(super) async fn open_member(
                 }
                 return Ok(Opened { dir, founding, stored, survival, is_restart });
             }
-            Err(refusal) => replacement::retire(config, dir, &repairs, refusal, dialer).await?,
+            Err(refusal) => overcome(config, dir, &repairs, refusal, dialer).await?,
         }
         opened = open_directory(config)?;
     }
+}
+
+/// Prepares another attempt to open a member whose stored data is unusable. Either an outdated fence is lifted, or the member
+/// gives up its id, and the next attempt joins the cluster under a new one.
+///
+/// # Errors
+/// If neither is possible.
+async fn overcome(
+    config: &Config,
+    dir: DataDir,
+    repairs: &Repairs,
+    refusal: anyhow::Error,
+    dialer: &Dialer,
+) -> anyhow::Result<()> {
+    let Some(restore) = FencedRestore::find(&dir, &refusal) else {
+        return replacement::retire(config, dir, repairs, refusal, dialer).await;
+    };
+    if restore.try_to_lift(&dir, dialer).await? {
+        return Ok(());
+    }
+    let retired = replacement::retire(config, dir, repairs, refusal, dialer).await;
+    retired.map_err(|error| FencedRestore::advise(&error))
 }
 
 /// Refuses `--force-new-cluster` on a member that has joined others, and has not received their data.

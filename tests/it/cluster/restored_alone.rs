@@ -1,4 +1,4 @@
-//! A restored member meets members that have run, while no leader has a quorum.
+//! A restored member meets members that have run.
 
 use std::path::{Path, PathBuf};
 
@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Program, Shape, eventually};
 
 use super::put_eventually;
+use crate::damage::ends_with;
 
 const REFUSAL: &str = "refuses to vote after its restore";
 
@@ -132,4 +133,40 @@ async fn followers_that_are_restored_before_their_leader_serve_with_it() -> Resu
         ensure!(cluster.client(at).get("after the snapshot").await?.is_none(), "it is not restored");
     }
     cluster.finish().await
+}
+
+/// Regression: a member that its old leader had fenced never started again, although all others were restored too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_member_starts_once_the_others_are_restored_too() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
+    let snapshot = save(&cluster).await?;
+    let leader = cluster.leader().await?;
+    let [first, second] = [(leader + 1) % 3, (leader + 2) % 3];
+    put_eventually(&cluster, first, "after the snapshot", "v").await?;
+    cluster[first].terminate().await?;
+    restore(&mut cluster, first, &snapshot)?;
+    cluster[first].spawn()?;
+    ends_with(&mut cluster[first], "which it had acknowledged").await?;
+
+    // The fence stays while a member with the old data answers, and while no member answers.
+    cluster[second].terminate().await?;
+    restore(&mut cluster, second, &snapshot)?;
+    cluster[leader].logs("it stops its heartbeats").await?;
+    cluster[second].spawn()?;
+    cluster[second].logs(REFUSAL).await?;
+    let advice = "to take the whole cluster back, restore and start them";
+    cluster[first].spawn()?;
+    ends_with(&mut cluster[first], advice).await?;
+    cluster[leader].kill().await?;
+    cluster[second].kill().await?;
+    cluster[first].spawn()?;
+    ends_with(&mut cluster[first], advice).await?;
+
+    restore(&mut cluster, leader, &snapshot)?;
+    cluster[leader].spawn()?;
+    cluster[leader].logs("failed to publish local member").await?;
+    cluster[first].spawn()?;
+    put_eventually(&cluster, first, "k", "v").await?;
+    ensure!(cluster.client(first).get("after the snapshot").await?.is_none(), "it is not restored");
+    Ok(())
 }
