@@ -75,14 +75,15 @@ async fn overcome(
     refusal: anyhow::Error,
     dialer: &Dialer,
 ) -> anyhow::Result<()> {
-    let Some(restore) = FencedRestore::find(&dir, &refusal) else {
-        return replacement::retire(config, dir, repairs, refusal, dialer).await;
-    };
-    if restore.try_to_lift(&dir, dialer).await? {
-        return Ok(());
+    if let Some(restore) = FencedRestore::find(&dir, &refusal) {
+        if restore.try_to_lift(&dir, dialer).await? {
+            return Ok(());
+        }
+        if !config.flags.auto_membership && !repairs.is_requested() {
+            return Err(FencedRestore::advise(&refusal));
+        }
     }
-    let retired = replacement::retire(config, dir, repairs, refusal, dialer).await;
-    retired.map_err(|error| FencedRestore::advise(&error))
+    replacement::retire(config, dir, repairs, refusal, dialer).await
 }
 
 /// Refuses `--force-new-cluster` on a member that has joined others, and has not received their data.

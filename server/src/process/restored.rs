@@ -58,12 +58,12 @@ impl FencedRestore {
         (cluster.cluster_id == self.identity.cluster_id).then_some(has_run)
     }
 
-    /// Puts the next steps of a restore before those of a repair.
-    pub fn advise(error: &anyhow::Error) -> anyhow::Error {
+    /// Adds the next steps to the `refusal`. They name no repair, because the others usually refuse it as another history.
+    pub fn advise(refusal: &anyhow::Error) -> anyhow::Error {
         anyhow!(
             "this member was restored while others ran on their old data; to take the whole cluster back, restore and start \
-             them, and then start this one again: see {GUIDES}/server/docs/emergencies.md#members-have-different-histories; \
-             otherwise {error:#}"
+             them in the same way, and then start this one again; to keep their data, replace this member; see \
+             {GUIDES}/server/docs/emergencies.md#members-have-different-histories; {refusal:#}"
         )
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use datadir::{Cause, Format, IF_MAJORITY_LOST};
+use diagnosis::GUIDES;
 use numbering::LogIndex;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -217,7 +218,8 @@ impl Fence {
         );
         self.raise(Cause::LostLog, &reason);
         fatal(&format_args!(
-            "this member is fenced: {reason}; check --data-dir, and never restore a snapshot on only some members; \
+            "this member is fenced: {reason}; check --data-dir; if you have restored a snapshot here, see \
+             {GUIDES}/server/docs/emergencies.md#members-have-different-histories first; \
              the next start on this directory says how the member can rejoin; {IF_MAJORITY_LOST}"
         ))
     }
