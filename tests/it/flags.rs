@@ -52,7 +52,18 @@ const REFUSED: &[(&[&str], i32, &str)] = &[
     ),
     (&["--feature-gates=NoSuchGate=true"], 2, "unrecognized feature gate: NoSuchGate"),
     (&["--initial-cluster-state=old"], 2, "invalid value"),
-    (&["--name=other", "--initial-cluster=m=http://127.0.0.1:1"], 1, "couldn't find local name"),
+    // This check comes after the ports are open, and another member may have the default ones.
+    (
+        &[
+            "--name=other",
+            "--initial-cluster=m=http://127.0.0.1:1",
+            "--listen-peer-urls=http://127.0.0.1:0",
+            "--listen-client-urls=http://127.0.0.1:0",
+            "--advertise-client-urls=http://a:1",
+        ],
+        1,
+        "couldn't find local name",
+    ),
 ];
 
 fn run(program: &Program, args: &[&str]) -> Result<(Output, String)> {
