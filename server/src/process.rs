@@ -50,6 +50,7 @@ use crate::client::ui::Ui;
 use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
+use crate::jobs::format::raise_if_due;
 use crate::jobs::integrity::corruption;
 use crate::net::descriptors;
 use crate::net::dial::Dialer;
@@ -227,6 +228,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     let http = peers.http.clone();
     let promotion = tasks.promotion();
     let fence = node.raft().fence();
+    let format = dir.format();
     let mut member = ending::Running { node: node.clone(), dir, peers, tasks, dialer: dialer.clone() };
     let mut ended = pin!(ending::without_signal(cluster.clone(), &dialer, survival));
     // Without its password, a lone member that is stuck must not serve even old data.
@@ -237,6 +239,9 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
             never = missing::wait(cluster, dialer.connection_errors().clone()) => match never {},
         }
         adoption::copies::until_majority_votes(&node, &moved).await;
+        if !has_newest_format {
+            raise_if_due(&node, &format).await;
+        }
         prepare_for_clients(&config, &node, (&dialer, &http), promotion, root_password).await?;
         fence.keep_closed(false);
         anyhow::Ok(())

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use tests::{Member, Options, Program, files};
+use tests::{Cluster, Member, Options, Program, Shape, files};
 
 use crate::damage::writes::Writes;
 
@@ -55,6 +55,17 @@ async fn a_job_that_clears_log_files_costs_no_write() -> Result<()> {
         first += 700;
     }
     Ok(())
+}
+
+/// Regression: a member that had joined kept those names for its first election timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_member_serves_only_with_a_log_that_such_a_job_spares() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 1)).await?;
+    let new = cluster.add_learner(Program::ours(), &["--election-timeout=50000"]).await?;
+    cluster[new].spawn()?;
+    cluster[new].logs("ready to serve client requests").await?;
+    script(&cluster[new].data_dir(), "ls member/wal/*.seg && ! ls member/wal/*.log")?;
+    cluster.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

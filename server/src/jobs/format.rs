@@ -32,6 +32,14 @@ pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
     }
 }
 
+/// Raises the format now, if that is due. A member that has joined others calls this before it serves. Otherwise a job that
+/// deletes `*.log` could hit its Raft log until the next check of [`run`], which also repeats and logs a failure.
+pub async fn raise_if_due(node: &Node, format: &Format) {
+    if is_due(node) {
+        raise(node, format).await.ok();
+    }
+}
+
 fn is_due(node: &Node) -> bool {
     // A new member first applies lists of members that are long outdated.
     let is_listed = node.reader().members().iter().any(|member| member.id == node.member_id());
