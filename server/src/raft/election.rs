@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use mutants::Simulated;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
@@ -76,13 +77,15 @@ impl Elections {
                 (Some(term), campaigns)
             }
         };
+        // A pre-vote would leave the running election enough time to finish.
+        let gives_up = mutants::simulated(Simulated::ImpatientCandidate) && !facts.vote.is_committed();
         let consensus = Arc::clone(&self.consensus);
         *campaign = JoinSet::from_iter([async move {
             if let Some(term) = term {
                 consensus.step_down(term).await;
             }
             if campaigns {
-                start_election(&consensus, facts.pre_vote).await;
+                start_election(&consensus, facts.pre_vote && !gives_up).await;
             }
         }]);
         pause
