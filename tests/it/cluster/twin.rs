@@ -16,7 +16,7 @@ async fn a_copy_of_a_member_starts_only_while_its_original_is_down() -> Result<(
     files::copy(&cluster[1].data_dir(), &copy)?;
     cluster[1].start_again().await?;
     cluster[0].terminate().await?;
-    cluster[0].options_mut().data_dir = Some(copy);
+    cluster[0].options_mut().data_dir = Some(copy.clone());
 
     cluster[0].spawn()?;
     let id = cluster.id(1).await?;
@@ -26,6 +26,8 @@ async fn a_copy_of_a_member_starts_only_while_its_original_is_down() -> Result<(
     put_eventually(&cluster, 1, "k", "v").await?;
 
     cluster[1].terminate().await?;
+    // The leader would stop the first copy, which lacks an entry that the original has acknowledged.
+    files::copy(&cluster[1].data_dir(), &copy)?;
     cluster[0].spawn()?;
     let port = cluster[0].peer_port();
     eventually("the copy answers its peers", || async {
