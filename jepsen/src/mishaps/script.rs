@@ -121,6 +121,12 @@ impl Script {
         self.steps.iter().any(|step| step.kind.needs == needs)
     }
 
+    /// Returns true if this host joins as a learner, which only a step may promote.
+    pub(super) fn has_learner(&self, name: char) -> bool {
+        let adds_learner = self.steps.iter().any(|step| step.kind.words.starts_with("add N as a learner"));
+        name == LEARNER || (name == NEWCOMER && adds_learner)
+    }
+
     /// Returns true if the settings allow each step, and have each member that a step names.
     pub(super) fn is_valid(&self) -> bool {
         let roles = self.settings.roles();

@@ -85,8 +85,8 @@ impl Operator {
                 options.args.push(format!("--archive=file://{}", archive.display()));
                 options.args.push("--archive-interval=1s".to_owned());
             }
-            // With that flag, a learner would ask for its promotion.
-            if is_ours && settings.has(Feature::AutoMembership) && name != LEARNER {
+            // With that flag, a learner would ask for its promotion, while etcd's stays a learner.
+            if is_ours && settings.has(Feature::AutoMembership) && !script.has_learner(name) {
                 options.args.push("--auto-membership".to_owned());
             }
             hosts.push(Host {
