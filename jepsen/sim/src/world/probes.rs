@@ -61,7 +61,7 @@ impl World<'_> {
         self.leaders().filter(|leader| !self.common.net.can_dial(*leader, host)).any(|leader| {
             member(leader).zip(member(host)).is_some_and(|(leader, follower)| {
                 let (_, log_end) = follower.node.raft().log_end();
-                log_end <= leader.node.raft().last_purged().index
+                log_end < leader.node.raft().last_purged().index
             })
         })
     }
