@@ -134,6 +134,15 @@ pub(super) struct RunningCluster {
     pub(super) log_end: Option<(EtcdTerm, LogIndex)>,
 }
 
+impl RunningCluster {
+    /// Returns false if the cluster lists this member, and has never seen it run. Each member publishes its client URLs at its
+    /// first start, and a restore removes them.
+    pub(super) fn has_seen_run(&self, member_id: u64) -> bool {
+        let listed = self.members.iter().find(|member| member.id == member_id);
+        listed.is_none_or(|member| !member.client_urls.is_empty())
+    }
+}
+
 /// Asks all other members at the same time for the list of members. Returns the first answer.
 async fn fetch_members(
     members: &Named,

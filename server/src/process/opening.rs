@@ -79,7 +79,7 @@ async fn overcome(
         if restore.try_to_lift(&dir, dialer).await? {
             return Ok(());
         }
-        if !config.flags.auto_membership && !repairs.is_requested() {
+        if !replacement::is_wanted(config, repairs) {
             return Err(FencedRestore::advise(&refusal));
         }
     }

@@ -112,6 +112,11 @@ fn as_stored(config: &Config, founding: &Founding, covered: Option<&Covered>, re
     Rejoin { cluster_id, is_learner: own.is_some_and(|own| own.learner), own_urls, peer_urls, reason }
 }
 
+/// Returns true if the operator has asked for a repair with a new id, by a flag or by `etcdutl repair`.
+pub(super) fn is_wanted(config: &Config, repairs: &Repairs) -> bool {
+    config.flags.auto_membership || repairs.is_requested()
+}
+
 /// Checks that this member may get a new id. The error names the obstacle.
 fn allow(
     config: &Config,
@@ -128,7 +133,7 @@ fn allow(
         "a member of a mixed cluster must be replaced by hand"
     );
     let command = format!("`{}` allows one repair, with a new id", repairs.places().repair_command());
-    ensure!(config.flags.auto_membership || repairs.is_requested(), "it has no --auto-membership; {command}");
+    ensure!(is_wanted(config, repairs), "it has no --auto-membership; {command}");
     repairs.allow(Cause::LostLog).map_err(|forbidden| anyhow!("{forbidden}; {command}"))
 }
 

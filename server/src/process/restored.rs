@@ -52,9 +52,7 @@ impl FencedRestore {
     /// Returns true if this member has run in the history of the peer at `url`. `None`: no member of this cluster answers.
     async fn has_run_at(&self, url: &str, dialer: &Dialer) -> Option<bool> {
         let cluster = timeout(2 * dialer.request_time(), fetch_members_from(url, dialer)).await.ok()?.ok()?;
-        let own = cluster.members.iter().find(|member| member.id == self.identity.member_id);
-        // Each member publishes its client URLs at its first start, and a restore removes them.
-        let has_run = own.is_none_or(|own| !own.client_urls.is_empty());
+        let has_run = cluster.has_seen_run(self.identity.member_id);
         (cluster.cluster_id == self.identity.cluster_id).then_some(has_run)
     }
 

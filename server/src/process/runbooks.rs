@@ -103,12 +103,9 @@ async fn has_known(other: &state::Node, new: &Founding, dialer: &Dialer) -> Opti
         if dialer.get(url, FOUNDING).await.ok()?.status().is_success() {
             return Some(false);
         }
-        // The other member already runs, but it may have bootstrapped the cluster anew just now. A member publishes its
-        // client URLs at its first start. So if the cluster lists this member without client URLs, this member has never
-        // run in it.
-        let members = fetch_members_from(url, dialer).await.ok()?.members;
-        let own = members.iter().find(|member| member.id == new.identity.member_id);
-        Some(own.is_none_or(|own| !own.client_urls.is_empty()))
+        // The other member already runs, but it may have bootstrapped the cluster anew just now.
+        let cluster = fetch_members_from(url, dialer).await.ok()?;
+        Some(cluster.has_seen_run(new.identity.member_id))
     };
     let answers = other.peer_urls.iter().map(|url| timeout(2 * dialer.request_time(), ask(url)));
     join_all(answers).await.into_iter().find_map(|answer| answer.ok().flatten())

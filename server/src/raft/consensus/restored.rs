@@ -10,7 +10,7 @@
 //! While such a candidate keeps asking, the voter takes part in no election at all. Otherwise two restored members would elect
 //! each other, and serve without the writes that the candidate still has.
 //!
-//! A leader that has lost its quorum does not resume with such a voter. Its heartbeat would fence the voter for good, although
+//! A leader that has lost its quorum does not resume with such a voter. Its heartbeat would fence the voter, although
 //! the operator may be about to restore the leader too. It steps down, and becomes such a candidate.
 
 use std::time::{Duration, Instant};

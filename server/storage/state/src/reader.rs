@@ -151,11 +151,12 @@ impl Reader {
     pub fn just_restored_at(&self) -> Option<LogIndex> {
         let view = self.view();
         let applied = view.applied().index;
-        let members = self.members();
+        let cluster = self.source.load().cluster.load();
+        let members = &cluster.members;
         // A restore counts one entry for each member. The hash also begins anew in a state of the first release, but there
         // the members have published their URLs.
         let is_restore = view.entry_hash().since == applied && applied.get() == members.len() as u64;
-        let is_unused = members.iter().all(|member| member.client_ur_ls.is_empty());
+        let is_unused = members.values().all(|member| member.client_ur_ls.is_empty());
         (members.len() > 1 && is_restore && is_unused).then_some(applied)
     }
 
