@@ -24,6 +24,7 @@ mod finish;
 mod follower;
 mod leader;
 mod proposal;
+mod reads;
 mod release;
 mod run;
 #[cfg(feature = "simulation")]
@@ -31,10 +32,9 @@ pub mod simulated;
 mod snapshot;
 mod transport;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
@@ -43,7 +43,7 @@ use numbering::{EtcdTerm, LogIndex};
 use parking_lot::Mutex;
 use proto::command::EtcdEntry;
 use proto::raftpb::Message;
-use tokio::sync::{RwLock, Semaphore, broadcast, mpsc, watch};
+use tokio::sync::{RwLock, Semaphore, broadcast, watch};
 
 use crate::base::shutdown::{if_not_following, stop_following as stop};
 use crate::raft::consensus::{Consensus, Current, Openraft};
@@ -56,6 +56,7 @@ use changes::Changes;
 use feed::Backlog;
 use finish::Stage;
 use follower::Inbox;
+use reads::OpenReads;
 use transport::client::Client;
 use transport::outbox::Outbox;
 
@@ -114,9 +115,7 @@ pub struct Etcd {
     /// The last reported release of each peer. `None`: it runs Quorate.
     programs: Mutex<BTreeMap<u64, Option<Release>>>,
     release: watch::Sender<Option<Release>>,
-    /// The open requests for the read index, by their ids.
-    reads: Mutex<HashMap<u64, mpsc::Sender<u64>>>,
-    next_read: AtomicU64,
+    reads: Mutex<OpenReads>,
     /// Held from the first byte of a snapshot until openraft has decided about it.
     snapshot_turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -187,8 +186,7 @@ impl Etcd {
             stage: watch::Sender::new(stage),
             programs: Mutex::default(),
             release: watch::Sender::new(release),
-            reads: Mutex::default(),
-            next_read: first_id().into(),
+            reads: Mutex::new(OpenReads::new(first_id())),
             snapshot_turn: Arc::default(),
             settings,
         }))

@@ -1,7 +1,5 @@
 //! This member's requests to etcd. The callers set the time limits.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -42,10 +40,8 @@ impl Etcd {
     pub(super) async fn ask_for_read_index(&self, leader: u64) -> Read {
         // The first answer is enough.
         let (answer, mut answers) = mpsc::channel(1);
-        self.reads.lock().retain(|_, waiter| !waiter.is_closed());
         loop {
-            let id = self.next_read.fetch_add(1, Ordering::Relaxed);
-            self.reads.lock().insert(id, answer.clone());
+            let id = self.reads.lock().open(answer.clone());
             let entries = vec![Entry { data: id.to_be_bytes().to_vec().into(), ..Entry::default() }];
             if self.is_finished()
                 || !self.outbox.send(Kind::ReadIndex, leader, Message { entries, ..Message::default() })
@@ -61,9 +57,8 @@ impl Etcd {
     pub(crate) fn read_index_found(&self, response: &Message) {
         if let [entry] = &response.entries[..]
             && let Ok(id) = entry.data[..].try_into().map(u64::from_be_bytes)
-            && let Some(waiter) = self.reads.lock().remove(&id)
         {
-            waiter.try_send(response.index).ok();
+            self.reads.lock().answer(id, response.index);
         }
     }
 
