@@ -57,7 +57,7 @@ pub(super) async fn open_member(
                 }
                 return Ok(Opened { dir, founding, stored, survival, is_restart });
             }
-            Err(refusal) => overcome(config, dir, &repairs, refusal, dialer).await?,
+            Err(refusal) => overcome(config, dir, &repairs, refusal, dialer, http).await?,
         }
         opened = open_directory(config)?;
     }
@@ -74,9 +74,10 @@ async fn overcome(
     repairs: &Repairs,
     refusal: anyhow::Error,
     dialer: &Dialer,
+    http: &PeerHttp,
 ) -> anyhow::Result<()> {
     if let Some(restore) = FencedRestore::find(&dir, &refusal) {
-        if restore.try_to_lift(&dir, dialer).await? {
+        if restore.try_to_lift(&dir, dialer, http).await? {
             return Ok(());
         }
         if !replacement::is_wanted(config, repairs) {

@@ -9,6 +9,8 @@ use super::put_eventually;
 use crate::damage::ends_with;
 
 const REFUSAL: &str = "refuses to vote after its restore";
+const WAITING: &str = "it waits until one of the members";
+const LIFTED: &str = "the fence is lifted";
 
 async fn save(cluster: &Cluster) -> Result<PathBuf> {
     cluster[0].storage_is_current().await?;
@@ -160,12 +162,42 @@ async fn a_fenced_member_starts_once_the_others_are_restored_too() -> Result<()>
     cluster[leader].kill().await?;
     cluster[second].kill().await?;
     cluster[first].spawn()?;
-    ends_with(&mut cluster[first], advice).await?;
+    cluster[first].logs(WAITING).await?;
+    ensure!(!cluster[first].log().contains(LIFTED), "nobody has answered");
 
     restore(&mut cluster, leader, &snapshot)?;
     cluster[leader].spawn()?;
-    cluster[leader].logs("failed to publish local member").await?;
+    put_eventually(&cluster, first, "k", "v").await?;
+    ensure!(cluster.client(first).get("after the snapshot").await?.is_none(), "it is not restored");
+    Ok(())
+}
+
+/// Regression: fenced members exited while no other member ran, although they all had the same restore.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fenced_members_lift_the_fences_of_each_other() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 5).without_turn()).await?;
+    let snapshot = save(&cluster).await?;
+    let leader = cluster.leader().await?;
+    let [first, second] = [(leader + 1) % 5, (leader + 2) % 5];
+    for at in [first, second] {
+        put_eventually(&cluster, at, "after the snapshot", "v").await?;
+        cluster[at].terminate().await?;
+        restore(&mut cluster, at, &snapshot)?;
+        cluster[at].spawn()?;
+        ends_with(&mut cluster[at], "which it had acknowledged").await?;
+    }
+    for at in (0..5).filter(|at| ![first, second].contains(at)) {
+        cluster[at].kill().await?;
+    }
+
     cluster[first].spawn()?;
+    cluster[first].logs(WAITING).await?;
+    cluster[second].spawn()?;
+    for at in [first, second] {
+        cluster[at].logs(LIFTED).await?;
+    }
+    restore(&mut cluster, leader, &snapshot)?;
+    cluster[leader].spawn()?;
     put_eventually(&cluster, first, "k", "v").await?;
     ensure!(cluster.client(first).get("after the snapshot").await?.is_none(), "it is not restored");
     Ok(())

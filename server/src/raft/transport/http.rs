@@ -44,6 +44,8 @@ pub const FOUNDING: &str = "/founding";
 
 /// The path that answers with status 200 while a member has no data, and waits for a cluster.
 pub const EMPTY: &str = "/empty";
+/// The path under which a restored member names the id of its cluster, while a fence keeps it from starting.
+pub const RESTORED: &str = "/restored";
 /// The header of a member that serves clients, or is about to.
 pub const SERVING: &str = "x-quorate-serving";
 /// The header of a member that runs with `--force-new-cluster`.
@@ -116,6 +118,8 @@ pub struct PeerHttp {
     adoption: Arc<parking_lot::Mutex<Option<String>>>,
     /// The answer to [`FOUNDING`] until the cluster is set.
     would_found: Arc<OnceLock<u64>>,
+    /// The answer to [`RESTORED`] until the cluster is set.
+    restored_in: Arc<parking_lot::Mutex<Option<u64>>>,
     is_empty: Arc<AtomicBool>,
     is_serving: Arc<AtomicBool>,
     is_forced: Arc<AtomicBool>,
@@ -140,6 +144,11 @@ impl PeerHttp {
     /// Tells the other members that this one has no data, and would found the cluster with this id.
     pub fn offer_founding(&self, cluster_id: u64) {
         self.would_found.get_or_init(|| cluster_id);
+    }
+
+    /// Sets the answer to [`RESTORED`], or takes it back.
+    pub fn set_restored(&self, cluster_id: Option<u64>) {
+        *self.restored_in.lock() = cluster_id;
     }
 
     /// Sets the answer to [`EMPTY`].
@@ -180,6 +189,11 @@ impl PeerHttp {
             return respond(StatusCode::OK, "text/plain", String::new());
         }
         let Some(cluster) = self.cluster.get() else {
+            if path == RESTORED
+                && let Some(cluster_id) = *self.restored_in.lock()
+            {
+                return respond(StatusCode::OK, "text/plain", format!("{cluster_id:x}"));
+            }
             return match &*self.adoption.lock() {
                 Some(report) if path == ADOPTION => {
                     respond(StatusCode::OK, "application/json", report.clone())
