@@ -24,7 +24,6 @@ mod finish;
 mod follower;
 mod leader;
 mod proposal;
-mod reads;
 mod release;
 mod run;
 #[cfg(feature = "simulation")]
@@ -56,7 +55,7 @@ use changes::Changes;
 use feed::Backlog;
 use finish::Stage;
 use follower::Inbox;
-use reads::OpenReads;
+use follower::reads::OpenReads;
 use transport::client::Client;
 use transport::outbox::Outbox;
 

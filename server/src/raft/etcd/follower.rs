@@ -4,6 +4,7 @@
 //! arrive during a sync share the next one.
 
 pub(super) mod plan;
+pub(super) mod reads;
 
 use std::io;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 type Waiter = mpsc::Sender<u64>;
 
 /// The requests with their ids, the oldest first.
-pub(super) struct OpenReads {
+pub struct OpenReads {
     requests: VecDeque<(u64, Waiter)>,
     next_id: u64,
 }
