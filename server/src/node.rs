@@ -426,7 +426,7 @@ impl Node {
     /// When the disk is full, or a file is damaged.
     pub async fn defragment(&self) -> Result<(), Failure> {
         let reader = self.shared.reader.clone();
-        let failure = |fault: Fault| match fault.is_bad_block() {
+        let failure = |fault: Fault| match fault.is_damage() {
             true => state::Refusal::Corrupt.into(),
             false => Failure::Defragmentation(fault.to_string()),
         };

@@ -163,7 +163,7 @@ impl Fault {
     }
 
     /// True if the stored data is corrupt. Other faults can be temporary, such as a lack of file descriptors.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         self.is_bad_block() || matches!(self, Self::Corrupt { .. })
     }
 

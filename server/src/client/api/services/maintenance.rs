@@ -41,10 +41,6 @@ pub async fn defragment(
     node: Node,
     _request: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Failure> {
-    // RocksDB merges no files of a damaged state.
-    if node.reader().is_damaged() {
-        return Err(state::Refusal::Corrupt.into());
-    }
     info!("starting defragment");
     // As in etcd, the run goes on after the client has gone.
     let run = tokio::spawn(async move {

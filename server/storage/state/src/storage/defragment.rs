@@ -26,7 +26,8 @@ impl Storage {
     /// Rewrites the files without deleted data. This can take long; reads and writes continue meanwhile.
     pub(crate) fn defragment(&self) -> Result<(), Fault> {
         if self.is_given_up() {
-            return Ok(());
+            let detail = "a file is damaged, so RocksDB merges no files".to_owned();
+            return Err(Fault::Corrupt { what: "database", detail });
         }
         self.ensure_no_failure()?;
         COLUMNS.iter().try_for_each(|(column, _)| self.ensure_room_for_column(*column))?;
@@ -157,6 +158,16 @@ mod tests {
         storage.flush().expect("flushed");
         put(100..110);
         assert_eq!(storage.unflushed_bytes(Column::Rev).expect("read"), 10 * (1_001 + ROW_OVERHEAD));
+    }
+
+    /// Regression: the run did nothing and succeeded, if another reader had found the damage just before.
+    #[test]
+    fn a_database_with_known_damage_is_not_defragmented() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let storage = Storage::open(dir.path(), true, &Memory::new(&Options::new(""))).expect("open");
+        storage.defragment().expect("rewritten");
+        storage.give_up();
+        assert!(storage.defragment().is_err_and(|fault| fault.is_damage()));
     }
 
     #[test]
