@@ -135,7 +135,10 @@ impl Operator {
 
     /// The first stuck member whose log has the refusal of a listed exception.
     pub fn find_exception(&self, recovery: &Recovery) -> Option<(usize, Exception)> {
-        let of = |&at: &usize| Some((at, Exception::in_log(&self.cluster[at].all_logs())?));
+        let of = |&at: &usize| {
+            let member = &self.cluster[at];
+            Some((at, Exception::in_logs(&member.log(), &member.all_logs())?))
+        };
         recovery.stuck.iter().find_map(of)
     }
 
