@@ -1,6 +1,7 @@
 package pods
 
 import (
+	"fmt"
 	"os/exec"
 	"strings"
 	"testing"
@@ -151,10 +152,15 @@ func fromEtcd(t *testing.T) {
 	r := newRelease(t, "from-etcd", 4)
 	install := "helm install shop server/packaging/helm --wait --set image=registry.k8s.io/etcd:3.6.5-0"
 	put := `etcdctl --endpoints $(<service):2379 put k/etcd v`
+	hasVersion := `kubectl get --raw /api/v1/namespaces/%s/pods/shop-etcd-%d:2379/proxy/version | grep '"etcdcluster":"3\.[1-9]'`
 	start := func() {
 		r.run(install)
 		r.findService()
 		r.await(put)
+		// CoreDNS remembers missing names. So two pods may accept writes long before all have agreed on the cluster's version.
+		for at := range 3 {
+			r.await(fmt.Sprintf(hasVersion, r.namespace, at))
+		}
 		r.acknowledged = []string{"k/etcd"}
 	}
 	t.Log("one member at a time")
