@@ -290,6 +290,14 @@ async fn voters_without_a_majority_raise_the_alarm() -> Result<()> {
     .await?;
     let refusal = cluster.client(0).put("k", "later").await.err().context("a write is accepted")?;
     ensure!(refusal.message() == "etcdserver: corrupt cluster", "{refusal}");
+    // The manual advises a snapshot of each side.
+    for (at, endpoint) in cluster.endpoints().iter().enumerate() {
+        let mut save = Command::new(Program::etcdctl());
+        save.args(["--endpoints", endpoint, "snapshot", "save"])
+            .arg(cluster.dir().join(format!("side-{at}")));
+        let output = save.output()?;
+        ensure!(output.status.success(), "{output:?}");
+    }
     cluster.hide_logs();
     Ok(())
 }

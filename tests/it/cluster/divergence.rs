@@ -180,6 +180,26 @@ async fn a_member_that_writes_another_row_is_detected() -> Result<()> {
     cluster.finish().await
 }
 
+/// The manual's way out if the majority is wrong.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outvoted_member_becomes_a_new_cluster_with_its_own_data() -> Result<()> {
+    let mut cluster = Cluster::start(shape(3)).await?;
+    heartbeats_notice_a_copied_value(&mut cluster).await?;
+    let is_outvoted =
+        |at: &usize| cluster[*at].log().contains("this member's data differs from the majority's");
+    let outvoted = (0..3).find(is_outvoted).context("the outvoted member")?;
+    for at in cluster.others(&[outvoted]) {
+        cluster[at].kill().await?;
+    }
+
+    cluster[outvoted].options_mut().args.push("--force-new-cluster".to_owned());
+    cluster[outvoted].start_again().await?;
+    put_eventually(&cluster, outvoted, "after", "").await?;
+    let kept = cluster.client(outvoted).get("k").await?.context("the key")?;
+    ensure!(kept.value == "wrong", "{kept:?}");
+    cluster.finish().await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a server with the feature `mutants`, named by MUTANT_ETCD_BIN"]
 async fn the_mutant_other_value_is_detected() -> Result<()> {
