@@ -232,5 +232,15 @@ async fn a_directory_of_another_user_names_both_users() -> Result<()> {
     for part in [&data, "belongs to root", "runs as nobody", "etcdctl snapshot save", "chown -R nobody"] {
         ensure!(log.contains(part), "{part}: {log}");
     }
+
+    // The user has an empty data directory, but may not create the directory of the log.
+    member.wipe()?;
+    std::fs::create_dir_all(member.data_dir())?;
+    std::os::unix::fs::chown(member.data_dir(), Some(65534), Some(65534))?;
+    let wal_dir = member.dir().join("wal").display().to_string();
+    member.options_mut().args.push(format!("--wal-dir={wal_dir}"));
+    member.spawn()?;
+    ensure!(!member.wait_exit(REFUSAL_MAX).await?.success());
+    ensure!(member.log().contains(&format!("create {wal_dir} for nobody")), "{}", member.log());
     Ok(())
 }

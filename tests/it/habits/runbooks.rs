@@ -178,6 +178,27 @@ async fn a_restore_from_the_marker_has_all_data_or_fails() -> Result<()> {
     fails(&member, &marker, "stop")
 }
 
+/// Regression: the refusals advised `--adopt-reversibly` and a salvage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_says_how_to_clear_the_directory_of_its_log() -> Result<()> {
+    let (mut member, file) = used().await?;
+    ensure!(restore(&member, &file)?.status.success());
+    let dir = member.data_dir();
+    script(&dir, "mv member/wal ../wal; mv member ../old-member; mv ../restored/member .")?;
+    let wal_dir = member.dir().join("wal").display().to_string();
+    member.options_mut().args.push(format!("--wal-dir={wal_dir}"));
+    refuses(&mut member, &format!("move any old files out of {wal_dir}")).await?;
+    script(&dir, "mkdir ../old-log; mv ../wal/* ../old-log; mv member/wal/* ../wal")?;
+    has(&mut member, &["old"]).await?;
+
+    // Another token gives the member a new id, as `member add` does.
+    member.wipe()?;
+    member.options_mut().args.push("--initial-cluster-token=another".to_owned());
+    refuses(&mut member, "move its old log out of that directory").await?;
+    script(member.dir(), "mkdir older-log; mv wal/* older-log")?;
+    has(&mut member, &[]).await
+}
+
 /// Members 0 and 2 have acknowledged a write that member 1 lacks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_member_never_votes_under_its_old_id() -> Result<()> {

@@ -17,11 +17,10 @@ const IF_ETCDS: &str = "if etcd has run on it, take a snapshot of that member wi
 /// Adds the owner and the next step to an error, if its cause is a missing permission.
 pub(super) fn explain(error: anyhow::Error, data_dir: &Path, wal_dir: &Path) -> anyhow::Error {
     let first_denied = if is_denied(&error) { first_denied(data_dir, wal_dir) } else { None };
-    let Some((place, owner)) = first_denied else { return error };
+    let Some(Denied { dir, place, owner }) = first_denied else { return error };
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let owner = name(&passwd, owner);
     let user = name(&passwd, geteuid().as_raw());
-    let dir = if place.starts_with(wal_dir) { wal_dir } else { data_dir };
     let advice = if !place.starts_with(dir) {
         format!("create {} for {user}", dir.display())
     } else {
@@ -41,8 +40,16 @@ pub(super) fn is_denied(error: &anyhow::Error) -> bool {
     causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
 }
 
-/// The first directory or file, from the top, that this process may not read or write, and the id of its owner.
-fn first_denied(data_dir: &Path, wal_dir: &Path) -> Option<(PathBuf, u32)> {
+/// A directory or file that this process may not read or write.
+struct Denied<'a> {
+    /// The data directory or the log's directory, whichever needs the place.
+    dir: &'a Path,
+    place: PathBuf,
+    owner: u32,
+}
+
+/// The first denied place, from the top.
+fn first_denied<'a>(data_dir: &'a Path, wal_dir: &'a Path) -> Option<Denied<'a>> {
     let member = data_dir.join("member");
     let snap = member.join("snap");
     let existing = |path: &Path| {
@@ -51,14 +58,15 @@ fn first_denied(data_dir: &Path, wal_dir: &Path) -> Option<(PathBuf, u32)> {
         above.find(|above| above.metadata().is_ok()).map(Path::to_owned)
     };
     let state = snap.join(STATE).join("db");
-    let places =
-        [existing(data_dir), Some(member), Some(state), Some(snap.join("db")), Some(snap), existing(wal_dir)];
+    let of_data = existing(data_dir).into_iter().chain([member, state, snap.join("db"), snap]);
     let logs = fs::read_dir(wal_dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    places.into_iter().flatten().chain(logs).find_map(|place| {
+    let of_log = existing(wal_dir).into_iter().chain(logs);
+    let mut places = of_data.map(|place| (data_dir, place)).chain(of_log.map(|place| (wal_dir, place)));
+    places.find_map(|(dir, place)| {
         let metadata = place.metadata().ok()?;
         let search = if metadata.is_dir() { Access::EXEC_OK } else { Access::empty() };
         let denied = access(&place, Access::READ_OK | Access::WRITE_OK | search) == Err(Errno::ACCESS);
-        denied.then(|| (place, metadata.uid()))
+        denied.then(|| Denied { dir, place, owner: metadata.uid() })
     })
 }
 

@@ -105,8 +105,9 @@ impl RestoredDir {
             return Err(used(&format!("there is a log in {}, but no database", wal_dir.display())));
         }
         if logs.is_empty() {
+            refuse_log_in_default_place(member, wal_dir)?;
             return Err(used(&format!(
-                "there is no log in {} (if the log is elsewhere, set --wal-dir; a restore needs the same flag; if snap/db is a snapshot file, start once with --force-new-cluster)",
+                "there is no log in {} (if the log is elsewhere, set --wal-dir; if snap/db is a snapshot file, start once with --force-new-cluster)",
                 wal_dir.display()
             )));
         }
@@ -446,6 +447,20 @@ fn lock_database(db: &Path) -> anyhow::Result<File> {
         }
         locked => locked.map(|()| file).with_context(|| format!("lock {}", db.display())),
     }
+}
+
+/// Fails if etcd's log is in `member/wal`, where a restore without `--wal-dir` puts it. `wal_dir` must have no such log.
+fn refuse_log_in_default_place(member: &Path, wal_dir: &Path) -> anyhow::Result<()> {
+    let default = member.join("wal");
+    let has_log = files(&default, ".wal").is_ok_and(|logs| !logs.is_empty());
+    let default = default.display();
+    let wal_dir = wal_dir.display();
+    ensure!(
+        !has_log,
+        "the log of this data directory is in {default}, but --wal-dir names {wal_dir}: \
+         move any old files out of {wal_dir}, and those of {default} into it; or start without --wal-dir"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

@@ -266,7 +266,8 @@ impl Replay {
         let header = Header::decode(payload).map_err(refusal)?;
         if let Some(owner) = self.owner.filter(|owner| *owner != header.owner) {
             return Err(refusal(format!(
-                "the log belongs to member {:x}, this is member {owner:x}",
+                "the log belongs to member {:x}, this is member {owner:x}: check --wal-dir; \
+                 if you have added this member again, move its old log out of that directory",
                 header.owner
             )));
         }
