@@ -16,13 +16,14 @@ use rustls_pki_types::{
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
-use crate::der;
+use crate::{der, key_exchange};
 
 /// The cryptography of every TLS connection.
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: *ALGORITHMS,
         key_provider: &Keys,
+        kx_groups: key_exchange::groups(),
         ..ring::default_provider()
     }
 }

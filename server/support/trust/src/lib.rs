@@ -8,7 +8,7 @@
 //!   pem           finds certificates and keys in a file
 //!   Certificate   reads one certificate as strictly as Go's parser
 //!   Verifier      builds a chain to a trusted root, and plugs into rustls on either side
-//!   provider      ring's cryptography, and the signatures that Go supports and ring does not
+//!   provider      ring's cryptography, and the signatures and the key exchange that Go supports and ring does not
 //! ```
 //!
 //! Only Go accepts RSA keys below 2,048 bits, private ones above 4,096 bits, and email addresses and URIs with quotes or escapes below an authority with
@@ -19,6 +19,7 @@ mod chain;
 mod constraints;
 mod der;
 mod ecdsa;
+mod key_exchange;
 mod names;
 pub mod pem;
 mod policies;

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
+use rustls::crypto::CryptoProvider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{
-    ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection,
-    SupportedProtocolVersion,
+    ClientConfig, ClientConnection, Connection, Error, HandshakeKind, NamedGroup, ServerConfig,
+    ServerConnection, SupportedProtocolVersion,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, alg_id};
 
@@ -61,12 +62,21 @@ fn handshake(
     version: &'static SupportedProtocolVersion,
     [server, client]: [CertifiedKey; 2],
 ) -> Result<(), Error> {
-    let provider = Arc::new(provider());
-    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    handshake_between(root, version, [server, client], [provider(), provider()]).map(drop)
+}
+
+/// The same for a server and a client with these providers. Returns the key exchange that they have agreed on.
+fn handshake_between(
+    root: &TestCert,
+    version: &'static SupportedProtocolVersion,
+    [server, client]: [CertifiedKey; 2],
+    [of_server, of_client]: [CryptoProvider; 2],
+) -> Result<(NamedGroup, HandshakeKind), Error> {
+    let server = ServerConfig::builder_with_provider(Arc::new(of_server))
         .with_protocol_versions(&[version])?
         .with_client_cert_verifier(Arc::new(verifier(&root.der)))
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(server)));
-    let client = ClientConfig::builder_with_provider(provider)
+    let client = ClientConfig::builder_with_provider(Arc::new(of_client))
         .with_protocol_versions(&[version])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier(&root.der)))
@@ -77,7 +87,28 @@ fn handshake(
         pass(&mut client, &mut server)?;
         pass(&mut server, &mut client)?;
     }
-    Ok(())
+    Ok((client.negotiated_key_exchange_group().unwrap().name(), client.handshake_kind().unwrap()))
+}
+
+/// A peer without the hybrid exchange must not cost a second round trip.
+#[test]
+fn the_key_exchange_is_hybrid_if_both_ends_know_it() {
+    let root = TestCert::root(authority("root"));
+    let key = NEW_KEYS[0]();
+    let der = certificate(&root, &key);
+    let end = || certified_key(vec![der.clone()], key.clone_key(), &provider()).unwrap();
+    let classic = rustls::crypto::ring::default_provider;
+    for (version, providers, group) in [
+        (&TLS13, [provider(), provider()], NamedGroup::X25519MLKEM768),
+        (&TLS13, [classic(), provider()], NamedGroup::X25519),
+        (&TLS13, [provider(), classic()], NamedGroup::X25519),
+        (&TLS12, [provider(), provider()], NamedGroup::X25519),
+    ] {
+        assert_eq!(
+            handshake_between(&root, version, [end(), end()], providers),
+            Ok((group, HandshakeKind::Full))
+        );
+    }
 }
 
 #[test]
