@@ -78,6 +78,10 @@ fn order_equals_nested(ops: &[RequestOp], answers: &mut [ResponseOp]) {
 /// only the attribute by which they were sorted, because either server may choose other ones.
 fn order_equals(request: &RangeRequest, answer: &mut RangeResponse) {
     let target = request.sort_target();
+    if request.keys_only && target != SortTarget::Value {
+        // etcd 3.7 leaves the lease out, by mistake. The model of the crate `state` checks ours.
+        answer.kvs.iter_mut().for_each(|kv| kv.lease = 0);
+    }
     let by_key = target == SortTarget::Key;
     if by_key || answer.count <= STABLE_MAX {
         return;

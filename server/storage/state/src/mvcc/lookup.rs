@@ -197,7 +197,7 @@ impl Lookup<'_> {
         visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
         // The form `KeysOnly` makes `walk_for` fill in the key of each hit.
-        self.walk_for(Form::KeysOnly { with_lease: true }, range, revision, visit).map(drop)
+        self.walk_for(Form::KeysOnly, range, revision, visit).map(drop)
     }
 
     /// Like [`Lookup::walk`], but with `Form::Full` the key of a hit may be empty. That saves a copy: the stored row

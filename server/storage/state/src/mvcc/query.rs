@@ -142,12 +142,6 @@ impl Query {
             && within(hit.created, self.min_create, self.max_create)
     }
 
-    /// etcd 3.7 answers `keys_only` from its index, which does not contain leases. Only a sort by value reads the
-    /// records.
-    pub(super) fn drops_lease(&self) -> bool {
-        self.keys_only && self.sort.target != Target::Value
-    }
-
     /// How many matching records, in key order, the answer is selected from.
     ///
     /// Without a filter and a sort order, etcd 3.7 fetches only `limit + 1` keys. If the request has a sort target

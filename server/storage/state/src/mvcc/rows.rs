@@ -45,22 +45,22 @@ pub(super) struct Hit {
 }
 
 impl Hit {
-    /// The encoded record without its value, for `keys_only`.
-    pub(super) fn without_value(&self, with_lease: bool) -> Bytes {
+    /// The encoded record without its value, for `keys_only`. It has the lease, as in etcd 3.5 and 3.6: without it, an editor
+    /// that puts a new value makes the key permanent. etcd 3.7 leaves it out by mistake (its issue 22209).
+    pub(super) fn without_value(&self) -> Bytes {
         let kv = proto::mvccpb::KeyValue {
             key: self.key.clone(),
             create_revision: self.created,
             mod_revision: self.revision.main,
             version: self.version,
             value: Bytes::new(),
-            lease: if with_lease { self.lease } else { 0 },
+            lease: self.lease,
         };
         kv.encode_to_vec().into()
     }
 
-    fn len_without_value(&self, with_lease: bool) -> usize {
-        let lease = if with_lease { self.lease } else { 0 };
-        kv_len(self.key.len(), self.created, self.revision.main, self.version, 0, lease)
+    fn len_without_value(&self) -> usize {
+        kv_len(self.key.len(), self.created, self.revision.main, self.version, 0, self.lease)
     }
 }
 
@@ -68,13 +68,13 @@ impl Hit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Full,
-    KeysOnly { with_lease: bool },
+    KeysOnly,
 }
 
 impl Form {
     pub(super) fn of(query: &Query) -> Self {
         match query.keys_only {
-            true => Self::KeysOnly { with_lease: !query.drops_lease() },
+            true => Self::KeysOnly,
             false => Self::Full,
         }
     }
@@ -82,7 +82,7 @@ impl Form {
     fn len(self, hit: &Hit) -> usize {
         match self {
             Self::Full => hit.row_len,
-            Self::KeysOnly { with_lease } => hit.len_without_value(with_lease),
+            Self::KeysOnly => hit.len_without_value(),
         }
     }
 
@@ -171,9 +171,7 @@ impl Rows {
         }
         let lookup = self.view.lookup();
         match self.form {
-            Form::KeysOnly { with_lease } => {
-                Ok(Some(hits.iter().map(|hit| hit.without_value(with_lease)).collect()))
-            }
+            Form::KeysOnly => Ok(Some(hits.iter().map(Hit::without_value).collect())),
             Form::Full if self.is_read_once() => lookup.fetch_once(&revisions(&hits)).map(Some),
             Form::Full => lookup.fetch(&revisions(&hits)).map(Some),
         }
@@ -195,9 +193,9 @@ impl Rows {
         let hits = self.next_hits(bytes_max)?;
         let Some(last) = hits.last() else { return Ok(None) };
         output.reserve(hits.iter().map(|hit| self.form.field_len(hit)).sum());
-        if let Form::KeysOnly { with_lease } = self.form {
+        if self.form == Form::KeysOnly {
             for hit in &hits {
-                let row = hit.without_value(with_lease);
+                let row = hit.without_value();
                 put_field_head(output, row.len());
                 output.put_slice(&row);
             }

@@ -247,7 +247,7 @@ impl Mvcc {
         let Choice { count, more, hits } = self.choose(query, revision)?;
         let count = count.map_or_else(|| self.count(&query.range, revision), |count| Ok(count as i64))?;
         let kvs = hits.into_iter().map(|hit| match query.keys_only {
-            true => Ok(hit.without_value(!query.drops_lease())),
+            true => Ok(hit.without_value()),
             false => self.row(hit.revision),
         });
         Ok(Ok(Selection { count, more, kvs: kvs.collect::<Result<_, Fault>>()? }))

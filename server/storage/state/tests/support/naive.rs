@@ -474,9 +474,6 @@ impl Naive {
         if r.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                if r.sort_target != 4 {
-                    kv.lease = 0;
-                }
             }
         }
         Ok(pb::RangeResponse { header: None, kvs, more, count })
