@@ -17,6 +17,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -184,6 +185,49 @@ func TestChartFitsPlatforms(t *testing.T) {
 		if pod.SecurityContext.RunAsUser != nil || pod.SecurityContext.FSGroup != nil || len(pod.Containers[0].Resources.Requests) != 2 {
 			t.Error("OpenShift or a quota refuses", pod.Containers[0].Name)
 		}
+	}
+}
+
+// TestChartClosesAPortWithoutLogin is a regression test: each pod of the Kubernetes cluster could read all keys.
+func TestChartClosesAPortWithoutLogin(t *testing.T) {
+	named := values{"clientNamespaces": []string{"web", "jobs"}}
+	for _, row := range []struct {
+		given   values
+		sources int
+	}{
+		{values{"image": "a"}, 1},
+		{values{"image": "a", "networkPolicy": named}, 3},
+		{secure(nil), 0},
+		{secure(values{"networkPolicy": named}), 3},
+	} {
+		objects, err := render(t, row.given)
+		must(t, err)
+		for _, rule := range ofKind[networkingv1.NetworkPolicy](t, objects, "NetworkPolicy")[0].Spec.Ingress {
+			isForClients := slices.ContainsFunc(rule.Ports, func(it networkingv1.NetworkPolicyPort) bool { return it.Port.IntVal == 2379 })
+			if isForClients && len(rule.From) != row.sources {
+				t.Error(row.given, "admits", rule.From)
+			}
+		}
+	}
+}
+
+// TestChartNameCannotChange is a regression test: under Argo CD, another name started an empty cluster.
+func TestChartNameCannotChange(t *testing.T) {
+	guard := func(name string) *corev1.ConfigMap {
+		objects, err := render(t, values{"image": "a", "name": name})
+		must(t, err)
+		found := ofKind[corev1.ConfigMap](t, objects, "ConfigMap")
+		return &found[slices.IndexFunc(found, func(it corev1.ConfigMap) bool { return it.Name == "shop-name-cannot-change" })]
+	}
+	first := guard("first")
+	ctx := context.Background()
+	stored := kubernetes.NewForConfigOrDie(startOn(t, binary(t, "ETCD_BIN")).config).CoreV1().ConfigMaps("default")
+	_, err := stored.Create(ctx, first, metav1.CreateOptions{})
+	must(t, err)
+	_, err = stored.Update(ctx, first, metav1.UpdateOptions{})
+	must(t, err)
+	if _, err = stored.Update(ctx, guard("second"), metav1.UpdateOptions{}); err == nil {
+		t.Error("Kubernetes accepts another name")
 	}
 }
 

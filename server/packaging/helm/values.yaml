@@ -24,6 +24,11 @@ auth:
   secret: ""
   key: password
 
+networkPolicy:
+  # The namespaces whose pods may connect as clients, beside that of the release. Without any, all namespaces may connect if
+  # clients need a password or a certificate.
+  clientNamespaces: []
+
 archive:
   # Such as s3://bucket/cluster-1/archive.
   url: ""

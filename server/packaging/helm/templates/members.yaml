@@ -12,6 +12,18 @@ metadata:
   annotations: {{ toJson (.Values.serviceAccount).annotations }}
 ---
 {{- end }}
+# Another name would start an empty cluster on new volumes. Argo CD and `helm template` cannot look for the old ones, so
+# Kubernetes refuses the change here. Argo CD then ends the sync before it creates or prunes a StatefulSet. If another tool goes on,
+# the new pods wait for their key in this object.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-name-cannot-change
+  annotations: { argocd.argoproj.io/sync-wave: "-1" }
+immutable: true
+data:
+  {{ quote $name }}: the value `name` of this release
+---
 # These settings are not in the pods' template. So a change restarts no member, and reaches each pod at its next start. A
 # rollout would stop at the first pod that is not ready.
 apiVersion: v1
@@ -102,6 +114,7 @@ spec:
             - secretRef: { name: {{ quote . }} }
             {{- end }}
           env:
+            - { name: QUORATE_NAME_IS_UNCHANGED, valueFrom: { configMapKeyRef: { name: {{ .Release.Name }}-name-cannot-change, key: {{ quote $name }} } } }
             {{- range fromYamlArray (include "quorate.env" .) }}
             {{- if not (hasKey $.Values.env .name) }}
             - {{ toJson . }}

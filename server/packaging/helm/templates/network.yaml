@@ -30,7 +30,17 @@ spec:
   podSelector:
     matchLabels: {{- include "quorate.labels" . | nindent 6 }}
   ingress:
-    - ports: [{ port: 2379 }, { port: 2381 }]
+    - ports: [{ port: 2379 }]
+      {{- $named := (.Values.networkPolicy).clientNamespaces | default list }}
+      {{- /* Policies add up. So no other policy could close a port that this one opens. */}}
+      {{- if or $named (not (or .Values.auth.secret .Values.tls.clientSecret)) }}
+      from:
+        - podSelector: {}
+        {{- range $named }}
+        - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: {{ quote . }} } }
+        {{- end }}
+      {{- end }}
+    - ports: [{ port: 2381 }]
     - ports: [{ port: 2380 }]
       from:
         - podSelector:
