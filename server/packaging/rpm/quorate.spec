@@ -46,7 +46,7 @@ end
 
 %files
 # The settings of the distribution's etcd. Because both packages name this file, it stays when ours replaces that one.
-%ghost %config(noreplace) %attr(644,root,root) /etc/etcd/etcd.conf
+%ghost %config(noreplace) %attr(600,root,root) /etc/etcd/etcd.conf
 /usr/bin/*
 /usr/lib/quorate
 /usr/lib/systemd/system/etcd.service
