@@ -11,6 +11,7 @@ pub mod help;
 mod manual;
 mod memory;
 pub mod parse;
+mod sources;
 pub mod units;
 mod validate;
 pub mod value;
@@ -27,6 +28,7 @@ use datadir::url::Url;
 use self::flags::Flags;
 use self::gates::Gate;
 pub use self::parse::{Note, Stop};
+pub use self::sources::Sources;
 pub use self::validate::{AutoCompaction, TlsVersion};
 
 /// The default storage quota. Above it, the NOSPACE alarm is raised.
@@ -101,19 +103,32 @@ impl Config {
 
 /// Reads and checks the configuration. `args` does not contain the name of the program.
 pub fn load(args: &[String], environment: &BTreeMap<String, String>) -> Result<Config, Stop> {
+    load_with_sources(args, environment, &mut Sources::default())
+}
+
+/// As [`load`]. Also fills in where the values come from, even if they are refused.
+pub fn load_with_sources(
+    args: &[String],
+    environment: &BTreeMap<String, String>,
+    sources: &mut Sources,
+) -> Result<Config, Stop> {
     let mut given = parse::read(args, environment)?;
     let path = std::mem::take(&mut given.flags.config_file);
     if !path.is_empty() {
+        *sources = given.sources.only("config-file");
         let file = std::fs::read(&path)
             .map_err(|error| Stop::Refused(format!("open {path}: {}", gotext::io_error(&error))))?;
-        let text = gotext::decode(&file).map_err(|reason| Stop::Refused(format!("{path}: {reason}")))?;
-        given = parse::read_file(&text).map_err(Stop::Refused)?;
+        let in_file = |reason| Stop::Refused(format!("{path}: {reason}"));
+        let text = gotext::decode(&file).map_err(|reason| in_file(reason.to_string()))?;
+        given = parse::read_file(&text).map_err(in_file)?;
+        given.sources.file.clone_from(&path);
         given.flags.config_file = path.clone();
         given.notes.push(Note::info(
             "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided",
             path,
         ));
     }
+    *sources = std::mem::take(&mut given.sources);
     validate::validate(given, default_host)
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 
-use server::config::{self, Stop, help};
+use server::config::{self, Sources, Stop, help};
 use server::observe::logging;
 use server::process;
 
@@ -41,25 +41,27 @@ fn run() -> ExitCode {
     let environment: BTreeMap<String, String> = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
         .collect();
-    let config = match config::load(&args, &environment) {
+    let mut sources = Sources::default();
+    let config = match config::load_with_sources(&args, &environment, &mut sources) {
         Ok(config) => config,
-        Err(stop) => return explain(stop),
+        Err(stop) => return explain(stop, &sources),
     };
     if let Err(error) = logging::configure(&config.flags) {
-        return fail("failed to verify flags", &error);
+        log_fatal("failed to verify flags", ("error", &format!("{error:#}")), &sources);
+        return ExitCode::FAILURE;
     }
     config.notes.iter().for_each(logging::note);
     match process::run(config) {
         Ok(code) => code,
         Err(error) => {
-            logging::fatal("the member cannot run", &[("error", &format!("{error:#}"))]);
+            log_fatal("the member cannot run", ("error", &format!("{error:#}")), &sources);
             // No destructors run here: threads of the storage engine may still use its C++ objects, and would abort.
             signal_hook::low_level::exit(1)
         }
     }
 }
 
-fn explain(stop: Stop) -> ExitCode {
+fn explain(stop: Stop, sources: &Sources) -> ExitCode {
     match stop {
         Stop::Help => {
             print(io::stderr(), &format!("{}\n", help::USAGE));
@@ -75,11 +77,11 @@ fn explain(stop: Stop) -> ExitCode {
             ExitCode::from(2)
         }
         Stop::Refused(reason) => {
-            tracing::warn!(error = %reason, "failed to verify flags");
+            tracing::warn!(error = %reason, settings = sources.named_in(&reason), "failed to verify flags");
             ExitCode::FAILURE
         }
         Stop::Fatal { message, field, value } => {
-            logging::fatal(message, &[(field, &value)]);
+            log_fatal(message, (field, &value), sources);
             ExitCode::FAILURE
         }
     }
@@ -94,17 +96,20 @@ fn print(mut out: impl Write, text: &str) {
     }
 }
 
-fn fail(message: &str, error: &anyhow::Error) -> ExitCode {
-    logging::fatal(message, &[("error", &format!("{error:#}"))]);
-    ExitCode::FAILURE
+/// Logs an error, and where the settings that it names come from.
+fn log_fatal(message: &str, (field, error): (&str, &str), sources: &Sources) {
+    let settings = sources.named_in(error);
+    let settings = settings.as_deref().map(|settings| ("settings", settings));
+    logging::fatal(message, &Vec::from_iter([(field, error)].into_iter().chain(settings)));
 }
 
-/// Logs each panic as one line. A panic is a broken invariant, and in a release build it ends the process.
+/// Logs each panic as one line. A panic is a broken invariant, so it ends the process.
 fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let thread = std::thread::current();
         let text = panic.payload_as_str().unwrap_or("a panic without a message");
         logging::fatal(text, &[("panic_at", &place), ("thread", thread.name().unwrap_or("unnamed"))]);
+        server::base::shutdown::crash();
     }));
 }

@@ -11,6 +11,15 @@ use tonic::Code;
 
 use crate::program;
 
+/// Regression: the member left a core file, with stored values in it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sigquit_ends_a_member_with_a_status() -> Result<()> {
+    let mut member = Member::start(program()).await?;
+    member.signal(rustix::process::Signal::QUIT)?;
+    assert_eq!(member.wait_exit(std::time::Duration::from_secs(60)).await?.code(), Some(2));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_sigterm_and_sigkill() -> Result<()> {
     let mut member = Member::start(program()).await?;

@@ -65,7 +65,7 @@ pub struct Undo {
     #[arg(long, value_name = "string")]
     #[arg(help = "the value of kube-apiserver's flag of this name (default \"/registry\")")]
     etcd_prefix: Option<String>,
-    #[arg(long, value_name = "int", value_parser = gotext::parse_int, help = "go back to this revision")]
+    #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64), help = "go back to this revision")]
     rev: Option<i64>,
     #[arg(long, value_name = "string", help = "read the old keys from this snapshot file or object")]
     from: Option<OsString>,
@@ -77,7 +77,7 @@ pub struct Undo {
     created: bool,
     #[arg(long, help = "also write objects of Kubernetes that the API server may be unable to read")]
     force: bool,
-    #[arg(long, value_name = "int", value_parser = gotext::parse_int)]
+    #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64))]
     #[arg(help = "make the changes; the value is the revision of the plan, from its last line")]
     apply: Option<i64>,
     #[arg(hide = true)]

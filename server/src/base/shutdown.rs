@@ -6,6 +6,9 @@ use std::sync::OnceLock;
 use state::error::is_full_disk;
 use tokio::sync::watch;
 
+/// The exit status after a fault or a panic. etcd has it after a panic too.
+pub const CRASHED: i32 = 2;
+
 /// Advice for a member that cannot trust its files. It has their paths.
 static IF_DAMAGED: OnceLock<String> = OnceLock::new();
 
@@ -49,7 +52,13 @@ pub fn fatal(error: &dyn Display) -> ! {
     #[cfg(feature = "simulation")]
     crate::base::simulation::end_member(error);
     #[cfg(not(feature = "simulation"))]
-    std::process::abort()
+    crash()
+}
+
+/// Ends the process at once with [`CRASHED`]. An abort would leave a core file, with stored values and keys in it.
+pub fn crash() -> ! {
+    // `exit` would destroy RocksDB's static objects while its threads run.
+    signal_hook::low_level::exit(CRASHED)
 }
 
 /// Advice for a member that has stopped following etcd.

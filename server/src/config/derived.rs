@@ -43,45 +43,50 @@ pub fn discovery_login(flags: &Flags, notes: &mut Vec<Note>) -> Option<(String, 
     Some((user.to_owned(), password.to_owned()))
 }
 
-/// The prefixes of keys in `--prefix-quotas`, each with its limit in bytes.
+/// The prefixes of keys in `--prefix-quotas`, each with its limit in bytes. A comma or a line break separates two limits.
 ///
 /// # Errors
-/// When a part is not `prefix=bytes`, or if no character follows a `*`.
+/// When a part is not one `prefix=bytes`, if no character follows a `*`, or if a prefix has two limits.
 pub fn prefix_quotas(text: &str) -> Result<Vec<(String, i64)>, String> {
-    let parse = |part: &str| {
-        let (prefix, bytes) = part.rsplit_once('=')?;
-        let bytes = gotext::parse_size(bytes.strip_prefix('+').unwrap_or(bytes)).ok()?.try_into().ok()?;
-        (!prefix.is_empty()).then(|| (prefix.to_owned(), bytes))
-    };
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(|part| {
-        let parsed = parse(part).ok_or_else(|| {
-            format!("--prefix-quotas: {part:?} is not prefix=bytes: write, for example, /a/=500MB,/b/=1.5GiB")
-        })?;
-        match parsed.0.ends_with('*') || parsed.0.contains("**") {
-            true => Err(format!("--prefix-quotas: {part:?} needs another character after a *")),
-            false => Ok(parsed),
+    let mut limits: Vec<(String, i64)> = Vec::new();
+    for part in text.split([',', '\n']).map(str::trim).filter(|part| !part.is_empty()) {
+        let refusal = |reason: &str| format!("--prefix-quotas: {part:?} {reason}");
+        let (prefix, bytes) = prefix_quota(part)
+            .ok_or_else(|| refusal("is not prefix=bytes: write, for example, /a/=500MB,/b/=1.5GiB"))?;
+        if has_a_limit_inside(prefix) {
+            return Err(refusal("has several limits: separate them with commas"));
         }
-    });
-    parts.collect()
+        if prefix.starts_with(['"', '\'']) {
+            return Err(refusal("has quotes, which would be a part of the prefix: remove them"));
+        }
+        if prefix.ends_with('*') || prefix.contains("**") {
+            return Err(refusal("needs another character after a *"));
+        }
+        if limits.iter().any(|(known, _)| known == prefix) {
+            return Err(refusal("is the second limit of its prefix"));
+        }
+        limits.push((prefix.to_owned(), bytes));
+    }
+    Ok(limits)
 }
 
-/// Warnings about limits that are allowed, but probably mistyped.
-pub fn doubtful_limits(flags: &Flags, prefix_quotas: &[(String, i64)]) -> Vec<Note> {
-    let sizes = [
-        ("--request-memory", flags.request_memory.0),
-        ("--memory-budget", flags.memory_budget.0 as i64),
-        ("--long-write-rate", flags.long_write_rate.0 as i64),
-    ];
-    let tiny = sizes.into_iter().filter(|(_, bytes)| (1..1 << 20).contains(bytes)).map(|(flag, bytes)| {
-        Note::warning(
-            "a size without a unit is in bytes: write, for example, 512MiB",
-            format!("{flag}={bytes}"),
-        )
-    });
-    let joined = prefix_quotas.iter().filter(|(prefix, _)| prefix.contains('=')).map(|(prefix, _)| {
-        Note::warning("a prefix in --prefix-quotas contains '=': a comma separates two limits", prefix)
-    });
-    tiny.chain(joined).collect()
+fn prefix_quota(part: &str) -> Option<(&str, i64)> {
+    let (prefix, bytes) = part.rsplit_once('=')?;
+    let bytes = gotext::parse_size(bytes.strip_prefix('+').unwrap_or(bytes)).ok()?.try_into().ok()?;
+    Some((prefix.trim_end(), bytes)).filter(|(prefix, _)| !prefix.is_empty())
+}
+
+/// Returns true for a text such as `/a/=1kB;/b/`: a size follows an equals sign, and ends with no slash. A prefix such as
+/// `/zone=1/` is a prefix.
+fn has_a_limit_inside(prefix: &str) -> bool {
+    prefix.split('=').skip(1).any(|rest| {
+        let rest = rest.trim_start();
+        let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '.').unwrap_or(rest.len());
+        let (size, after) = rest.split_at(end);
+        let has_unit = size.ends_with(['B', 'b']);
+        let is_separated = after.starts_with(|c: char| c.is_whitespace() || ";:&|+".contains(c));
+        gotext::parse_size(size).is_ok() && (has_unit || is_separated)
+    })
 }
 
 #[cfg(test)]
@@ -148,15 +153,18 @@ mod tests {
         assert_eq!([login("--discovery-user=a"), login("--discovery-password=a")], [(None, 1), (None, 1)]);
     }
 
-    /// Regression: a semicolon joined two limits into one prefix that no key has.
+    /// Regression: these texts gave one prefix that no key has, so nothing was limited.
     #[test]
-    fn mistyped_limits_get_a_warning() {
-        let warnings = |line: &str| {
-            let flags = flags(line);
-            doubtful_limits(&flags, &prefix_quotas(&flags.prefix_quotas).expect(line)).len()
-        };
-        assert_eq!(warnings("--prefix-quotas=/a/=1kB,/b/=1kB --request-memory=512MiB"), 0);
-        assert_eq!(warnings("--prefix-quotas=/a/=1kB;/b/=1kB"), 1);
-        assert_eq!(warnings("--request-memory=512 --memory-budget=512 --long-write-rate=32"), 3);
+    fn limits_mean_what_they_seem_to_or_are_refused() {
+        let both = vec![("/a/".to_owned(), 1000), ("/b/".to_owned(), 1000)];
+        for text in ["/a/ = 1KB, /b/ = 1KB", "/a/=1KB\n/b/=1KB\n", "/a/=1 KB,\r\n  /b/=1000\r\n"] {
+            assert_eq!(prefix_quotas(text), Ok(both.clone()), "{text:?}");
+        }
+        for text in ["/a/=1KB /b/=1KB", "/a/=1000;/b/=1KB", "/a/ = 1 KB /b/ = 1 KB", "/a/=1KB/b/=1KB"] {
+            assert!(prefix_quotas(text).unwrap_err().contains("several limits"), "{text}");
+        }
+        assert!(prefix_quotas("'/a/'=1KB").unwrap_err().contains("quotes"));
+        assert!(prefix_quotas("/a/=1KB,/a/=2KB").unwrap_err().contains("second limit"));
+        assert_eq!(prefix_quotas("/zone=1/my keys/=5"), Ok(vec![("/zone=1/my keys/".to_owned(), 5)]));
     }
 }

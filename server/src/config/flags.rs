@@ -7,7 +7,7 @@
 use datadir::url::Urls;
 
 use super::gates::Gates;
-use super::units::{Age, MILLISECOND, Pause, Period, SECOND, Size};
+use super::units::{Age, MILLISECOND, Period, SECOND, Size};
 use super::value::{ClusterState, DiscoveryFallback, GoDuration, Strings, V2Deprecation, Value};
 use super::yaml::Yaml;
 
@@ -25,8 +25,6 @@ pub struct Flag {
     pub set: fn(&mut Flags, &str) -> Result<(), String>,
     /// Sets the value from the configuration file. False if the file selects the default.
     pub set_yaml: fn(&mut Flags, &Yaml) -> Result<bool, String>,
-    /// True for a number in the configuration file that is meant as a duration with a unit.
-    pub lacks_unit: fn(&Yaml) -> bool,
 }
 
 impl Flag {
@@ -86,7 +84,6 @@ macro_rules! flags {
                 let given = <$kind as Value>::from_yaml(value)?;
                 Ok(given.map(|value| flags.$field = value).is_some())
             },
-            lacks_unit: <$kind as Value>::lacks_unit,
         },)*)*];
     };
 }
@@ -237,7 +234,7 @@ flags! {
         /// 'periodic' (the retention is a duration; a number without a unit means hours), 'revision', or 'growth' (compacts
         /// when old revisions need this percentage of the size of the current keys, and keeps five minutes).
         auto_compaction_mode: String = "periodic",
-        /// No effect: there is no v2 store.
+        /// With 'write-only-drop-data', --adopt moves a directory that has keys of the v2 API, and leaves those keys behind.
         v2_deprecation: V2Deprecation = "write-only",
     }
     "Security" {
@@ -364,7 +361,7 @@ flags! {
         compact_hash_check_time: GoDuration = "1m",
         /// Pause between two rounds of the background check, which compares the stored data of all members (0: this
         /// member takes no part).
-        data_check_interval: Pause = "1h",
+        data_check_interval: Age = "1h",
         /// Bytes per second that each member reads for the background check, such as 4MiB. The leader's value counts.
         data_check_rate: Size<u64> = "1048576",
         /// Maximum number of revisions that one step of a compaction deletes (0: 1000).

@@ -41,8 +41,8 @@ const INTRODUCTION: &str = "\
 Each flag is also an environment variable: `--data-dir` is `ETCD_DATA_DIR`. With `--config-file`, the member reads a YAML
 file with etcd's keys instead, and ignores flags and variables. [The proxies](proxies.md) have flags of their own.
 
-Write each duration of Quorate's own flags with a unit, such as `5ms`, `10s` or `24h`. If a small number has none, the member refuses
-to start, or it warns and uses the default.
+Write each duration of Quorate's own flags with a unit, such as `5ms`, `10s` or `24h`. Write small sizes with a unit too, such as `512MiB`. The member
+refuses a small number without one.
 ";
 
 fn table<'a>(title: &str, flags: impl Iterator<Item = &'a Flag>) -> String {

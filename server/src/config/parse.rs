@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::flags::{ALIASES, Alias, FLAGS, Flag, Flags, IGNORED, find};
+use super::sources::{Source, Sources};
 use super::value::parse_bool;
 use super::yaml::Yaml;
 
@@ -71,6 +72,8 @@ pub struct Given {
     pub set: BTreeSet<String>,
     /// Messages that are logged later.
     pub notes: Vec<Note>,
+    /// Where the values come from.
+    pub sources: Sources,
 }
 
 impl Given {
@@ -120,6 +123,15 @@ impl Target {
     }
 }
 
+/// The flag that a name sets: the name itself, unless it is an alias.
+fn meant(name: &str) -> &str {
+    match ALIASES.iter().find(|(alias, _)| *alias == name) {
+        Some((_, Alias::Flag(flag))) => flag,
+        Some((_, Alias::Gate(_))) => "feature-gates",
+        None => name,
+    }
+}
+
 fn target(name: &str) -> Option<Target> {
     if let Some(flag) = find(name) {
         return Some(Target::Flag(flag));
@@ -143,6 +155,7 @@ pub fn read(args: &[String], environment: &BTreeMap<String, String>) -> Result<G
         && let Some(path) = environment.get("ETCD_CONFIG_FILE")
     {
         given.flags.config_file = path.clone();
+        given.sources.add("config-file", path, Source::Variable("ETCD_CONFIG_FILE".to_owned()));
     }
     if given.flags.config_file.is_empty() {
         from_environment(&mut given, environment)?;
@@ -188,6 +201,7 @@ fn command_line(args: &[String]) -> Result<Given, Stop> {
                 .map(String::as_str)
                 .ok_or_else(|| Stop::Usage(format!("flag needs an argument: -{name}")))?,
         };
+        given.sources.add(meant(name), value, Source::CommandLine);
         given.set(name, value).map_err(|reason| {
             Stop::Usage(if boolean {
                 format!("invalid boolean value {value:?} for -{name}: {reason}")
@@ -244,6 +258,7 @@ fn from_environment(given: &mut Given, environment: &BTreeMap<String, String>) -
         given
             .set(name, value)
             .map_err(|reason| Stop::Refused(format!("invalid value {value:?} for {variable}: {reason}")))?;
+        given.sources.add(self::meant(name), value, Source::Variable(variable.clone()));
         given.notes.push(Note::info("recognized and used environment variable", redacted(variable, value)));
     }
     // Several flags and variables can set gates. The command line has priority.
@@ -253,7 +268,11 @@ fn from_environment(given: &mut Given, environment: &BTreeMap<String, String>) -
 
 /// The text of a variable for the log, without passwords.
 fn redacted(variable: &str, value: &str) -> String {
-    let value = if variable.contains("PASSWORD") { "<not shown>" } else { value };
+    let value = if variable.contains("PASSWORD") || variable == "ETCD_DISCOVERY_USER" {
+        "<not shown>"
+    } else {
+        value
+    };
     format!("{variable}={value}")
 }
 
@@ -354,13 +373,6 @@ impl Given {
         let known = target(name)
             .filter(|_| nested.is_some() || (elsewhere.is_none() && !NOT_IN_FILE.contains(&path)));
         let taken = match known {
-            Some(Target::Flag(flag)) if (flag.lacks_unit)(value) => {
-                self.notes.push(Note::warning(
-                    "a duration in the configuration file has no unit, so the default applies: write it like 5ms, 10s or 24h",
-                    path,
-                ));
-                false
-            }
             Some(Target::Flag(flag)) => (flag.set_yaml)(&mut self.flags, value)?,
             Some(Target::Gate(gate, flag)) => {
                 let on = value
@@ -379,6 +391,11 @@ impl Given {
             }
         };
         if taken {
+            self.sources.add(
+                meant(name),
+                value.as_text().unwrap_or_default(),
+                Source::File(path.replace('/', ".")),
+            );
             self.mark(name);
         }
         Ok(())
@@ -399,16 +416,10 @@ mod tests {
 
     /// Regression: `archive-base-interval: 24` meant 24 nanoseconds, so the leader uploaded all data each second.
     #[test]
-    fn a_small_number_for_our_own_duration_gets_the_default() {
-        let given =
-            read_file("{archive-base-interval: 24, archive-interval: 999999999, group-commit-interval: 5}");
-        let Given { flags, notes, .. } = given.unwrap();
-        let warned: Vec<&str> =
-            notes.iter().filter(|note| note.warning).map(|note| &note.about[..]).collect();
-        assert_eq!(warned, ["archive-base-interval", "archive-interval", "group-commit-interval"]);
-        assert_eq!(flags.archive_base_interval.to_string(), "24h0m0s");
-        assert_eq!(flags.archive_interval.to_string(), "10s");
-        assert_eq!(flags.group_commit_interval.to_string(), "0s");
+    fn a_small_number_for_our_own_duration_is_refused() {
+        for line in ["archive-base-interval: 24", "archive-interval: 999999999", "group-commit-interval: 5"] {
+            assert!(read_file(line).unwrap_err().contains("write a duration such as"), "{line}");
+        }
 
         let given = read_file("{archive-interval: 1000000000, group-commit-interval: 5000000}").unwrap();
         assert_eq!(given.notes, []);

@@ -8,6 +8,9 @@ use super::yaml::Yaml;
 
 const DURATION_FORM: &str = "write a duration such as 5ms, 90s, 12h or 7d, or 0";
 
+/// A smaller number without a unit is a slip, such as `512` for 512 MiB.
+const BARE_BYTES_MIN: i128 = 1 << 17;
+
 /// A number of bytes, with or without a unit: `268435456`, `256MiB`, `1.5GB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size<T>(pub T);
@@ -16,44 +19,46 @@ impl<T: TryFrom<i128>> Size<T> {
     fn of(bytes: i128) -> Result<Self, String> {
         T::try_from(bytes).map(Size).map_err(|_| "value out of range".to_owned())
     }
+
+    fn without_unit(bytes: i128) -> Result<Self, String> {
+        if (1..BARE_BYTES_MIN).contains(&bytes) {
+            return Err(format!(
+                "a small size needs a unit: write {bytes}MiB, or {bytes}B if you mean bytes"
+            ));
+        }
+        Self::of(bytes)
+    }
 }
 
 impl<T: TryFrom<i128>> Value for Size<T> {
     fn parse(text: &str) -> Result<Self, String> {
-        Self::of(parse_integer(text).or_else(|_| gotext::parse_size(text).map(i128::from))?)
+        // Go would read a number with a leading zero as octal.
+        match text.trim().parse().or_else(|_| parse_integer(text)) {
+            Ok(bytes) => Self::without_unit(bytes),
+            Err(_) => Self::of(gotext::parse_size(text)?.into()),
+        }
     }
 
     fn from_yaml(value: &Yaml) -> Result<Option<Self>, String> {
-        match value.as_integer() {
-            Some(bytes) => Self::of(bytes).map(Some),
-            None => Self::parse(value.as_text().unwrap_or_default()).map(Some),
-        }
+        let parsed = Self::parse(value.as_text().unwrap_or_default());
+        // YAML has further forms of a number, such as `8.0e+9`.
+        parsed.or_else(|error| value.as_integer().map_or(Err(error), Self::without_unit)).map(Some)
     }
 }
 
-/// A duration that can be written in days, too: `30d`. A negative one is zero.
+/// A duration that can be written in days, too: `30d`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Age(pub Duration);
 
 impl Value for Age {
     fn parse(text: &str) -> Result<Age, String> {
+        if text.trim().starts_with('-') {
+            return Err(DURATION_FORM.to_owned());
+        }
         // Go's durations end after 292 years.
         match text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok()) {
             Some(days) => Ok(Age(Duration::from_secs(u64::from(days) * 24 * 3600))),
             None => with_days(text).map(|duration| Age(duration.get())),
-        }
-    }
-}
-
-/// An [`Age`] that is not negative.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pause(pub Duration);
-
-impl Value for Pause {
-    fn parse(text: &str) -> Result<Pause, String> {
-        match text.trim().starts_with('-') {
-            true => Err(DURATION_FORM.to_owned()),
-            false => Age::parse(text).map(|Age(pause)| Pause(pause)),
         }
     }
 }
@@ -89,13 +94,10 @@ impl<const NUMBER_MIN: i64> Value for Period<NUMBER_MIN> {
 
     fn from_yaml(value: &Yaml) -> Result<Option<Self>, String> {
         match value.as_integer() {
+            Some(number) if (1..i128::from(NUMBER_MIN)).contains(&number) => Err(DURATION_FORM.to_owned()),
             Some(_) => Ok(GoDuration::from_yaml(value)?.map(Period)),
             None => Self::parse(value.as_text().unwrap_or_default()).map(Some),
         }
-    }
-
-    fn lacks_unit(value: &Yaml) -> bool {
-        value.as_integer().is_some_and(|number| (1..i128::from(NUMBER_MIN)).contains(&number))
     }
 }
 
@@ -125,9 +127,15 @@ mod tests {
 
     #[test]
     fn sizes_have_units_or_any_form_of_a_number() {
-        for (text, bytes) in
-            [("512MiB", 512 << 20), ("1.5 GB", 1_500_000_000), ("1_000", 1000), ("0x1b", 27), ("-1", -1)]
-        {
+        for (text, bytes) in [
+            ("512MiB", 512 << 20),
+            ("1.5 GB", 1_500_000_000),
+            ("1_000_000", 1_000_000),
+            ("0x100000", 1 << 20),
+            ("01000000", 1_000_000),
+            ("512B", 512),
+            ("-1", -1),
+        ] {
             assert_eq!(
                 (Size::<i64>::parse(text), in_file(text)),
                 (Ok(Size(bytes)), Ok(Size(bytes))),
@@ -135,6 +143,9 @@ mod tests {
             );
         }
         assert_eq!(in_file("8.0e+9"), Ok(Size(8_000_000_000_u64)));
+        assert!(
+            Size::<u64>::parse("512").unwrap_err().contains("512MiB") && in_file::<Size<u64>>("512").is_err()
+        );
         assert!(Size::<u64>::parse("much").unwrap_err().contains("512MiB"));
         assert!(Size::<u64>::parse("-1").is_err() && Size::<i64>::parse("8EiB").is_err());
     }
@@ -145,12 +156,11 @@ mod tests {
         {
             let duration = Duration::from_secs(seconds);
             assert_eq!((Age::parse(text), in_file(text)), (Ok(Age(duration)), Ok(Age(duration))), "{text}");
-            assert_eq!(in_file(text), Ok(Pause(duration)), "{text}");
             assert_eq!(in_file::<Period<SECOND>>(text).map(|period| period.get()), Ok(duration), "{text}");
         }
         assert_eq!(in_file("10000000000"), Period::<SECOND>::parse("10s"));
         for wrong in ["-1s", "10", "soon", "d", "1d1", "1d-1h", "1h1d"] {
-            assert_eq!(in_file::<Pause>(wrong), Err(DURATION_FORM.to_owned()), "{wrong}");
+            assert_eq!(in_file::<Age>(wrong), Err(DURATION_FORM.to_owned()), "{wrong}");
         }
     }
 }

@@ -23,7 +23,7 @@ const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Checks the flags and calculates the settings that depend on them.
 pub fn validate(given: Given, default_host: impl FnOnce() -> Option<String>) -> Result<Config, Stop> {
-    let Given { mut flags, set, mut notes } = given;
+    let Given { mut flags, set, mut notes, .. } = given;
     let is_set = |name: &str| set.contains(name);
 
     let uses_discovery = !flags.discovery_endpoints.0.is_empty()
@@ -95,7 +95,6 @@ pub fn validate(given: Given, default_host: impl FnOnce() -> Option<String>) -> 
         bytes => bytes,
     };
     let prefix_quotas = derived::prefix_quotas(&flags.prefix_quotas).map_err(Stop::Refused)?;
-    notes.extend(derived::doubtful_limits(&flags, &prefix_quotas));
     Ok(Config {
         data_dir,
         wal_dir,

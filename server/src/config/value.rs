@@ -29,11 +29,6 @@ pub trait Value: Sized {
             text => Self::parse(text).map(Some),
         }
     }
-
-    /// True for a number in the configuration file that is meant as a duration with a unit.
-    fn lacks_unit(_value: &Yaml) -> bool {
-        false
-    }
 }
 
 fn text_of(value: &Yaml) -> Result<&str, String> {
@@ -388,7 +383,7 @@ choice! {
 }
 
 choice! {
-    /// The phase of the v2 store's removal. It is checked and then ignored.
+    /// The phase of the v2 store's removal. It only decides whether `--adopt` may leave v2 keys behind.
     V2Deprecation, |text| format!("invalid value {text:?}"), {
         /// Write to the v2 store, but do not read it.
         WriteOnly = "write-only",

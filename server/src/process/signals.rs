@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use anyhow::Context;
+use signal_hook::consts::{SIGQUIT, SIGXFSZ};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::End;
+use crate::base::shutdown::CRASHED;
 
 /// While this is true, a signal ends process 1 at once: before the member runs, nothing has to stop in order.
 static STARTING: AtomicBool = AtomicBool::new(true);
@@ -15,8 +17,8 @@ static STARTING: AtomicBool = AtomicBool::new(true);
 /// The signals that stop a member in order.
 ///
 /// The kernel does not end process 1 by a signal without a handler. So process 1 also handles SIGHUP and SIGQUIT, with
-/// which some containers are stopped. In other processes these two keep their action: for example, `nohup` makes a
-/// process ignore SIGHUP.
+/// which some containers are stopped. In other processes SIGHUP keeps its action: for example, `nohup` makes a
+/// process ignore it.
 fn stop_signals() -> &'static [SignalKind] {
     const SIGNALS: [SignalKind; 4] =
         [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()];
@@ -25,10 +27,16 @@ fn stop_signals() -> &'static [SignalKind] {
 
 /// Lets signals end process 1 until a member handles them. The kernel does so for every other process.
 ///
+/// As in a Go program, SIGQUIT and a limit for the size of files leave no core file: the first ends the process with a
+/// status, and the second fails the write.
+///
 /// # Errors
 /// When the system refuses a signal handler.
 pub fn exit_on_early_signals() -> anyhow::Result<()> {
+    static ALWAYS: AtomicBool = AtomicBool::new(true);
+    signal_hook::flag::register(SIGXFSZ, &ALWAYS).context("signals")?;
     if std::process::id() != 1 {
+        signal_hook::flag::register_conditional_shutdown(SIGQUIT, CRASHED, &ALWAYS).context("signals")?;
         return Ok(());
     }
     for kind in stop_signals() {

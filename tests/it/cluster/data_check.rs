@@ -354,7 +354,7 @@ async fn a_round_continues_after_restarts_and_under_another_leader() -> Result<(
         ensure!(metric(&cluster, at, "quorate_data_check_read_bytes_total")? == 0.0, "the check is off");
         cluster[at].kill().await?;
         set_check_interval(&mut cluster[at], OFTEN);
-        cluster[at].options_mut().args.push("--data-check-rate=4000".into());
+        cluster[at].options_mut().args.push("--data-check-rate=4000B".into());
     }
     let leader = cluster.start_all().await?;
     let next = cluster.others(&[leader])[0];

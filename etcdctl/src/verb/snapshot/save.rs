@@ -38,7 +38,7 @@ There is no timeout unless --command-timeout is given.";
 /// The argument and flag of `snapshot save`.
 #[derive(Debug, clap::Args)]
 pub struct Save {
-    #[arg(long, value_name = "uint", value_parser = gotext::parse_uint)]
+    #[arg(long, value_name = "uint", value_parser = gotext::parse_decimal)]
     #[arg(help = "if <filename> is a directory: keep this number of snapshots in it and remove older ones")]
     keep: Option<u64>,
     #[command(flatten)]

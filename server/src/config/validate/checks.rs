@@ -84,6 +84,12 @@ fn archive(flags: &Flags) -> Result<(), String> {
             flags.archive
         ));
     }
+    if flags.archive.ends_with(char::is_whitespace) {
+        return Err(format!(
+            "--archive ends with a space, which would name another folder: {:?}",
+            flags.archive
+        ));
+    }
     for (flag, interval) in
         [("archive-interval", flags.archive_interval), ("archive-base-interval", flags.archive_base_interval)]
     {

@@ -97,7 +97,7 @@ pub(super) fn of_values(flags: &mut Flags, set: &BTreeSet<String>, notes: &mut V
         (
             "v2-deprecation",
             "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, \
-             ignoring user input.",
+             ignoring user input, except that --adopt may then drop keys of the v2 API.",
         ),
     ];
     for (_, text) in IN_ETCDS_WORDS.iter().filter(|(flag, _)| set.contains(*flag)) {

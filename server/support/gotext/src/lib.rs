@@ -252,6 +252,11 @@ pub fn parse_uint_base(text: &str, base: u32) -> Result<u64, String> {
     magnitude(text, text, base, u64::MAX, "ParseUint")
 }
 
+/// A number in decimal digits. For Go's flags, a leading zero would make it octal.
+pub fn parse_decimal(text: &str) -> Result<u64, String> {
+    parse_uint_base(text, 10)
+}
+
 fn signed(text: &str, digits: &str, base: u32) -> Result<i64, String> {
     let limit = if text.starts_with('-') { i64::MIN.unsigned_abs() } else { i64::MAX.unsigned_abs() };
     let value = magnitude(text, digits, base, limit, "ParseInt")?;
