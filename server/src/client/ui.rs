@@ -28,7 +28,7 @@ use http_body_util::Full;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
-use self::access::{Logins, Refused};
+use self::access::{ClientPort, Logins, Refused};
 use self::data::Collector;
 use crate::base::shutdown::stopped;
 use crate::config::Config;
@@ -60,19 +60,17 @@ pub struct Ui {
     node: OnceLock<Node>,
     logins: Logins,
     collector: Collector,
-    /// True if clients need a certificate. Then the names of keys are not shown to clients without one.
-    needs_certificate: bool,
+    client_port: ClientPort,
 }
 
 impl Ui {
     /// The page of a member that has not started yet.
     pub fn new(config: &Config) -> Self {
-        let flags = &config.flags;
         Self {
             node: OnceLock::new(),
             logins: Logins::new(),
             collector: Collector::default(),
-            needs_certificate: flags.client_cert_auth || !flags.trusted_ca_file.is_empty(),
+            client_port: ClientPort::of(config),
         }
     }
 
@@ -90,13 +88,19 @@ impl Ui {
     }
 
     async fn respond(&self, request: PageRequest<'_>) -> Response<Full<Bytes>> {
-        let PageRequest { path, headers, common_name, encrypted, address } = request;
-        let credentials = Credentials { address, ..Credentials::default() };
+        let PageRequest { path, headers, visitor } = request;
+        let is_admitted = self.client_port.admits(visitor, headers);
+        let credentials = Credentials { address: visitor.address, ..Credentials::default() };
         // An empty state that stands in for a damaged one knows no users, and would let everybody in.
         let has_state = |node: &&Node| !node.raft().fence().is_stuck() || !node.reader().members().is_empty();
         let node = self.node.get().filter(has_state).map(|node| node.for_client(credentials));
+        // Otherwise this port would test passwords for a client that the client port never asks for one.
+        if !is_admitted && node.as_ref().is_some_and(Node::auth_enabled) {
+            return refusal(Refused::NotAdmitted);
+        }
         if let Some(node) = &node
-            && let Err(refused) = self.logins.check(node, common_name, headers.get(AUTHORIZATION)).await
+            && let Err(refused) =
+                self.logins.check(node, visitor.common_name.as_deref(), headers.get(AUTHORIZATION)).await
         {
             return refusal(refused);
         }
@@ -104,8 +108,7 @@ impl Ui {
             ("/ui", _) => respond(StatusCode::OK, "text/html; charset=utf-8", PAGE),
             ("/ui/data", None) => respond(StatusCode::OK, "application/json", r#"{"starting":true}"#),
             ("/ui/data", Some(node)) => {
-                // With authentication, the user is root. Otherwise the rule of the client port holds.
-                let shows_keys = node.auth_enabled() || encrypted || !self.needs_certificate;
+                let shows_keys = is_admitted && visitor.may_see_names(headers);
                 respond(StatusCode::OK, "application/json", self.collector.json(node, shows_keys).await)
             }
             _ => plain_error(StatusCode::NOT_FOUND, "404 page not found"),
@@ -116,6 +119,7 @@ impl Ui {
 fn refusal(refused: Refused) -> Response<Full<Bytes>> {
     let status = match refused {
         Refused::NoRoot => StatusCode::UNAUTHORIZED,
+        Refused::NotAdmitted => StatusCode::FORBIDDEN,
         Refused::Busy => StatusCode::SERVICE_UNAVAILABLE,
     };
     let mut response = plain_error(status, &refused.to_string());

@@ -22,11 +22,18 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use proto::etcdserverpb as pb;
 use tokio::sync::{Mutex, oneshot};
+use tokio_rustls::server::TlsStream;
 
 use crate::base::threads;
 use crate::config::Config;
 use crate::config::help::ETCD_VERSION;
+use crate::net::tls::Acceptor;
+use crate::observe::hidden;
 use crate::observe::metrics::METRICS;
+
+/// Proxies add one of these to a request.
+const FORWARDING_HEADERS: [&str; 5] =
+    ["forwarded", "x-forwarded-for", "x-forwarded-proto", "x-real-ip", "via"];
 
 /// The outcome of a check, with the reason when it failed.
 pub type Checked<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
@@ -44,6 +51,10 @@ pub trait Health: Send + Sync + 'static {
     /// The finding, if this member's data is damaged.
     fn damage(&self) -> Option<String> {
         None
+    }
+    /// Whether clients of the API need a login.
+    fn needs_login(&self) -> bool {
+        true
     }
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
@@ -68,9 +79,39 @@ pub trait Page: Send + Sync + 'static {
     ) -> Pin<Box<dyn Future<Output = Response<Full<Bytes>>> + Send + 'a>>;
 }
 
-/// The common name in the verified certificate of a client.
-#[derive(Clone)]
-struct CommonName(Arc<str>);
+/// The other end of a connection.
+#[derive(Clone, Debug, Default)]
+pub struct Visitor {
+    /// True if the connection uses TLS.
+    pub encrypted: bool,
+    /// True if the client has shown a certificate, which the port has verified.
+    pub has_certificate: bool,
+    /// The common name in that certificate, if it is the name of a user.
+    pub common_name: Option<Arc<str>>,
+    /// The address of the client. `None`: a Unix socket.
+    pub address: Option<SocketAddr>,
+}
+
+impl Visitor {
+    /// The client of a connection that `acceptor` has accepted.
+    pub fn with_tls<S>(acceptor: &Acceptor, stream: &TlsStream<S>, address: Option<SocketAddr>) -> Self {
+        // A port asks for a certificate only if it verifies it.
+        let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+        Self { encrypted: true, has_certificate, common_name: acceptor.common_name(stream), address }
+    }
+
+    /// Returns true if the request comes from this host, and no proxy says that it has forwarded it.
+    pub fn is_local(&self, headers: &HeaderMap) -> bool {
+        let is_loopback = self.address.is_none_or(|address| address.ip().to_canonical().is_loopback());
+        is_loopback && !FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name))
+    }
+
+    /// Returns true if the request may learn names of keys without a login. etcd shows none on these paths, so people open them
+    /// widely.
+    pub fn may_see_names(&self, headers: &HeaderMap) -> bool {
+        self.has_certificate || self.is_local(headers)
+    }
+}
 
 /// A GET request for the page.
 pub struct PageRequest<'a> {
@@ -78,12 +119,8 @@ pub struct PageRequest<'a> {
     pub path: &'a str,
     /// The headers.
     pub headers: &'a HeaderMap,
-    /// The common name in the client's verified certificate, if it is the name of a user.
-    pub common_name: Option<&'a str>,
-    /// True if the connection uses TLS.
-    pub encrypted: bool,
-    /// The address of the client. `None`: a Unix socket.
-    pub address: Option<SocketAddr>,
+    /// The client.
+    pub visitor: &'a Visitor,
 }
 
 /// The kind of port that received a request.
@@ -158,9 +195,13 @@ fn host_of<B>(request: &Request<B>) -> Option<&str> {
     host.or_else(|| request.uri().host())
 }
 
-/// Answers a request that is neither gRPC nor for the JSON gateway. The body of the request is ignored. On a port with
-/// the page, the extensions contain the [`SocketAddr`] of the client.
-pub async fn handle<B>(request: Request<B>, context: &HttpContext, encrypted: bool) -> Response<Full<Bytes>> {
+/// Answers a request that is neither gRPC nor for the JSON gateway. The body of the request is ignored.
+pub async fn handle<B>(
+    request: Request<B>,
+    context: &HttpContext,
+    visitor: &Visitor,
+) -> Response<Full<Bytes>> {
+    let encrypted = visitor.encrypted;
     let path = request.uri().path();
     if context.page.is_some() && matches!(path, "/" | "/ui/") {
         return paths::redirect(&request, "/ui");
@@ -170,20 +211,13 @@ pub async fn handle<B>(request: Request<B>, context: &HttpContext, encrypted: bo
             let advice = "use the IP address of the member, or add this host name to --host-whitelist";
             return plain_error(StatusCode::FORBIDDEN, advice);
         }
-        let address = request.extensions().get().copied();
-        let visit = PageRequest {
-            common_name: request.extensions().get::<CommonName>().map(|name| &*name.0),
-            path,
-            headers: request.headers(),
-            encrypted,
-            address,
-        };
+        let visit = PageRequest { path, headers: request.headers(), visitor };
         return get(&request, page.render(visit)).await;
     }
     match context.port {
-        Port::Metrics => route(&request, context).await,
+        Port::Metrics => route(&request, context, visitor).await,
         Port::Client => match check_host(&request, context, encrypted) {
-            Ok(cors) => cors.add_to(route(&request, context).await),
+            Ok(cors) => cors.add_to(route(&request, context, visitor).await),
             Err(response) => *response,
         },
     }
@@ -239,7 +273,7 @@ impl Cors {
     }
 }
 
-async fn route<B>(request: &Request<B>, context: &HttpContext) -> Response<Full<Bytes>> {
+async fn route<B>(request: &Request<B>, context: &HttpContext, visitor: &Visitor) -> Response<Full<Bytes>> {
     if let Some(redirect) = paths::to_clean(request) {
         return redirect;
     }
@@ -273,8 +307,10 @@ async fn route<B>(request: &Request<B>, context: &HttpContext) -> Response<Full<
     }
     match (path, context.port) {
         ("/metrics", _) => {
+            let may_read_keys = context.port == Port::Client && !health.needs_login();
+            let shows_names = may_read_keys || visitor.may_see_names(request.headers());
             let health = Arc::clone(&context.health);
-            let body = render_on_thread(move || scrape(&*health)).await;
+            let body = render_on_thread(move || scrape(&*health, shows_names)).await;
             METRICS.process.scrapes.with_label_values(&["200"]).inc();
             respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
         }
@@ -290,12 +326,12 @@ async fn route<B>(request: &Request<B>, context: &HttpContext) -> Response<Full<
 }
 
 /// Returns all metrics as text.
-fn scrape(health: &dyn Health) -> Vec<u8> {
+fn scrape(health: &dyn Health, shows_names: bool) -> Vec<u8> {
     METRICS.process.scrapes_in_flight.inc();
     health.before_scrape();
     let text = METRICS.render();
     METRICS.process.scrapes_in_flight.dec();
-    text
+    if shows_names { text } else { hidden::in_metrics(&text) }
 }
 
 /// Renders a text on its own thread, because this takes milliseconds. Only one such thread runs at a time.

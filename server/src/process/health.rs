@@ -77,7 +77,14 @@ impl Health for MemberHealth {
     fn damage(&self) -> Option<String> {
         // A fenced member fails the read, with its own text.
         let serving = self.node.get().filter(|node| !node.status().is_fenced)?;
-        serving.raft().fence().finding().map(|finding| finding.reason)
+        let finding = serving.raft().fence().finding()?;
+        // Everybody may ask, and the reason for other data names a key.
+        let differs = "its data differs from that of the other members: run `etcdctl doctor`";
+        Some(if finding.cause == Cause::Outvoted { differs.to_owned() } else { finding.reason })
+    }
+
+    fn needs_login(&self) -> bool {
+        self.node.get().is_none_or(Node::auth_enabled)
     }
 
     fn is_learner(&self) -> bool {

@@ -24,6 +24,7 @@ use super::stalling::Stalling;
 use crate::base::shutdown::stopped;
 use crate::client::api::{self, Body, Client, Dialect, RequestBody, Wire};
 use crate::client::json;
+use crate::net::http::Visitor;
 use crate::net::http::{self, HttpContext};
 use crate::net::listen::{Accepted, FirstRequest, HEAD_BYTES_MAX, OpeningTimeout, Stream};
 use crate::net::tls;
@@ -92,32 +93,42 @@ async fn serve_any(
         server: spans::enabled().then(|| stream.local_address()).flatten(),
         common_name: None,
     };
-    let answers = |encrypted, client: Client| {
+    let answers = |visitor: Visitor, client: Client| {
+        let entrance = Arc::new(Entrance { port: Arc::clone(&port), visitor });
         let is_known = |client: &Client| {
             client.common_name.is_some() || client.address.is_some() || client.server.is_some()
         };
         let client = Some(client).filter(is_known);
-        let port = Arc::clone(&port);
         let service = Arc::clone(&service);
         move |mut request: Request<RequestBody>| {
             if let Some(client) = &client {
                 request.extensions_mut().insert(client.clone());
             }
-            let port = Arc::clone(&port);
+            let entrance = Arc::clone(&entrance);
             let service = Arc::clone(&service);
-            async move { route(request, encrypted, &port, &service).await }
+            async move { route(request, &entrance, &service).await }
         }
     };
     let memory = Arc::clone(service.connection());
     match acceptor {
         None => {
-            serve_http(stream, first_request, &transport, memory, stop, Some(fenced), answers(false, client))
-                .await
+            let visitor = Visitor { address: remote, ..Visitor::default() };
+            serve_http(
+                stream,
+                first_request,
+                &transport,
+                memory,
+                stop,
+                Some(fenced),
+                answers(visitor, client),
+            )
+            .await
         }
         Some(acceptor) => match unless_stopped(&stop, acceptor.accept(stream, remote)).await {
             None => {}
             Some(Ok(stream)) => {
-                client.common_name = acceptor.common_name(&stream);
+                let visitor = Visitor::with_tls(acceptor, &stream, remote);
+                client.common_name.clone_from(&visitor.common_name);
                 // If a port has TLS and serves HTTP, etcd uses Go's HTTP/2 server, which allows any number of pings.
                 let ping_min_time = transport.ping_min_time.filter(|_| port.http.is_none());
                 let transport = Transport { ping_min_time, ..*transport };
@@ -128,7 +139,7 @@ async fn serve_any(
                     memory,
                     stop,
                     Some(fenced),
-                    answers(true, client),
+                    answers(visitor, client),
                 )
                 .await
             }
@@ -221,12 +232,19 @@ async fn serve_http1<S, F>(
     }
 }
 
+/// The port of a connection, and its client.
+struct Entrance {
+    port: Arc<Port>,
+    visitor: Visitor,
+}
+
 async fn route(
     request: Request<RequestBody>,
-    encrypted: bool,
-    port: &Port,
+    entrance: &Entrance,
     service: &Arc<api::Service>,
 ) -> Response<Body> {
+    let Entrance { port, visitor } = entrance;
+    let encrypted = visitor.encrypted;
     if port.grpc && is_grpc(&request) {
         let method = request.method().clone();
         let dialect = if encrypted && port.http.is_some() { Dialect::NetHttp } else { Dialect::GrpcGo };
@@ -249,7 +267,7 @@ async fn route(
             }
         }
         Some(context) => {
-            http::handle(Box::pin(without_body(request)).await, context, encrypted).await.map(Body::whole)
+            http::handle(Box::pin(without_body(request)).await, context, visitor).await.map(Body::whole)
         }
         None => {
             let mut response = Response::new(Body::whole("this port serves only gRPC\n"));

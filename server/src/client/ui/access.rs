@@ -1,15 +1,17 @@
 //! Access to the page. Without authentication, everybody sees it. With authentication, only users with the role `root` see
-//! it, and they log in by their certificate or by HTTP Basic.
+//! it, and they log in by their certificate or by HTTP Basic. A client that the client port would not admit cannot log in.
 //!
 //! A browser sends the password with every request, and each check of a password takes a tenth of a second of CPU time.
 //! So the last successful logins are remembered, as hashes with a random key, until users or roles change.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use http::HeaderValue;
+use datadir::url::Url;
+use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use proto::command::Caller;
 use sha2::{Digest as _, Sha256};
@@ -20,6 +22,8 @@ use tonic::Code;
 use tracing::warn;
 
 use crate::client::api::Draft;
+use crate::config::Config;
+use crate::net::http::Visitor;
 use crate::node::Node;
 use crate::node::auth::Password;
 use crate::observe::audit::shortened;
@@ -42,9 +46,44 @@ pub enum Refused {
     /// The client is not a user with the role `root`.
     #[error("log in as a user with the role root")]
     NoRoot,
+    /// The client port would not ask this client for its password.
+    #[error(
+        "a login here needs what the client port needs: a client certificate at an https:// address of --listen-metrics-urls, \
+         or a connection from the member's own host if the client port is closed to others"
+    )]
+    NotAdmitted,
     /// Too many passwords are being checked.
     #[error("too many passwords are being checked: try again")]
     Busy,
+}
+
+/// The rules of the client port before any login. The page gives nobody more than that port does.
+pub struct ClientPort {
+    needs_certificate: bool,
+    /// True: it listens only on loopback addresses and Unix sockets.
+    is_local: bool,
+}
+
+impl ClientPort {
+    /// The rules for this configuration.
+    pub fn of(Config { flags, .. }: &Config) -> Self {
+        let mut urls = flags.listen_client_urls.0.iter().chain(&flags.listen_client_http_urls.0);
+        Self {
+            needs_certificate: flags.client_cert_auth || !flags.trusted_ca_file.is_empty(),
+            is_local: urls.all(is_local),
+        }
+    }
+
+    /// Returns true if this client could use the client port too.
+    pub fn admits(&self, visitor: &Visitor, headers: &HeaderMap) -> bool {
+        visitor.has_certificate || !self.needs_certificate && (!self.is_local || visitor.is_local(headers))
+    }
+}
+
+fn is_local(url: &Url) -> bool {
+    url.is_unix()
+        || url.host() == "localhost"
+        || url.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 type Hash = [u8; 32];

@@ -22,6 +22,7 @@ use crate::node::Node;
 use crate::node::insight::history::INTERVAL_SECONDS;
 use crate::node::insight::{INSIGHT, Split};
 use crate::node::reads::long_read::blocking;
+use crate::observe::hidden;
 
 /// How long an answer is used again.
 const AGE_MAX: Duration = Duration::from_secs(1);
@@ -115,7 +116,7 @@ struct Prefix {
 }
 
 impl Collector {
-    /// The data as JSON. It contains the names of prefixes only if `shows_keys` is true.
+    /// The data as JSON. It contains names of keys and the URL of the archive only if `shows_keys` is true.
     pub async fn json(&self, node: &Node, shows_keys: bool) -> Bytes {
         let mut last = self.last.lock().await;
         if let Some((at, answer)) = &last.answers[usize::from(shows_keys)]
@@ -161,11 +162,12 @@ pub(super) fn text(prefix: &[u8]) -> String {
     }
 }
 
-/// Asks all members at the same time.
+/// Asks all members at the same time. Without `prefixes`, the data has no other names either.
 async fn collect(node: &Node, prefixes: Option<Vec<Prefix>>, events: Vec<Event>) -> Data {
     let mut listed = node.reader().members();
     listed.sort_by(|one, other| one.name.cmp(&other.name));
-    let reports = join_all(listed.iter().map(|member| report(node, member))).await;
+    let shows_names = prefixes.is_some();
+    let reports = join_all(listed.iter().map(|member| report(node, member, shows_names))).await;
     let (mut members, health): (Vec<Member>, Vec<Option<Health>>) = reports.into_iter().unzip();
     let recent: Vec<&[Interval]> =
         health.iter().map(|health| health.as_ref().map_or(&[][..], |health| &health.recent[..])).collect();
@@ -205,7 +207,7 @@ async fn collect(node: &Node, prefixes: Option<Vec<Prefix>>, events: Vec<Event>)
 }
 
 /// The report of one member. This member is asked directly, the others over the peer connections.
-async fn report(node: &Node, listed: &pb::Member) -> (Member, Option<Health>) {
+async fn report(node: &Node, listed: &pb::Member, shows_names: bool) -> (Member, Option<Health>) {
     let asked = unix_time().as_secs_f64();
     let (status, health) = if listed.id == node.member_id() {
         let node = node.clone();
@@ -218,11 +220,27 @@ async fn report(node: &Node, listed: &pb::Member) -> (Member, Option<Health>) {
     let mut member = Member::new(listed, status);
     member.endpoint = listed.peer_ur_ls.first().cloned().unwrap_or_default();
     member.needs_defrag = node.needs_defrag(listed.id);
-    let health: Option<Health> = health.ok();
+    let health: Option<Health> =
+        health.ok().map(|health| if shows_names { health } else { without_names(health) });
     if let Some(health) = &health {
         member.add_health(health, asked, answered);
     }
     (member, health)
+}
+
+/// Hides the texts that can name a key or the archive. The findings stay, without these details.
+fn without_names(mut health: Health) -> Health {
+    let mut texts = vec![&mut health.damage, &mut health.repair_obstacle];
+    texts.extend(health.repairs.iter_mut().map(|repair| &mut repair.reason));
+    texts.extend(health.following.as_mut().map(|following| &mut following.difference));
+    if let Some(archive) = &mut health.archive {
+        texts.extend([&mut archive.url, &mut archive.error]);
+        texts.extend(archive.overdue.iter_mut().map(|duty| &mut duty.error));
+    }
+    for text in texts.into_iter().filter(|text| !text.is_empty()) {
+        *text = hidden::name(text.as_bytes());
+    }
+    health
 }
 
 async fn ask<A: Message + Default>(node: &Node, member: u64, method: Method) -> Result<A, String> {

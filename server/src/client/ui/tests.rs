@@ -8,6 +8,7 @@ use proto::{authpb, etcdserverpb as pb};
 use serde_json::Value;
 
 use super::*;
+use crate::net::http::Visitor;
 use crate::node::Encoded;
 use crate::node::test_member::TestMember;
 
@@ -17,10 +18,19 @@ fn ui(flags: &[&str]) -> Ui {
 }
 
 async fn get(ui: &Ui, path: &str, login: Option<&str>) -> (StatusCode, HeaderMap, String) {
+    get_as(&Visitor::default(), ui, path, login).await
+}
+
+async fn get_as(
+    visitor: &Visitor,
+    ui: &Ui,
+    path: &str,
+    login: Option<&str>,
+) -> (StatusCode, HeaderMap, String) {
     let basic = |login: &str| format!("Basic {}", BASE64_STANDARD.encode(login));
     let login = login.map(|login| (AUTHORIZATION, HeaderValue::try_from(basic(login)).expect("ASCII")));
     let headers = login.into_iter().collect();
-    let request = PageRequest { path, headers: &headers, common_name: None, encrypted: false, address: None };
+    let request = PageRequest { path, headers: &headers, visitor };
     let (head, body) = ui.render(request).await.into_parts();
     let body = body.collect().await.expect("a whole body").to_bytes();
     (head.status, head.headers, String::from_utf8(body.into()).expect("text"))
@@ -87,19 +97,63 @@ async fn only_root_sees_the_page_while_authentication_is_enabled() {
     member.end().await;
 }
 
-/// The names of keys are as secret as the keys themselves. Without TLS, the metrics port asks for no certificate.
+const OPEN: [&str; 2] = ["--listen-client-urls=http://0.0.0.0:1", "--advertise-client-urls=http://a:1"];
+
+/// A client on this host, one elsewhere, one elsewhere with TLS but without a certificate, and one with a certificate.
+fn visitors() -> [Visitor; 4] {
+    let stranger = Visitor { address: "192.0.2.1:1".parse().ok(), ..Visitor::default() };
+    [
+        Visitor { address: "[::ffff:127.0.0.1]:1".parse().ok(), ..Visitor::default() },
+        stranger.clone(),
+        Visitor { encrypted: true, ..stranger.clone() },
+        Visitor { encrypted: true, has_certificate: true, ..stranger },
+    ]
+}
+
+/// Regression: the page showed names of keys to everybody who reached the metrics port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_of_keys_are_hidden_from_clients_without_a_certificate() {
+async fn names_of_keys_need_the_own_host_or_a_certificate() {
     let member = TestMember::leading(|_settings| {}).await;
     let put = pb::PutRequest { key: "/secret/a".into(), ..Default::default() };
     member.node.propose(Encoded::new(Op::Put(put))).await.expect("put");
-    for (flags, shown) in [(&[][..], true), (&["--client-cert-auth"][..], false)] {
+    for (flags, expected) in [
+        (&[][..], [true, false, false, true]),
+        (&OPEN[..], [true, false, false, true]),
+        (&["--client-cert-auth"][..], [false, false, false, true]),
+    ] {
         let ui = ui(flags);
         ui.set(member.node.clone());
-        let (_, _, body) = get(&ui, "/ui/data", None).await;
-        let data: Value = serde_json::from_str(&body).expect("JSON");
-        assert_eq!((data["keys"].as_u64(), data["prefixes"].is_array()), (Some(1), shown), "{body}");
-        assert_eq!(body.contains("secret"), shown, "{body}");
+        for (visitor, shown) in visitors().iter().zip(expected) {
+            let (_, _, body) = get_as(visitor, &ui, "/ui/data", None).await;
+            let data: Value = serde_json::from_str(&body).expect("JSON");
+            assert_eq!(
+                (data["keys"].as_u64(), data["prefixes"].is_array()),
+                (Some(1), shown),
+                "{flags:?} {visitor:?}"
+            );
+            assert_eq!(body.contains("secret"), shown, "{body}");
+        }
+    }
+    member.end().await;
+}
+
+/// Regression: with mutual TLS on the client port, the page tested root's password over plain HTTP.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_client_of_the_client_port_can_test_a_password() {
+    let member = TestMember::leading(|_settings| {}).await;
+    member.enable_auth().await;
+    for (flags, expected) in [
+        (&[][..], [true, false, false, true]),
+        (&OPEN[..], [true; 4]),
+        (&["--client-cert-auth"][..], [false, false, false, true]),
+    ] {
+        let ui = ui(flags);
+        ui.set(member.node.clone());
+        for (visitor, is_tested) in visitors().iter().zip(expected) {
+            let status = get_as(visitor, &ui, "/ui/data", Some("root:guess")).await.0;
+            let expected = if is_tested { StatusCode::UNAUTHORIZED } else { StatusCode::FORBIDDEN };
+            assert_eq!(status, expected, "{flags:?} {visitor:?}");
+        }
     }
     member.end().await;
 }
@@ -113,8 +167,8 @@ async fn the_certificate_of_root_opens_the_page() {
     member.enable_auth().await;
     for (name, status) in [("root", StatusCode::OK), ("alice", StatusCode::UNAUTHORIZED)] {
         let headers = &HeaderMap::new();
-        let request =
-            PageRequest { path: "/ui", headers, common_name: Some(name), encrypted: true, address: None };
+        let visitor = &Visitor { common_name: Some(name.into()), ..visitors()[3].clone() };
+        let request = PageRequest { path: "/ui", headers, visitor };
         assert_eq!(ui.render(request).await.status(), status, "{name}");
     }
     assert_eq!(

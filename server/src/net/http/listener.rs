@@ -5,7 +5,6 @@
 //! clients.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::{debug, warn};
 
-use super::{CommonName, HttpContext, handle};
+use super::{HttpContext, Visitor, handle};
 use crate::base::threads;
 use crate::net::descriptors::Caller;
 use crate::net::listen::{
@@ -64,37 +63,29 @@ async fn serve_connection(accepted: Accepted, context: HttpContext, acceptor: Op
     };
     let first_request = stream.first_request();
     match acceptor {
-        None => serve_http(stream, first_request, remote, None, context, false).await,
+        None => {
+            serve_http(stream, first_request, Visitor { address: remote, ..Visitor::default() }, context)
+                .await
+        }
         Some(acceptor) => match acceptor.accept(stream, remote).await {
             Ok(stream) => {
-                let name = acceptor.common_name(&stream).map(CommonName);
-                serve_http(stream, first_request, remote, name, context, true).await;
+                let visitor = Visitor::with_tls(&acceptor, &stream, remote);
+                serve_http(stream, first_request, visitor, context).await;
             }
             Err(rejected) => rejected.log("metrics", remote),
         },
     }
 }
 
-async fn serve_http<S>(
-    stream: S,
-    first_request: FirstRequest,
-    remote: Option<SocketAddr>,
-    name: Option<CommonName>,
-    context: HttpContext,
-    encrypted: bool,
-) where
+async fn serve_http<S>(stream: S, first_request: FirstRequest, visitor: Visitor, context: HttpContext)
+where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let service = service_fn(|mut request: Request<Incoming>| {
+    let service = service_fn(|request: Request<Incoming>| {
         first_request.arrived();
-        if let Some(remote) = remote {
-            request.extensions_mut().insert(remote);
-        }
-        if let Some(name) = &name {
-            request.extensions_mut().insert(name.clone());
-        }
         let context = context.clone();
-        async move { Ok::<_, Infallible>(handle(request, &context, encrypted).await) }
+        let visitor = visitor.clone();
+        async move { Ok::<_, Infallible>(handle(request, &context, &visitor).await) }
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);

@@ -53,7 +53,7 @@ fn context(port: Port, flags: &[&str], member: Member) -> HttpContext {
 
 async fn ask(method: &str, target: &str, context: &HttpContext) -> (u16, Response<()>, String) {
     let request = Request::builder().method(method).uri(target).header("host", "h:1").body(()).unwrap();
-    let (parts, body) = handle(request, context, false).await.into_parts();
+    let (parts, body) = handle(request, context, &Visitor::default()).await.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     (parts.status.as_u16(), Response::from_parts(parts, ()), String::from_utf8(body.to_vec()).unwrap())
 }
@@ -250,5 +250,23 @@ async fn refused_profiles_have_an_explanation() {
         assert_eq!(status, expected, "{target}");
         assert!(text.starts_with(explanation), "{text}");
         assert_eq!(response.headers()["x-go-pprof"], "1");
+    }
+}
+
+/// Regression: the labels of prefix quotas told everybody who reached the port the names of tenants.
+#[tokio::test]
+async fn only_the_own_host_sees_prefixes_in_the_metrics() {
+    let before_scrape = || METRICS.own.prefix_keys.with_label_values(&["/jane/"]).set(1);
+    let member = Member { before_scrape: Some(Box::new(before_scrape)), ..Member::default() };
+    let context = context(Port::Metrics, &[], member);
+    for (address, header, is_shown) in [
+        ("127.0.0.1:1", "accept", true),
+        ("127.0.0.1:1", "x-forwarded-for", false),
+        ("192.0.2.1:1", "accept", false),
+    ] {
+        let request = Request::builder().uri("/metrics").header(header, "a").body(()).unwrap();
+        let visitor = Visitor { address: address.parse().ok(), ..Visitor::default() };
+        let body = handle(request, &context, &visitor).await.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(String::from_utf8_lossy(&body).contains("/jane/"), is_shown, "{address} {header}");
     }
 }

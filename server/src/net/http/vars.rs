@@ -21,10 +21,11 @@ pub fn render(raft_status: &Value) -> String {
     format!("{{\n{}\n}}\n", lines.join(",\n"))
 }
 
-/// The flags whose values contain a password.
-const SECRET_FLAGS: [&str; 2] = ["discovery-password", "discovery-user"];
+/// The flags whose values contain a password, names of keys, or the place of a backup.
+const SECRET_FLAGS: [&str; 5] =
+    ["discovery-password", "discovery-user", "prefix-quotas", "archive", "initial-restore"];
 
-/// Hides passwords: everybody who reaches the port can read the arguments.
+/// Hides their values: everybody who reaches the port can read the arguments.
 pub(super) fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let is_secret = |flag: &str| SECRET_FLAGS.contains(&flag.trim_start_matches('-'));
     let mut is_value = false;

@@ -17,7 +17,7 @@ metrics! {
         archived_until: gauge "quorate_archive_complete_until_seconds" "Unix time of the newest second that the archive can restore. 0: this member knows none.";
         archive_lag: real "quorate_archive_lag_seconds" "The age of the newest second that the archive can restore. 0 if the cluster has no archive.";
         archive_interval: real "quorate_archive_interval_seconds" "The value of --archive-interval. 0: this member has no --archive.";
-        archive_suspect_since: gauge "quorate_archive_suspect_since_seconds" "On the leader: Unix time at which the branch of the archive began, if it began below the revision of an earlier branch. Otherwise 0.";
+        archive_suspect_since: gauge "quorate_archive_suspect_since_seconds" "On the leader: Unix time at which the branch of the archive began, if it may lack data of an earlier branch and did not begin with a restore. Otherwise 0.";
         archive_damaged: counter "quorate_archive_damaged_states_total" "Base backups in the archive that this member found damaged or deleted.";
         archive_failing: gauge "quorate_archive_failing" "Whether this member leads and cannot write to the archive: 1 yes, 0 no.";
         archive_failures: counter "quorate_archive_failures_total" "Failed uploads to the archive.";

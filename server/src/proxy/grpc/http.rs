@@ -116,7 +116,10 @@ async fn check_read(upstream: &Upstream, namespace: &Namespace) -> Result<(), St
 
 async fn member_metrics(upstream: &Upstream) -> Response<Full<Bytes>> {
     match upstream.get("/metrics").await {
-        Ok(text) => respond(StatusCode::OK, "text/plain; version=0.0.4", text),
+        // The member may trust the proxy, but not all of its callers.
+        Ok(text) => {
+            respond(StatusCode::OK, "text/plain; version=0.0.4", server::observe::hidden::in_metrics(&text))
+        }
         Err(error) => {
             warn!(error = format!("{error:#}"), "cannot read the metrics of a member");
             plain_error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error")
