@@ -56,6 +56,8 @@ pub struct Migrate {
     #[arg(long)]
     #[arg(help = "with --from-etcd: continue without the other members, which may have later writes")]
     force: bool,
+    #[arg(long, help = "with --from-etcd: move although etcd has keys of the v2 API, and leave them behind")]
+    drop_v2_keys: bool,
     #[arg(long, help = "only say whether the directory of --from-etcd can move")]
     check: bool,
     #[arg(hide = true)]
@@ -83,7 +85,7 @@ impl Migrate {
                     "--check needs one directory, and no --target-version: etcdutl migrate --check --from-etcd DIRECTORY",
                 ));
             };
-            return check::run(dir, &self.wal_dir(dir), settings);
+            return check::run(dir, &self.wal_dir(dir), self.v2_keys(), settings);
         }
         if let Some(dir) = &self.from_etcd {
             return self.convert(dir);
@@ -125,12 +127,17 @@ impl Migrate {
         self.wal_dir.clone().unwrap_or_else(|| dir.join("member").join("wal"))
     }
 
+    fn v2_keys(&self) -> adoption::V2Keys {
+        if self.drop_v2_keys { adoption::V2Keys::Drop } else { adoption::V2Keys::Refuse("--drop-v2-keys") }
+    }
+
     fn convert(&self, dir: &Path) -> Result<(), Failure> {
         if self.data_dir.is_some() || self.target_version.is_some() {
             return Err(Failure::args("--from-etcd cannot be used with --data-dir or --target-version"));
         }
         let wal_dir = self.wal_dir(dir);
-        let converted = Console::during(None, || adoption::adopt_offline(dir, &wal_dir, self.force));
+        let converted =
+            Console::during(None, || adoption::adopt_offline(dir, &wal_dir, self.force, self.v2_keys()));
         let identity = converted.map_err(|error| Failure::general(format!("{error:#}")))?;
         console(
             "info",

@@ -13,7 +13,7 @@ pub(super) mod copies;
 mod running;
 mod trust;
 
-use adoption::{Standing, accused, convert, identity, log_v2_keys};
+use adoption::{Standing, V2Keys, accused, convert, identity};
 use anyhow::Context;
 use cluster::{Decision, StoppedCluster};
 use datadir::{DataDir, Founding, Member, RestoredDir};
@@ -26,6 +26,7 @@ pub(super) use cluster::running_report;
 
 use super::systemd;
 use crate::config::Config;
+use crate::config::value::V2Deprecation;
 use crate::net::dial::Dialer;
 use crate::raft::transport::http::PeerHttp;
 
@@ -52,6 +53,15 @@ pub async fn adopt(
         }
         // The others may be about to stop.
         Err(error) => warn!(error = format!("{error:#}"), "{UNCHANGED}; it waits until all members stop"),
+    }
+    let v2_keys = match config.flags.v2_deprecation {
+        V2Deprecation::WriteOnly => V2Keys::Refuse("--v2-deprecation=write-only-drop-data"),
+        V2Deprecation::WriteOnlyDropData | V2Deprecation::Gone => V2Keys::Drop,
+    };
+    if let Some(end) = &left.log_end
+        && let Some(dropped) = v2_keys.check(end)?
+    {
+        warn!("{dropped}");
     }
     let is_forced = config.flags.force_new_cluster;
     let (dir, mut stopped) =
@@ -92,7 +102,6 @@ pub async fn adopt(
 /// The cluster of the etcd that has run on the directory. If it has other members, this reads the whole database.
 fn stopped_cluster(dir: &DataDir, is_forced: bool) -> anyhow::Result<Option<StoppedCluster>> {
     let Some(left @ RestoredDir { log_end: Some(end), .. }) = dir.restored_dir() else { return Ok(None) };
-    log_v2_keys(end);
     let mut evidence = Evidence::default();
     if left.restored.members.len() + end.removed.len() > 1 {
         info!("hashing the database, to compare it with those of the other members");

@@ -206,10 +206,10 @@ async fn the_dry_run_has_the_result_of_the_move_and_changes_nothing() -> Result<
 }
 
 /// Regressions: the members of the cluster before a restore, and a repeated `user add`, stopped the move. Keys of the v2
-/// API vanished without a warning.
+/// API vanished without consent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd and etcdctl 3.4, in the directory ETCD_3_4_DIR"]
-async fn a_restored_etcd_3_4_moves_with_a_warning_about_v2_keys() -> Result<()> {
+async fn a_restored_etcd_3_4_moves_only_with_consent_to_drop_its_v2_keys() -> Result<()> {
     let programs = PathBuf::from(std::env::var_os("ETCD_3_4_DIR").context("ETCD_3_4_DIR is not set")?);
     let options = || Options::new(Program::at(programs.join("etcd"), false)).arg("--enable-v2");
     let first = Member::start_with(options()).await?;
@@ -237,7 +237,11 @@ async fn a_restored_etcd_3_4_moves_with_a_warning_about_v2_keys() -> Result<()> 
     member.terminate().await?;
 
     let (_, outlook) = check(&member.data_dir())?;
-    ensure!(outlook["warnings"].to_string().contains("keys: 8,"), "{outlook}");
+    let reason = outlook["reason"].to_string();
+    ensure!(reason.contains("keys: 8,") && reason.contains("--drop-v2-keys"), "{outlook}");
+    continue_alone(&mut member).await.expect_err("nobody has agreed to the loss");
+    ensure!(member.log().contains("--v2-deprecation=write-only-drop-data"));
+    member.options_mut().args.push("--v2-deprecation=write-only-drop-data".to_owned());
     continue_alone(&mut member).await?;
     let client = member.connect().await?;
     ensure!(client.get("k").await?.is_some() && client.members(true).await?.members.len() == 1);

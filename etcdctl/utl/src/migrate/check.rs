@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use adoption::Outlook;
+use adoption::{Outlook, V2Keys};
 use gocli::failure::Failure;
 use gocli::json::Object;
 use gocli::output::{self, Format, line};
@@ -16,7 +16,7 @@ use crate::{Settings, object, print};
 ///
 /// # Errors
 /// Status 1 if the directory cannot move.
-pub(super) fn run(dir: &Path, wal_dir: &Path, settings: &Settings) -> Result<(), Failure> {
+pub(super) fn run(dir: &Path, wal_dir: &Path, v2_keys: V2Keys, settings: &Settings) -> Result<(), Failure> {
     let format = Format::parse(&settings.write_out)?;
     if !matches!(format, Format::Simple | Format::Json) {
         return Err(print::unsupported(format));
@@ -30,7 +30,8 @@ pub(super) fn run(dir: &Path, wal_dir: &Path, settings: &Settings) -> Result<(),
         ))
     })?;
     let mut progress = Progress::new("checking");
-    let outlook = adoption::check(dir, wal_dir, scratch.path(), &mut |done, total| progress.set(done, total));
+    let outlook =
+        adoption::check(dir, wal_dir, scratch.path(), v2_keys, &mut |done, total| progress.set(done, total));
     drop(progress);
     let outlook = outlook.map_err(|error| format!("{error:#}"));
     let mut out = Vec::new();

@@ -11,7 +11,7 @@ use snapshot::bbolt::Database;
 use snapshot::directory::Position;
 use state::snapshot::{ImportError, Restore};
 
-use crate::convert::{ACCUSED, V2_KEYS, founding};
+use crate::convert::{ACCUSED, V2Keys, founding};
 use crate::{member_name, requests, restored};
 
 /// The facts about a directory that can move.
@@ -42,12 +42,14 @@ pub fn check(
     data_dir: &Path,
     wal_dir: &Path,
     scratch: &Path,
+    v2_keys: V2Keys,
     progress: &mut dyn FnMut(u64, u64),
 ) -> anyhow::Result<Outlook> {
     let left = RestoredDir::inspect(data_dir, wal_dir)?;
     let image = Database::open(&left.db)?;
     let last = left.log_end.as_ref().map(|end| end.last);
     let end = left.log_end.clone().unwrap_or_default();
+    let mut warnings = Vec::from_iter(v2_keys.check(&end)?);
     let commands = requests::commands(&image, &end.requests).context("the last requests in etcd's log")?;
 
     let founding = founding(left.restored.clone());
@@ -77,10 +79,6 @@ pub fn check(
     );
 
     let members: Vec<_> = left.restored.members.iter().chain(&end.removed).collect();
-    let mut warnings = Vec::new();
-    if let Some(first) = end.v2_keys.first() {
-        warnings.push(format!("{V2_KEYS} (keys: {}, the first is {first:?})", end.v2_keys.len()));
-    }
     for id in requests::accused(&image, &end.requests)? {
         let accused = members.iter().find(|member| member.id == id);
         warnings.push(match accused.map_or_else(|| format!("the member {id:x}"), |member| member_name(member)) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use datadir::{DataDir, Founding, Identity, Member, storage_files_max};
 use numbering::EtcdTerm;
@@ -18,8 +18,6 @@ use crate::{requests, restored};
 /// The number of log lines that report the progress.
 const PROGRESS_LINES: u64 = 10;
 
-/// The warning about keys of the v2 API.
-pub(super) const V2_KEYS: &str = "etcd has keys of the v2 API, which this server does not serve: they stay only in etcd's files. If a client needs them, copy them to the v3 API while etcd runs";
 /// The warning about an alarm CORRUPT that no comparison has cleared.
 pub(super) const ACCUSED: &str = "etcd's alarm CORRUPT may concern the data of this member, and stays after the move: check the data, and then run `etcdctl alarm disarm`";
 
@@ -37,7 +35,12 @@ pub struct Standing {
 ///
 /// # Errors
 /// When etcd has never run on the directory, its data is invalid, or the disk fails.
-pub fn adopt_offline(data_dir: &Path, wal_dir: &Path, alone: bool) -> anyhow::Result<Identity> {
+pub fn adopt_offline(
+    data_dir: &Path,
+    wal_dir: &Path,
+    alone: bool,
+    v2_keys: V2Keys,
+) -> anyhow::Result<Identity> {
     ensure!(data_dir.join("member").is_dir(), "{} is not a data directory of etcd", data_dir.display());
     let mut dir = DataDir::open_or_adopt(data_dir, wal_dir)?;
     let left = dir.restored_dir().filter(|left| left.log_end.is_some());
@@ -47,7 +50,11 @@ pub fn adopt_offline(data_dir: &Path, wal_dir: &Path, alone: bool) -> anyhow::Re
         alone || members == 1,
         "its cluster has {members} members: start a member with --adopt on each of their directories, or use --force to continue with this one alone"
     );
-    left.log_end.iter().for_each(log_v2_keys);
+    if let Some(end) = &left.log_end
+        && let Some(dropped) = v2_keys.check(end)?
+    {
+        warn!("{dropped}");
+    }
     let standing = Standing { is_alone: true, is_confirmed: false };
     let founding = convert(&dir, state::Options::new(data_dir).memory_budget, standing, &|_, _| {})?;
     let identity = founding.identity;
@@ -55,10 +62,33 @@ pub fn adopt_offline(data_dir: &Path, wal_dir: &Path, alone: bool) -> anyhow::Re
     Ok(identity)
 }
 
-/// Warns if etcd has keys of the v2 API.
-pub fn log_v2_keys(end: &LogEnd) {
-    if let Some(first) = end.v2_keys.first() {
-        warn!(keys = end.v2_keys.len(), first, "{V2_KEYS}");
+/// The operator's decision about keys of the v2 API, which no conversion keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum V2Keys {
+    /// They stop the move. The text is the flag with which the operator can give them up.
+    Refuse(&'static str),
+    /// The move leaves them in etcd's files.
+    Drop,
+}
+
+impl V2Keys {
+    /// Returns the warning about the dropped keys, if there are any.
+    ///
+    /// # Errors
+    /// If etcd has such keys, and the operator has not given them up.
+    pub fn check(self, end: &LogEnd) -> anyhow::Result<Option<String>> {
+        let Some(first) = end.v2_keys.first() else { return Ok(None) };
+        let count = end.v2_keys.len();
+        let found = format!(
+            "etcd has keys of the v2 API, which this server does not serve (keys: {count}, the first is {first:?})"
+        );
+        match self {
+            Self::Drop => Ok(Some(format!("{found}: they stay only in etcd's files"))),
+            Self::Refuse(flag) => bail!(
+                "{found}. Nothing was changed: start etcd again, and copy the keys that you need to the v3 API. Then move without \
+                 the v2 keys: add {flag}"
+            ),
+        }
     }
 }
 

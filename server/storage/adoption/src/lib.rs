@@ -27,7 +27,7 @@ mod undo;
 use snapshot::schema::Member;
 
 pub use check::{Outlook, check};
-pub use convert::{Standing, adopt_offline, convert, identity, log_v2_keys};
+pub use convert::{Standing, V2Keys, adopt_offline, convert, identity};
 pub use replace::{has_users_enabled, replace};
 pub use requests::accused;
 pub use undo::undo;

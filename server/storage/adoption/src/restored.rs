@@ -18,15 +18,12 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use numbering::{EtcdTerm, LogIndex};
 use prost::Message;
-use raftformat::{COMMAND, VoteRecord, log_options};
+use raftformat::{COMMAND, RESTORED_TERM, VoteRecord, log_options};
 use raftlog::{Log, NoObserver, RealDisk};
-
-/// The term in which a restored log begins, as openraft counts. Clients see it as term 2.
-const TERM: u64 = 1;
 
 /// The last purged entry in the log of a restored cluster with this number of members.
 pub fn begin(members: usize) -> state::LogId {
-    state::LogId { term: TERM, index: LogIndex::new(members as u64) }
+    state::LogId { term: RESTORED_TERM, index: LogIndex::new(members as u64) }
 }
 
 /// The last purged entry in the log of a member that continues a cluster of etcd, whose log ends in this term.
@@ -34,7 +31,7 @@ pub fn begin(members: usize) -> state::LogId {
 /// The cluster keeps its ID, so its term must not fall: Patroni refuses a member whose term is below the highest one
 /// that it has seen in that cluster.
 pub fn continuation(members: usize, last_term: EtcdTerm) -> state::LogId {
-    state::LogId { term: TERM.max(last_term.to_consensus()), ..begin(members) }
+    state::LogId { term: RESTORED_TERM.max(last_term.to_consensus()), ..begin(members) }
 }
 
 /// The encoded membership of a cluster, for the state. The other members get their vote once they have caught up,
