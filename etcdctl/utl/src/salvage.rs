@@ -8,14 +8,15 @@ use datadir::Places;
 use gocli::failure::Failure;
 use gocli::output::{self, line};
 
-use crate::archive::commands::workspace;
+use crate::archive::read::workspace;
 use crate::workspace::Workspace;
 
 /// The help text.
 pub const ABOUT: &str =
     "Writes a snapshot file with all that is left in the data directory of a stopped member. The
 directory stays unchanged. The command prints one line for each lost part. If anything is lost,
-it writes the file only with --accept-loss.
+it writes the file only with --accept-loss. If users may be lost, the snapshot has only the user root,
+with authentication on, and the command prints its new password.
 
 Use it for the last copy of the data. A member of a cluster that has a leader repairs itself instead.
 The folder of the new file needs free space of three times the size of the data.";
@@ -51,7 +52,7 @@ impl Salvage {
         let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let saved = save(dir, self.wal_dir, parent)?;
         let file = saved.file();
-        let recovery::Salvage { revision, keys, losses } = &saved.content;
+        let recovery::Salvage { revision, keys, losses, root_password } = &saved.content;
         let mut out = Vec::new();
         losses.iter().for_each(|loss| line!(out, "lost: {loss}"));
         line!(out, "left: {keys} keys at revision {revision}");
@@ -71,7 +72,15 @@ impl Salvage {
         } else {
             ". Clients may know later revisions: restore it with --bump-revision=1000000000 --mark-compacted"
         };
-        output::write(format!("Snapshot saved at {}{advice}\n", to.display()).as_bytes())
+        let mut out = Vec::new();
+        line!(out, "Snapshot saved at {}{advice}", to.display());
+        if let Some(password) = root_password {
+            line!(
+                out,
+                "Users may be lost, so authentication is on, and root is the only user. Its new password: {password}"
+            );
+        }
+        output::write(&out)
     }
 }
 

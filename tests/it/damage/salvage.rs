@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::{Options, Program, files};
+use tests::{Member, Options, Program, files};
 
 use super::harm::{Case, Harm, all_cases};
 use super::history::{History, Item, content_of, differences, last_change};
@@ -95,6 +95,10 @@ impl Trial {
         let losses: Vec<String> =
             report.lines().filter_map(|line| Some(line.strip_prefix("lost: ")?.into())).collect();
         let salvaged = content_of(&file)?;
+        let switch = Item::Access("auth", "authEnabled".into());
+        let is_opened = self.history.content.contains_key(&switch) && !salvaged.contains_key(&switch);
+        // The loss of the last writes may include `auth enable`.
+        ensure!(!is_opened || self.end != End::Stop, "authentication is off\n{report}");
         let wrong = differences(&self.history.content, &salvaged);
         for item in &wrong {
             let changed = self.history.changed.get(*item).copied().unwrap_or(i64::MAX);
@@ -166,6 +170,35 @@ async fn each_loss_after_a_kill_is_reported() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_loss_of_a_state_that_is_behind_is_reported() -> Result<()> {
     holds(End::Behind).await
+}
+
+/// Regression: after the loss of the users, the restored cluster let everybody in.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_users_leave_authentication_on() -> Result<()> {
+    let mut member = Member::start(Program::ours()).await?;
+    let client = member.connect().await?;
+    crate::upgrade::add_root(&client, "root").await?;
+    client.put("secret", "v").await?;
+    crate::upgrade::enable_authentication(&client).await?;
+    member.terminate().await?;
+    let dir = member.data_dir();
+    std::fs::remove_dir_all(dir.join("member/wal"))?;
+    for table in tables::list(&dir)?.iter().filter(|table| table.column == "auth") {
+        std::fs::remove_file(dir.join(&table.file))?;
+    }
+
+    let file = member.dir().join("salvaged.db");
+    let mut salvage = Command::new(Program::etcdutl());
+    let output = salvage.args(["snapshot", "salvage", "--accept-loss"]).arg(&dir).arg(&file).output()?;
+    let report = String::from_utf8(output.stdout)?;
+    let (_, password) = report.trim().rsplit_once("Its new password: ").with_context(|| report.clone())?;
+    member.wipe()?;
+    ensure!(member.restore(&Program::etcdutl(), &file).output()?.status.success());
+    member.start_again().await?;
+    let client = member.connect().await?;
+    ensure!(client.get("secret").await.is_err() && client.log_in("root", "pw").await.is_err());
+    client.log_in("root", password).await?;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -18,7 +18,7 @@ use numbering::{LogIndex, LogPosition};
 use raftlog::{Inspection, RealDisk};
 use snapshot::bbolt::{Database, Source};
 use snapshot::directory::{Syncing, write_database};
-use state::snapshot::salvage::{Remains, Salvaged};
+use state::snapshot::salvage::{Loss, Remains, Salvaged};
 use state::snapshot::{ExportError, Sent};
 use state::{LogId, Options, State};
 
@@ -26,6 +26,8 @@ use crate::{LogEnd, judge, position, waiting};
 
 /// The bytes of log entries in memory.
 const READ_BYTES: usize = 8 << 20;
+/// etcd's default cost of a password's hash.
+const BCRYPT_COST: u32 = 10;
 
 /// The content of the snapshot.
 #[derive(Debug)]
@@ -36,6 +38,8 @@ pub struct Salvage {
     pub keys: u64,
     /// One line for each lost part.
     pub losses: Vec<String>,
+    /// The new password of `root`, if the users may be lost. Authentication is then on, and there is no other user.
+    pub root_password: Option<String>,
 }
 
 /// Writes the snapshot to the new file `out`, without a digest. `scratch` is an empty directory.
@@ -48,7 +52,9 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
     let fence = Format::of(&places.member).fence().ok().flatten().filter(|fence| !fence.cause.is_damage());
     losses.extend(fence.map(|fence| format!("data that only the other members have: {}", fence.reason)));
     let end = LogEnd::read(&places.member, 0);
-    let (options, applied) = begin(places, scratch, end.as_ref(), &mut losses)?;
+    let mut of_state = Vec::new();
+    let (options, applied) = begin(places, scratch, end.as_ref(), &mut of_state)?;
+    losses.extend(of_state.iter().map(ToString::to_string));
     let (mut state, reader) = State::open(options)?;
     let follows_loss = !losses.is_empty();
     let before = reader.view().revision();
@@ -73,15 +79,27 @@ pub fn salvage(places: &Places, scratch: &Path, out: &Path) -> anyhow::Result<Sa
         let cause = losses.first().map(|loss| format!("; lost: {loss}"));
         bail!("nothing is left{}", cause.as_deref().unwrap_or(": the directory has no data"));
     }
+    let root_password = may_lack_users(&of_state, reader.users().is_enabled()).then(new_password);
+    let hash = root_password.as_ref().map(|password| bcrypt::hash(password, BCRYPT_COST)).transpose()?;
     let keys = reader.image(&|| true, |image| {
-        let rows = Salvaged::new(image);
+        let rows = Salvaged::new(image, hash.as_deref());
         write(&rows, out, Syncing::AtTheEnd)
             .map(|()| rows.losses().map(|loss| loss.to_string()).collect::<Vec<_>>())
     })??;
     let view = reader.view();
     let left = view.keys() - keys.len() as u64;
     losses.extend(keys);
-    Ok(Salvage { revision: view.revision(), keys: left, losses })
+    Ok(Salvage { revision: view.revision(), keys: left, losses, root_password })
+}
+
+/// Returns true if the losses may have turned authentication off, or brought a deleted user back. A salvage never opens data
+/// that needed a login.
+fn may_lack_users(losses: &[Loss], is_authentication_on: bool) -> bool {
+    losses.iter().any(|loss| *loss == Loss::Users || matches!(loss, Loss::File(_)) && !is_authentication_on)
+}
+
+fn new_password() -> String {
+    format!("{:032x}", rand::random::<u128>())
 }
 
 /// Refuses the log of another member. A log inside the data directory is trusted more than the file with the member's id.
@@ -104,7 +122,7 @@ fn begin(
     places: &Places,
     scratch: &Path,
     end: Option<&LogEnd>,
-    losses: &mut Vec<String>,
+    losses: &mut Vec<Loss>,
 ) -> anyhow::Result<(Options, Option<LogId>)> {
     let options = |dir: &Path| Options { open_files_max: datadir::storage_files_max(), ..Options::new(dir) };
     let stored = options(&places.state);
@@ -143,7 +161,7 @@ fn begin(
     };
     let file = scratch.join("remains.db");
     write(&remains, &file, Syncing::Never)?;
-    losses.extend(remains.close().1.iter().map(ToString::to_string));
+    losses.extend(remains.close().1);
     state::snapshot::continue_from(new.clone(), &Database::open(&file)?)?;
     fs::remove_file(&file)?;
     Ok((new, applied))

@@ -5,7 +5,7 @@
 //! | index, history, pages | everything: an import builds them again |
 //! | records | each readable record that is not hidden behind a lost one. A stand-in takes the place of a key's lost value, so later log entries get their revisions |
 //! | leases | the readable ones, and a new lease for each other one that keys name |
-//! | users | no users and roles |
+//! | users | no users and roles. [`Salvaged`] then gets a new user `root`, with authentication on |
 //! | metadata | no alarms. Without its position, no log entry can follow |
 
 mod records;
@@ -21,7 +21,7 @@ use prost::Message;
 use proto::etcdserverpb::AlarmType;
 use proto::mvccpb::KeyValue;
 use snapshot::bbolt::{Source, Visitor};
-use snapshot::schema::{Alarm, Bucket, Lease};
+use snapshot::schema::{AUTH_ENABLED, AUTH_REVISION, Alarm, Bucket, Lease, Role, User, UserOptions};
 
 use super::export::Emit;
 use super::{ExportError, Image};
@@ -60,13 +60,13 @@ pub enum Loss {
     )]
     Leases,
     /// The rows of the alarms.
-    #[error("the alarms, if there were any")]
+    #[error("the alarms and the quota of `etcdctl quota set`, if there were any")]
     Alarms,
     /// The list of the table files.
     #[error("perhaps a table file: the manifest is damaged, so its loss would go unnoticed")]
     Manifest,
     /// Rows of users or roles.
-    #[error("all users and roles: authentication is off in the snapshot")]
+    #[error("all users and roles: the snapshot has only the user root, with a new password")]
     Users,
     /// A damaged table file that no manifest describes.
     #[error("the unknown content of {}", .0.display())]
@@ -259,6 +259,7 @@ impl Source for Remains {
             snapshot: self.storage.snapshot(),
             progress: self.progress().filter(|it| it.applied.index > LogIndex::NONE).unwrap_or(unknown),
             cluster: Cluster::read(&self.storage).unwrap_or_default(),
+            quota: crate::quota::read(&self.storage).unwrap_or_default(),
             wanted: &|| true,
         };
         let has_users = self.storage.verify_column(Column::Auth).is_ok();
@@ -285,12 +286,15 @@ impl Source for Remains {
 pub struct Salvaged<'a> {
     image: &'a Image<'a>,
     lost: RefCell<BTreeSet<Bytes>>,
+    root_password_hash: Option<&'a str>,
 }
 
 impl<'a> Salvaged<'a> {
     /// Wraps the image of a state that began with [`Remains`].
-    pub fn new(image: &'a Image<'a>) -> Self {
-        Self { image, lost: RefCell::default() }
+    ///
+    /// With the hash of a password, the user `root` replaces all users and roles, and authentication is on.
+    pub fn new(image: &'a Image<'a>, root_password_hash: Option<&'a str>) -> Self {
+        Self { image, lost: RefCell::default(), root_password_hash }
     }
 
     /// After a visit: the keys whose newest value is lost.
@@ -316,6 +320,10 @@ impl Source for Salvaged<'_> {
     fn visit(&self, visitor: &mut dyn Visitor<ExportError>) -> Result<(), ExportError> {
         for bucket in Bucket::ALL {
             visitor.bucket(bucket.name().as_bytes())?;
+            if let Some(rows) = self.root_password_hash.and_then(|hash| only_root(bucket, hash)) {
+                rows.iter().try_for_each(|(key, row)| visitor.row(key.as_bytes(), row))?;
+                continue;
+            }
             self.image.rows(bucket, false, &mut |key, row| {
                 let stays = match bucket {
                     Bucket::Alarm => Alarm::parse(key).is_ok_and(|it| it.alarm != AlarmType::Corrupt as i32),
@@ -326,5 +334,22 @@ impl Source for Salvaged<'_> {
             })?;
         }
         Ok(())
+    }
+}
+
+/// The rows of a bucket in a cluster whose only user is `root`. `None`: the bucket is not about authentication.
+fn only_root(bucket: Bucket, password_hash: &str) -> Option<Vec<(&'static str, Vec<u8>)>> {
+    const ROOT: &str = "root";
+    let user = User {
+        name: ROOT.into(),
+        password: password_hash.into(),
+        roles: vec![ROOT.into()],
+        options: Some(UserOptions::default()),
+    };
+    match bucket {
+        Bucket::Auth => Some(vec![(AUTH_ENABLED, vec![1]), (AUTH_REVISION, 1_u64.to_be_bytes().into())]),
+        Bucket::AuthRoles => Some(vec![(ROOT, Role { name: ROOT.into(), ..Role::default() }.to_bytes())]),
+        Bucket::AuthUsers => Some(vec![(ROOT, user.to_bytes())]),
+        _ => None,
     }
 }
