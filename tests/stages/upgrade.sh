@@ -2,7 +2,7 @@
 # rolling upgrades from our last release under load, which raise no alarm
 
 # The commit of the last release.
-released=da18c1c6
+released=37bc1245
 
 run() {
     git cat-file -e "$released^{commit}" 2>/dev/null || skip upgrade "the history lacks the release $released"

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::{Cluster, Member, Shape, eventually, files};
+use tests::{Cluster, Shape, eventually};
 
 use super::catch_up::ENTRIES;
 use super::load::Load;
 use super::move_leader;
 use super::watcher::Watcher;
-use crate::damage::ends_with;
 use crate::program;
 use crate::script::{grant, three_members};
 use crate::upgrade::{add_root, enable_authentication, repeated};
@@ -59,7 +58,7 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     }
     // The upgrade is half done, so a member can go back.
     cluster[1].terminate().await?;
-    cluster[1].options_mut().program = released.clone();
+    cluster[1].options_mut().program = released;
     cluster[1].start_again().await?;
     serves_under(&mut cluster, 1, &load).await?;
     // Member 2 has sent a state before, and still keeps its whole log for that.
@@ -71,24 +70,6 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
     serves_under(&mut cluster, 2, &load).await?;
     cluster[2].kill().await?;
     load.wait_for_writes(50).await?;
-    ensure!(
-        (0..3).all(|at| has_old_segments(&cluster[at]).unwrap_or(false)),
-        "a member has changed its format"
-    );
-    upgrade(&mut cluster, 2).await?;
-    serves_under(&mut cluster, 2, &load).await?;
-    for at in 0..3 {
-        let is_renamed = || async {
-            ensure!(!has_old_segments(&cluster[at])?);
-            Ok(())
-        };
-        eventually("the segments are renamed", is_renamed).await?;
-    }
-    // The last release refuses the new format, and changes nothing.
-    cluster[2].kill().await?;
-    cluster[2].options_mut().program = released;
-    cluster[2].spawn()?;
-    ends_with(&mut cluster[2], "newer release").await?;
     upgrade(&mut cluster, 2).await?;
     serves_under(&mut cluster, 2, &load).await?;
 
@@ -97,11 +78,6 @@ async fn the_last_release_is_upgraded_under_load() -> Result<()> {
         watcher.finish(&written).await?;
     }
     cluster.finish().await
-}
-
-fn has_old_segments(member: &Member) -> Result<bool> {
-    let log = files::list(&member.data_dir().join("member/wal"))?;
-    Ok(log.iter().any(|file| file.extension() == Some("log".as_ref())))
 }
 
 /// Starts a stopped member with the new build.

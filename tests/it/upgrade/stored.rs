@@ -40,8 +40,8 @@ use crate::script::{grant, three_members};
 use crate::snapshot::{stream, watched};
 
 /// The names of the files, and the formats of their data directories. A file's number is its place here, from 1.
-const FILES: [(&str, u32); 6] =
-    [("format-1", 1), ("format-2", 2), ("log-5", 2), ("format-4", 4), ("log-8", 4), ("rc-1", 4)];
+const FILES: [(&str, u32); 7] =
+    [("format-1", 1), ("format-2", 2), ("log-5", 2), ("format-4", 4), ("log-8", 4), ("rc-1", 4), ("rc-2", 6)];
 /// The first file with users, a quota of the cluster and the archive.
 const WITH_ARCHIVE: usize = 2;
 /// The first file with a limit for a prefix.
@@ -82,6 +82,11 @@ async fn data_of_log_version_8_opens_whole() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_release_candidate_1_opens_whole() -> Result<()> {
     opens_whole(6).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_format_6_opens_whole() -> Result<()> {
+    opens_whole(7).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
