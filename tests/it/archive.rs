@@ -7,6 +7,7 @@ mod losses;
 mod progress;
 mod proof;
 mod real_stores;
+mod restores;
 mod tools;
 
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use archive::changes::Sections;
 use archive::restore::Target;
-use archive::{Branch, time};
+use archive::{Branch, Refusal, time};
 use bytes::Bytes;
 use gocli::failure::Failure;
 use gocli::output::print_line;
@@ -16,7 +16,8 @@ use k8s::namespace;
 use objects::Store;
 
 use self::tracker::Tracker;
-use crate::archive::commands::{Bars, workspace};
+use crate::archive::choices;
+use crate::archive::read::{Bars, workspace};
 use crate::mistakes::{self, Mistake};
 use crate::object;
 use crate::print::shell_bytes;
@@ -93,7 +94,8 @@ impl Subject {
         let dir = workspace(parent)?;
         let found =
             object::wait(async || self.search(Sections::before(store, branch, target, dir.path())).await)?;
-        let Found { branch, mistakes, from, to, gaps } = found.map_err(explain)?;
+        let Found { branch, mistakes, from, to, gaps } =
+            found.map_err(|refusal| Failure::general(choices::explain(&refusal)))?;
         let end = time::show(to);
         print_line(format!("Searched the archive from {} to {end}.", time::show(from)))?;
         mistakes.iter().take(SHOWN_MAX).try_for_each(|mistake| print_line(describe(mistake)))?;
@@ -132,7 +134,7 @@ impl Subject {
         format!("etcdctl undo {flags} --from={}", shell_bytes(file.as_os_str().as_encoded_bytes()))
     }
 
-    async fn search(&self, mut sections: Sections<'_>) -> Result<Found, archive::Error> {
+    async fn search(&self, mut sections: Sections<'_>) -> Result<Found, Refusal> {
         let (prefix, namespace_key) = match self {
             Self::Prefix(prefix) => (&prefix[..], None),
             Self::Namespace { root, name } => (root.as_bytes(), Some(namespace::key(root, name))),
@@ -172,12 +174,6 @@ impl std::fmt::Display for Subject {
             Self::Namespace { name, .. } => write!(f, "the namespace {name}"),
         }
     }
-}
-
-fn explain(error: archive::Error) -> Failure {
-    let advice =
-        if error.is_damage() { "; to search only the time before this object, add --to-time" } else { "" };
-    Failure::general(format!("{error}{advice}"))
 }
 
 fn describe(mistake: &Mistake) -> String {

@@ -17,7 +17,7 @@ use replies::{Printer, Reply};
 use snapshot::bbolt::Database;
 use snapshot::keys::{self, Key, Keys};
 
-use crate::archive::PastState;
+use crate::archive::{Checks, PastState};
 use crate::file::{self, LockedFile};
 use crate::keys::KeyFile;
 use crate::{Settings, object};
@@ -90,7 +90,9 @@ impl Get {
         if request.revision > 0 && (past.is_given() || is_archive(path)) {
             past.default_to_revision(request.revision.cast_unsigned());
         }
-        let state = past.is_given().then(|| past.fetch(path, &object::temporary_directory(), keys.clone()));
+        let state = past
+            .is_given()
+            .then(|| past.fetch(path, &object::temporary_directory(), keys.clone(), Checks::Skipped));
         let state = state.transpose()?;
         let held = match &state {
             Some(state) => LockedFile::open(&state.content, timeout, None)?,
@@ -203,7 +205,7 @@ fn show(
     }
     let mut part_bytes = 0;
     for key in found.keys.iter().filter(|_| !request.count_only) {
-        let kv = if request.keys_only { without_value(key, request) } else { read(found, key)? };
+        let kv = if request.keys_only { without_value(key) } else { read(found, key)? };
         part_bytes += kv.key.len() + kv.value.len();
         reply.kvs.push(kv);
         if printer.format == Format::Simple && part_bytes >= PART_BYTES {
@@ -227,15 +229,15 @@ fn read(found: &Keys<'_>, key: &Key) -> Result<KeyValue, Failure> {
     })
 }
 
-/// A key without its value. etcd 3.7 returns its lease only if it also read the values.
-fn without_value(key: &Key, request: &RangeRequest) -> KeyValue {
+/// A key without its value.
+fn without_value(key: &Key) -> KeyValue {
     KeyValue {
         key: key.key.clone(),
         create_revision: key.created,
         mod_revision: key.modified.main,
         version: key.version,
         value: Bytes::new(),
-        lease: if request.sort_target() == SortTarget::Value { key.lease } else { 0 },
+        lease: key.lease,
     }
 }
 

@@ -12,7 +12,7 @@ use gocli::failure::Failure;
 use gocli::log::{Value, console};
 use gocli::progress::Progress;
 
-use crate::archive::PastState;
+use crate::archive::{Checks, PastState};
 use crate::console::Console;
 use crate::file;
 use crate::keys::KeyFile;
@@ -120,7 +120,8 @@ impl Restore {
             restore::check(&request).map_err(Failure::general)?;
             let beside = existing_parent(&request.data_dir);
             if self.past.is_given() {
-                past = Some(self.past.fetch_rows(path, beside, keys)?);
+                past =
+                    Some(self.past.fetch_rows(path, beside, keys, Checks::unless(self.skip_hash_check))?);
             } else if let Some(url) = source {
                 request.snapshot = copy.insert(Arc::new(LocalCopy::new(&url, beside, keys)?)).path();
             }

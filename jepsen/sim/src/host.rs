@@ -277,6 +277,7 @@ impl Host {
             cluster_id: CLUSTER,
             initial_members: founders.iter().map(node).collect(),
             force_new_cluster: false,
+            first_term: None,
             pre_vote: common.plan.pre_vote,
             dialer: Dialer::over(common.net.of(self.id)),
             known_peers: others.to_vec(),

@@ -305,11 +305,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The cluster has gone back to an earlier revision.
+          summary: The cluster may have lost its data.
           description: >-
-            {{ $labels.instance }} of {{ $labels.job }} has begun a branch of the archive below the revision of an earlier
-            one. Unless somebody restored an older state, the members have lost their data. `etcdctl doctor` names the
-            branch that has it.
+            {{ $labels.instance }} of {{ $labels.job }} has begun a branch of the archive that may lack data of an earlier
+            one, and nobody has restored it. `etcdctl doctor` names the branch that has the data.
 
       - alert: quorateArchiveWasDamaged
         expr: increase(quorate_archive_damaged_states_total{job=~".*etcd.*"}[1h]) > 0

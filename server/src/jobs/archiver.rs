@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   each second, each member     notes time, log index and revision; computes the lag of the archive
-//!   each interval, the leader    reads the entries from its log ─► object store ─► records its progress in the state
+//!   each interval, the leader    reads the entries from its log ─► object store ─► records the end there, and in the state
 //!   at SIGTERM, the leader       uploads the last entries
 //!   each base interval           state ─► object store
 //!   beside the uploads           checks the newest state and entries; records hashes; removes old objects
@@ -23,7 +23,9 @@
 mod duties;
 mod leader;
 mod ledger;
+mod marks;
 mod progress;
+mod rehearsal;
 mod resume;
 mod revision_times;
 mod upkeep;
@@ -41,6 +43,7 @@ use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
 use self::leader::Archiver;
+use self::marks::Writer;
 use self::progress::Findings;
 use self::revision_times::RevisionTimes;
 use crate::base::shutdown::stopped;
@@ -61,6 +64,8 @@ pub struct Settings {
     pub base_interval: Duration,
     /// Objects that only restores to an earlier time need are removed. Zero: none are removed.
     pub keep: Duration,
+    /// The member's `--initial-advertise-peer-urls`.
+    pub peer_urls: Vec<String>,
     /// The runtime for work on a whole state: its upload, its check and its hash.
     pub upkeep: Handle,
 }
@@ -79,9 +84,11 @@ pub async fn run(
         let Some(settings) = &settings else { return std::future::pending().await };
         // The rehearsal and the uploads of the log are repeated anyway, and their failures must show soon.
         let store = settings.store.clone().with_short_retries();
+        let writer = Writer { node: &node, store: &store, peer_urls: &settings.peer_urls };
         tokio::select! {
-            never = resume::rehearse(&node, &store, &findings) => match never {},
-            () = Archiver::new(&node, settings, &store, &moments, &findings).run(finishing) => {}
+            never = moments.follow(&node) => match never {},
+            never = rehearsal::run(writer, &findings) => match never {},
+            () = Archiver::new(writer, settings, &moments, &findings).run(finishing) => {}
         }
     };
     tokio::select! {

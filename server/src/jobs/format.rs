@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Ends when the directory has the format, or `stop` is true.
 pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
     let raising = async {
-        while !is_due(&node) {
+        while !node.is_upgraded_to(WITH_FORMAT_6) {
             sleep(node.settings().timeouts.election).await;
         }
         while let Err(error) = raise(&node, &format).await {
@@ -35,16 +35,9 @@ pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
 /// Raises the format now, if that is due. A member that has joined others calls this before it serves. Otherwise a job that
 /// deletes `*.log` could hit its Raft log until the next check of [`run`], which also repeats and logs a failure.
 pub async fn raise_if_due(node: &Node, format: &Format) {
-    if is_due(node) {
+    if node.is_upgraded_to(WITH_FORMAT_6) {
         raise(node, format).await.ok();
     }
-}
-
-fn is_due(node: &Node) -> bool {
-    // A new member first applies lists of members that are long outdated.
-    let is_listed = node.reader().members().iter().any(|member| member.id == node.member_id());
-    // A silent member may have gone back since its last answer.
-    is_listed && node.raft().silent_peers().is_empty() && node.all_members_know(WITH_FORMAT_6)
 }
 
 async fn raise(node: &Node, format: &Format) -> anyhow::Result<()> {

@@ -72,6 +72,7 @@ impl TestMember {
             peer_urls: peer_urls.clone(),
             cluster_id: CLUSTER,
             force_new_cluster: false,
+            first_term: None,
             pre_vote: true,
             advance_first_election: true,
             preference: Default::default(),

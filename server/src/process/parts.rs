@@ -45,6 +45,7 @@ pub(super) fn archive_settings(config: &Config, upkeep: Handle) -> anyhow::Resul
         interval: flags.archive_interval.get(),
         base_interval: flags.archive_base_interval.get(),
         keep: flags.archive_keep.0,
+        peer_urls: config.peer_urls(),
         upkeep,
     })
 }
@@ -150,6 +151,7 @@ pub(super) fn start_node(
             peer_urls: config.peer_urls(),
             cluster_id: founding.identity.cluster_id,
             force_new_cluster: flags.force_new_cluster,
+            first_term: first_term(config, founding, &reader)?,
             pre_vote: flags.pre_vote,
             preference: flags.leadership.into(),
             replication_threads: flags.replication_threads as usize,
@@ -194,6 +196,20 @@ pub(super) fn start_node(
         serves_as_learner: flags.serve_as_learner,
     };
     Ok(Node::new(raft, reader, hub, lessor, auth, settings))
+}
+
+/// The term of the first election of a restored cluster that keeps its ID for the archive. `None`: the usual one.
+///
+/// Patroni refuses a member whose term is below the highest one that it has seen with this cluster ID. Neither a snapshot nor
+/// the archive is sure to know the old cluster's last term. But no cluster has an election in each millisecond, so the time
+/// since 1970 is above that term, also if the old cluster was restored in this way itself.
+fn first_term(config: &Config, founding: &Founding, reader: &state::Reader) -> anyhow::Result<Option<u64>> {
+    if founding.founders.is_empty() || founding.adopted.is_some() || !reader.is_restored()? {
+        return Ok(None);
+    }
+    let ids: Vec<u64> = founding.founders.iter().map(|member| member.id).collect();
+    let has_taken_the_id = founding.identity.cluster_id != datadir::ids::cluster_id(&ids);
+    Ok((has_taken_the_id || !config.flags.archive.is_empty()).then(archive::time::now))
 }
 
 /// The record of a covered entry exists only after the last step of a move from etcd. So it tells that the move is finished if

@@ -12,6 +12,7 @@ use numbering::{LogIndex, LogPosition};
 use openraft::RaftMetrics;
 use openraft::errors::{InitializeError, RaftError};
 use proto::peer::History;
+use raftformat::RESTORED_TERM;
 use raftlog::Log;
 use recovery::history;
 use tonic::Status;
@@ -117,6 +118,7 @@ impl Consensus {
             && self.transport().may_campaign()
         {
             // No other member can lead, so there is no need to wait for an election timeout.
+            self.skip_to_first_term().await;
             raft.trigger().elect(false).await?;
         }
         Ok(())
@@ -153,6 +155,19 @@ impl Consensus {
         let log = self.log.clone();
         let found = threads::blocking(move || history::contradiction(&theirs, log.state(), &reader(&log)));
         found.await.map_err(|_| Unavailable::Stopped)
+    }
+
+    /// Call this before a campaign: see [`RaftConfig::first_term`]. A member that starts late finds a leader, and keeps its term.
+    pub async fn skip_to_first_term(&self) {
+        let is_just_restored =
+            last_log_id(&self.log).is_some_and(|last| last.leader_id.term <= RESTORED_TERM);
+        if let Some(term) = self
+            .config
+            .first_term
+            .filter(|term| is_just_restored && self.status.vote().leader_id.term < *term)
+        {
+            self.step_down(term).await;
+        }
     }
 
     /// Moves on to a later term, as a follower.

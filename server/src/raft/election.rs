@@ -156,6 +156,7 @@ async fn start_election(consensus: &Consensus, pre_vote: bool) {
     if consensus.restore_check.abstains(last_log_id(&consensus.log).log_index()) {
         return;
     }
+    consensus.skip_to_first_term().await;
     let core = consensus.core();
     let transport = consensus.transport();
     let _log = transport.hold_log().await;

@@ -81,6 +81,7 @@ fn config(dir: &Path) -> RaftConfig {
         cluster_id: 9,
         initial_members: vec![member],
         force_new_cluster: false,
+        first_term: None,
         pre_vote: true,
         advance_first_election: true,
         preference: Default::default(),

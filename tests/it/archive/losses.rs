@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use archive::{Branch, Log, Moment};
+use archive::{Branch, Log, Moment, Suffix};
 use tests::{Member, Options, eventually};
 
 use super::tools::{damage, doctor_says, metric, newest, objects, utl, verify};
@@ -31,6 +31,7 @@ async fn a_member_with_an_empty_disk_keeps_and_names_the_earlier_branch() -> Res
         base: 0,
         first: 1,
         end,
+        suffix: Suffix::Entries,
     };
     let unused = dir.path().join(unused.to_string());
     fs::create_dir_all(unused.parent().context("a folder")?)?;
@@ -45,11 +46,11 @@ async fn a_member_with_an_empty_disk_keeps_and_names_the_earlier_branch() -> Res
 
     member.logs("removed old objects from the archive").await?;
     ensure!(member.log().contains("the branch of the archive is suspect"));
-    let (_, out, errors) = utl("get", dir.path(), &["important", "--to-time=now"])?;
+    let (succeeded, out, errors) = utl("get", dir.path(), &["important", "--to-time=now"])?;
     let flag = format!("--branch={branch}");
-    ensure!(out.is_empty() && errors.contains(&flag), "{errors}");
+    ensure!(!succeeded && out.is_empty() && errors.contains(&flag), "{errors}");
     let (_, out, errors) = utl("get", dir.path(), &["important", "--to-time=now", &flag])?;
-    ensure!(out == "important\ndata\n" && !errors.contains("suspect"), "{errors}");
+    ensure!(out == "important\ndata\n", "{errors}");
     let report = verify(dir.path(), &[])?;
     ensure!(report["suspect"] == true && report["findings"][0]["severity"] == "error", "{report}");
     doctor_says(&member, &flag).await

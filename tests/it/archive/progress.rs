@@ -61,7 +61,7 @@ async fn uploads_go_on_while_the_removal_hangs() -> Result<()> {
     // The removal reads the state that replaces older objects. This one is a pipe, so the read waits for a writer.
     let branch = Branch { id: 1, ..branch.replace('"', "").parse().map_err(anyhow::Error::msg)? };
     let at = Moment { index: 1, revision: 1, time: 1 };
-    let log = Log { branch, base: 0, first: 1, end: at };
+    let log = Log { branch, base: 0, first: 1, end: at, suffix: archive::Suffix::Entries };
     let base = archive::Base { branch, at };
     let [pipe, old] = [base.to_string(), log.to_string()].map(|name| dir.path().join(name));
     for file in [&pipe, &old] {

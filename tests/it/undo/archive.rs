@@ -114,11 +114,12 @@ async fn the_search_reports_a_gap() -> Result<()> {
     ensure!(!whole.stdout.contains("Warning"), "{whole:#?}");
 
     await_archive(&site).await?;
-    let newest = site.run("find archive/ -name '*.log' | sort | tail -n 1").await?;
+    let newest = site.run("find archive/ -name '*.entries' | sort | tail -n 1").await?;
     await_archive(&site).await?;
     site.member.kill().await?;
     site.run(&format!("rm {}", newest.last_line())).await?;
-    let cut = site.run(&search("cut.db")).await?;
-    ensure!(cut.stdout.contains("Warning: the archive lacks entries after revision"), "{cut:#?}");
+    let cut = site.run(&format!("! {} 2>&1", search("cut.db"))).await?;
+    ensure!(cut.stdout.contains("are missing"), "{cut:#?}");
+    site.run(cut.last_line()).await?;
     Ok(())
 }

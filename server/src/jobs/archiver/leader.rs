@@ -2,16 +2,18 @@
 
 use anyhow::{Context, Result, anyhow};
 use archive::plan::{Entries, Place, Step};
-use archive::{Base, Moment, Part, save, time};
+use archive::{Base, Moment, Part, Suffix, save, time};
 use numbering::{EtcdTerm, LogIndex};
-use objects::Store;
+use state::log_version::WITH_ARCHIVE_MARKS;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
 use super::duties::Task;
-use super::upkeep::{Damage, Upkeep};
+use super::marks::{Marks, Writer};
+use super::resume::Resumed;
+use super::upkeep::{CHECK_INTERVALS, Damage, Upkeep};
 use super::{Findings, REPEATED_AFTER, RevisionTimes, Settings, changes_nothing, ledger, report_gap, resume};
 use crate::node::Node;
 use crate::observe::metrics::METRICS;
@@ -24,8 +26,8 @@ const PART_BYTES: usize = 16 << 20;
 pub(super) struct Archiver<'a> {
     node: &'a Node,
     settings: &'a Settings,
-    /// The store for the log. States go to the one in `settings`, which waits longer in an outage.
-    store: &'a Store,
+    /// Has the store for the log. States go to the one in `settings`, which waits longer in an outage.
+    writer: Writer<'a>,
     moments: &'a RevisionTimes,
     findings: &'a Findings,
 }
@@ -34,6 +36,9 @@ pub(super) struct Archiver<'a> {
 struct Work {
     term: EtcdTerm,
     place: Place,
+    marks: Marks,
+    /// The suffix for new objects with entries.
+    suffix: Suffix,
     /// The upload of a state.
     base: JoinSet<Result<Base, archive::Error>>,
     /// When the last upload of a state began.
@@ -45,13 +50,12 @@ struct Work {
 
 impl<'a> Archiver<'a> {
     pub(super) fn new(
-        node: &'a Node,
+        writer: Writer<'a>,
         settings: &'a Settings,
-        store: &'a Store,
         moments: &'a RevisionTimes,
         findings: &'a Findings,
     ) -> Self {
-        Self { node, settings, store, moments, findings }
+        Self { node: writer.node, settings, writer, moments, findings }
     }
 
     /// Uploads at each interval, and a last time when `finishing` gets its message.
@@ -124,11 +128,13 @@ impl<'a> Archiver<'a> {
         if let Some(current) = work.take().filter(|work| work.term == term) {
             return Ok(work.insert(current));
         }
-        let place = resume::place(self.node, self.store, self.moments, term).await?;
+        let Resumed { place, marks, suffix } = resume::place(self.writer, self.moments, term).await?;
         let upkeep = Upkeep::new(self.settings.clone(), self.findings.clone());
         Ok(work.insert(Work {
             term,
             place,
+            marks,
+            suffix,
             base: JoinSet::new(),
             base_began: Instant::now(),
             base_retry: None,
@@ -139,16 +145,21 @@ impl<'a> Archiver<'a> {
     /// Uploads all entries that are applied now. It does not record the progress, because the other members may have
     /// stopped already. The next leader finds the entries in the store.
     async fn upload_last(&self, work: &mut Option<Work>) -> Result<()> {
-        let work = self.current(work).await?;
-        self.upload_entries(&mut work.place, self.moments.note(self.node.reader())).await
+        let Work { place, marks, suffix, .. } = self.current(work).await?;
+        let now = self.moments.note(&self.node.reader().view());
+        self.upload_entries(place, suffix, now).await?;
+        self.mark_end(marks, place, now).await?;
+        marks.finish().await;
+        Ok(())
     }
 
     /// Uploads all entries that are applied now, and begins the other work that is due. The inner error is about the
     /// state from which the entries are restored.
     async fn upload(&self, slot: &mut Option<Work>) -> Result<Result<()>> {
-        let store = self.store;
+        let store = self.writer.store;
         let reader = self.node.reader();
-        let Work { term, place, base, base_began, base_retry, upkeep } = self.current(slot).await?;
+        let Work { term, place, marks, suffix, base, base_began, base_retry, upkeep } =
+            self.current(slot).await?;
         // Without a state, the entries after it are useless.
         let mut stored = None;
         if let Some(base) = place.base() {
@@ -164,8 +175,8 @@ impl<'a> Archiver<'a> {
             }
         }
         let compacted = reader.view().compacted();
-        let now = self.moments.note(reader);
-        self.upload_entries(place, now).await?;
+        let now = self.moments.note(&reader.view());
+        self.upload_entries(place, suffix, now).await?;
         let damage = upkeep.damage().map(|damage| react(place, damage));
         let saved = base.try_join_next().map(|saved| anyhow::Ok(saved??));
         if let Some(saved) = &saved {
@@ -194,6 +205,7 @@ impl<'a> Archiver<'a> {
                 self.findings.lock().duties.end(Task::Base, None);
             }
         }
+        self.mark_end(marks, place, now).await?;
         if let Some(record) = place.record(now.time) {
             ledger::write(self.node, *term, place.branch(), record).await?;
             place.recorded(record);
@@ -204,8 +216,22 @@ impl<'a> Archiver<'a> {
         Ok(damage.map_or(Ok(()), Err).and(saved.transpose().map(drop)))
     }
 
+    /// Records the end of the branch in the store, so that a restore notices if the newest objects are lost.
+    async fn mark_end(&self, marks: &mut Marks, place: &Place, now: Moment) -> Result<()> {
+        let refresh = self.settings.interval.saturating_mul(CHECK_INTERVALS);
+        marks.advance(self.writer, place, now.time, refresh).await?;
+        if !self.settings.keep.is_zero() && self.findings.lock().is_only_writer {
+            marks.remove_outdated(self.writer.store);
+        }
+        Ok(())
+    }
+
     /// Uploads the entries up to `now`.
-    async fn upload_entries(&self, place: &mut Place, now: Moment) -> Result<()> {
+    async fn upload_entries(&self, place: &mut Place, suffix: &mut Suffix, now: Moment) -> Result<()> {
+        // An older leader would not see such objects, and report a gap.
+        if self.node.is_upgraded_to(WITH_ARCHIVE_MARKS) {
+            *suffix = Suffix::Entries;
+        }
         while place.archived().index < now.index {
             let after = place.archived().index;
             let entries = self
@@ -224,9 +250,9 @@ impl<'a> Archiver<'a> {
                 Step::Upload => {
                     let moments = self.moments.between(after, read.map_or(after, |read| read.last));
                     let end = moments.last().copied().unwrap_or(place.archived());
-                    let part = Part { branch: place.branch(), entries, moments };
+                    let part = Part::new(place.branch(), entries, moments);
                     let base = place.base().map_or(0, |base| base.at.index);
-                    place.entries_saved(save::log(self.store, base, part, end).await?.end);
+                    place.entries_saved(save::log(self.writer.store, base, part, end, *suffix).await?.end);
                 }
             }
         }

@@ -5,6 +5,7 @@
 
 use anyhow::{Context, Result};
 use archive::Branch;
+use archive::marks::Origin;
 use archive::plan::Record;
 use datadir::mixed::ARCHIVED;
 use numbering::{EtcdTerm, LogIndex};
@@ -35,6 +36,17 @@ pub(super) async fn read(node: &Node) -> Result<Option<Archived>> {
         Err(fault) if !fault.is_bad_block() => fatal(&fault),
         read => Ok(read?),
     }
+}
+
+/// The origin of the data of a cluster that has recorded no progress.
+pub(super) async fn first_origin(node: &Node) -> Result<Origin> {
+    // In a mixed cluster, another member may have uploaded before, and has the progress in its own file.
+    if node.local_progress_dir().is_some() {
+        return Ok(Origin::Unknown);
+    }
+    let reader = node.reader().clone();
+    let is_restored = threads::blocking(move || reader.is_restored()).await??;
+    Ok(if is_restored { Origin::Restore } else { Origin::Empty })
 }
 
 /// Records the progress.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use archive::plan::{Age, Record, Suspect};
 use archive::time;
-use numbering::LogIndex;
+use numbering::{EtcdTerm, LogIndex};
 use objects::Keys;
 use parking_lot::Mutex;
 use proto::insight;
@@ -45,11 +45,23 @@ pub(super) struct Found {
     pub(super) rehearsal: Option<String>,
     /// The branch that this member writes may lack data of an earlier one.
     pub(super) suspect: Option<Suspect>,
+    /// This member leads, and has found no other cluster in the archive. Only then may it remove objects.
+    pub(super) is_only_writer: bool,
+    /// The era of the newest recorded progress.
+    pub(super) era: Era,
     /// The tasks that are due.
     pub(super) duties: Duties,
 }
 
-/// Looks each second. Also notes the revision, and tells the log which entries are archived.
+/// A time in which one leader writes one branch. Each one may use another store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Era {
+    branch: u64,
+    has_state: bool,
+    term: EtcdTerm,
+}
+
+/// Looks each second. Also tells the log which entries are archived.
 pub(super) async fn follow(
     node: &Node,
     settings: Option<&Settings>,
@@ -68,15 +80,13 @@ pub(super) async fn follow(
         ticks.tick().await;
         let now = time::now();
         let passed = std::mem::replace(&mut looked, Instant::now()).elapsed();
-        if settings.is_some() {
-            moments.note(node.reader());
-        }
         if let Err(error) = backlog.update(node).await {
             if repeats.allow("read") {
                 warn!(%error, "cannot read the progress of the archive");
             }
             continue;
         }
+        findings.lock().era = backlog.era;
         let status = node.status();
         // Without a leader, this member may not know the newest entries.
         let is_sound = |found: &Found| found.failure.is_none() || found.is_complete;
@@ -120,6 +130,7 @@ pub(super) async fn follow(
 #[derive(Default)]
 struct Backlog {
     record: Option<Record>,
+    era: Era,
     has_changes: bool,
     /// The last applied entry when the record was read.
     applied: u64,
@@ -132,8 +143,12 @@ impl Backlog {
         let applied = node.reader().view().applied().index.get();
         if applied != self.applied || !node.raft().supports(Feature::ArchiveProgress) {
             let found = ledger::read(node).await?;
-            self.record =
+            let record =
                 found.map(|found| Record { index: found.index, complete_until: found.complete_until });
+            if let Some((found, new)) = found.zip(record).filter(|_| record != self.record) {
+                self.era = Era { branch: found.branch, has_state: new.has_state(), term: node.status().term };
+            }
+            self.record = record;
             self.applied = applied;
         }
         let Some(record) = self.record else { return Ok(()) };
@@ -184,7 +199,7 @@ fn report(
         error: found.failure.as_ref().or(found.rehearsal.as_ref()).cloned().unwrap_or_default(),
         keys: keys.into_iter().map(|(name, check_value)| insight::ArchiveKey { name, check_value }).collect(),
         suspect: found.suspect.as_ref().and_then(|suspect| {
-            let (earlier, revision) = suspect.furthest()?;
+            let (earlier, revision) = suspect.likeliest()?;
             Some(insight::SuspectBranch {
                 branch: suspect.branch.to_string(),
                 first_revision: suspect.start.revision,

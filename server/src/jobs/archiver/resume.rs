@@ -1,27 +1,31 @@
 //! Finds out where a new leader continues the archive, or begins a branch.
 
-use std::convert::Infallible;
-
 use anyhow::{Result, bail, ensure};
+use archive::marks::Origin;
 use archive::plan::{Access, Break, Gap, Place, Record, Survey};
-use archive::{Base, Branch, Log, catalog, inspect, restore};
+use archive::{Base, Branch, Log, Suffix, catalog, inspect, restore};
 use numbering::{EtcdTerm, LogIndex};
 use objects::Store;
 use proto::command::Archived;
 use state::log_version::WITH_ARCHIVE;
 use tracing::{info, warn};
 
-use super::{Findings, REPEATED_AFTER, RevisionTimes, ledger, report_gap};
+use super::marks::{Marks, Writer};
+use super::{RevisionTimes, ledger, report_gap};
 use crate::node::Node;
 use crate::raft::Feature;
 
+/// The branch of a new leader.
+pub(super) struct Resumed {
+    pub(super) place: Place,
+    pub(super) marks: Marks,
+    /// The suffix of the branch's newest entries.
+    pub(super) suffix: Suffix,
+}
+
 /// The position of the leader of this term.
-pub(super) async fn place(
-    node: &Node,
-    store: &Store,
-    moments: &RevisionTimes,
-    term: EtcdTerm,
-) -> Result<Place> {
+pub(super) async fn place(writer: Writer<'_>, moments: &RevisionTimes, term: EtcdTerm) -> Result<Resumed> {
+    let Writer { node, store, .. } = writer;
     // The state then contains everything that earlier leaders recorded.
     node.linearizable_view().await?;
     ensure!(ledger::turn(node) == Some(term), "the leader has changed");
@@ -29,61 +33,64 @@ pub(super) async fn place(
     if node.raft().supports(Feature::ArchiveProgress) {
         node.check_log_version(WITH_ARCHIVE).await?;
     }
-    let mut last_revision = None;
-    if let Some(Archived { branch, index, complete_until }) = ledger::read(node).await? {
-        let branch = Branch { cluster_id: node.cluster_id(), id: branch };
-        match continued(node, store, branch, Record { index, complete_until }).await? {
-            Ok((place, gap)) => {
-                gap.into_iter().for_each(report_gap);
-                return Ok(place);
-            }
-            Err(reason) => warn!(%branch, %reason, "the branch of the archive cannot be continued"),
+    let Some(Archived { branch, index, complete_until }) = ledger::read(node).await? else {
+        return begin(writer, moments, term, ledger::first_origin(node).await?).await;
+    };
+    let branch = Branch { cluster_id: node.cluster_id(), id: branch };
+    let (bases, logs) = inspect::newest(store, branch).await?;
+    let suffix = logs.last().map_or(Suffix::Log, |log| log.suffix);
+    let mut continued = continued(node, store, Record { index, complete_until }, bases, logs).await?;
+    let found = writer.list(branch).await?;
+    if writer.is_elsewhere(&found).await? {
+        continued = Err(Break::Elsewhere);
+    }
+    let reason = match continued {
+        Ok((place, gap)) => {
+            let marks = Marks::open(writer, branch, &found, Origin::Unknown).await?;
+            gap.into_iter().for_each(report_gap);
+            return Ok(Resumed { place, marks, suffix });
         }
-        let periods = catalog::periods(store).await?;
-        let ours = periods.iter().rfind(|period| period.branch.cluster_id == node.cluster_id());
-        last_revision = ours.map(|period| period.to.revision);
+        Err(reason) => reason,
+    };
+    warn!(%branch, %reason, "the branch of the archive cannot be continued");
+    let periods = catalog::periods(store).await?;
+    let last = periods.iter().rfind(|period| period.branch.cluster_id == node.cluster_id());
+    let origin =
+        if reason == Break::Elsewhere { Origin::CopyOf(branch.id) } else { Origin::After(branch.id) };
+    let resumed = begin(writer, moments, term, origin).await?;
+    let to = resumed.place.archived().revision;
+    if let Some(from) = last.map(|period| period.to.revision).filter(|from| *from < to) {
+        report_gap(Gap { from, to });
     }
-    check_owner(node, store).await?;
-    let branch = Branch { cluster_id: node.cluster_id(), id: rand::random() };
-    info!(%branch, url = store.url(), "a new branch of the archive begins");
-    let now = moments.note(node.reader());
-    if let Some(from) = last_revision.filter(|from| *from < now.revision) {
-        report_gap(Gap { from, to: now.revision });
-    }
-    let place = Place::begin(branch, now);
-    ledger::write(node, term, branch, place.first_record()).await?;
-    Ok(place)
+    Ok(resumed)
 }
 
-/// Tries the store and the keys after the start, until they work. So a wrong setting shows during a rolling restart, and
-/// not only when the member leads.
-pub(super) async fn rehearse(node: &Node, store: &Store, findings: &Findings) -> Infallible {
-    loop {
-        let tried = async {
-            let Some(recorded) = ledger::read(node).await? else { return check_owner(node, store).await };
-            let branch = Branch { cluster_id: node.cluster_id(), id: recorded.branch };
-            let (bases, logs) = inspect::newest(store, branch).await?;
-            keys_fit(store, &bases, &logs).await.map(drop)
-        };
-        let error = tried.await.err().map(|error| format!("{error:#}"));
-        findings.lock().rehearsal.clone_from(&error);
-        let Some(error) = error else { return std::future::pending().await };
-        // A leader reports its uploads.
-        if ledger::turn(node).is_none() {
-            warn!(error, "this member cannot use the archive: if it leads, nothing is archived");
-        }
-        tokio::time::sleep(REPEATED_AFTER).await;
-    }
+/// Begins a branch.
+async fn begin(
+    writer: Writer<'_>,
+    moments: &RevisionTimes,
+    term: EtcdTerm,
+    origin: Origin,
+) -> Result<Resumed> {
+    let Writer { node, store, .. } = writer;
+    check_owner(node, store).await?;
+    let branch = Branch { cluster_id: node.cluster_id(), id: rand::random() };
+    // The marks come before the record. Otherwise the next leader could continue a branch whose origin is lost.
+    let marks = Marks::open(writer, branch, &[], origin).await?;
+    info!(%branch, url = store.url(), "a new branch of the archive begins");
+    let place = Place::begin(branch, moments.note(&node.linearizable_view().await?));
+    ledger::write(node, term, branch, place.first_record()).await?;
+    Ok(Resumed { place, marks, suffix: Suffix::Log })
 }
 
 /// The position in the recorded branch.
 async fn continued(
     node: &Node,
     store: &Store,
-    branch: Branch,
     record: Record,
+    bases: Vec<Base>,
+    logs: Vec<Log>,
 ) -> Result<Result<(Place, Option<Gap>), Break>> {
-    let (bases, logs) = inspect::newest(store, branch).await?;
     match keys_fit(store, &bases, &logs).await {
         Ok(true) => {}
         Ok(false) => return Ok(Err(Break::Plain)),
@@ -118,7 +125,7 @@ async fn has_entries(node: &Node, store: &Store, log: Log) -> Result<bool> {
 }
 
 /// Refuses keys that would spoil the branch. Returns false if the member has keys, and the branch is not encrypted.
-async fn keys_fit(store: &Store, bases: &[Base], logs: &[Log]) -> Result<bool> {
+pub(super) async fn keys_fit(store: &Store, bases: &[Base], logs: &[Log]) -> Result<bool> {
     let file = store.keys().map(|keys| keys.file().display().to_string()).unwrap_or_default();
     let advice = "copy the key file of a member that has written the archive, and restart this member";
     match inspect::access(store, bases, logs).await? {
@@ -138,7 +145,7 @@ async fn keys_fit(store: &Store, bases: &[Base], logs: &[Log]) -> Result<bool> {
 }
 
 /// Refuses an archive that has only states of other clusters.
-async fn check_owner(node: &Node, store: &Store) -> Result<()> {
+pub(super) async fn check_owner(node: &Node, store: &Store) -> Result<()> {
     let bases = catalog::all_bases(store).await?;
     let owners: Vec<u64> = bases.iter().map(|base| base.name.branch.cluster_id).collect();
     let own = node.cluster_id();

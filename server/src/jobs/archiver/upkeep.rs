@@ -6,7 +6,7 @@ use archive::checksum::Checksum;
 use archive::expire::Checked;
 use archive::plan::Place;
 use archive::{Base, Branch, Error, Moment, catalog, inspect, time};
-use objects::Object;
+use objects::{Object, Store};
 use state::Reader;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use crate::observe::repeats::Repeats;
 
 /// The names of the newest entries are checked once in this number of intervals. So are failed checks and removals
 /// repeated.
-const CHECK_INTERVALS: u32 = 30;
+pub(super) const CHECK_INTERVALS: u32 = 30;
 /// The longest pause after a failed removal.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// A hash is recorded at most once in this number of intervals …
@@ -60,6 +60,7 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     pub(super) fn new(settings: Settings, findings: Findings) -> Self {
+        findings.lock().is_only_writer = false;
         Self {
             settings,
             findings,
@@ -179,18 +180,9 @@ async fn tidy(
     let mut pause = interval.saturating_mul(CHECK_INTERVALS);
     loop {
         findings.lock().duties.begin(Task::Branches);
-        let compared = catalog::suspect(&store, branch).await.map_err(Error::from);
-        let compared = ended(&findings, Task::Branches, compared).map(|suspect| {
-            let before = std::mem::replace(&mut findings.lock().suspect, suspect.clone());
-            if let Some(suspect) = suspect.filter(|_| before.is_none()) {
-                warn!(
-                    reason = %suspect,
-                    "the branch of the archive is suspect: unless an older state was restored on purpose, the members \
-                     have lost their data. `etcdutl snapshot export` with --branch reads the earlier branch"
-                );
-            }
-        });
-        let removed = if keep.is_zero() {
+        let compared = compare_branches(&store, &findings, branch).await;
+        let compared = ended(&findings, Task::Branches, compared);
+        let removed = if keep.is_zero() || compared.is_none() {
             Some(0)
         } else {
             findings.lock().duties.begin(Task::Expiry);
@@ -206,6 +198,24 @@ async fn tidy(
         tokio::time::sleep(pause.min(base_interval).min(PAUSE_MAX).max(interval)).await;
         pause = pause.saturating_mul(2);
     }
+}
+
+/// Notes whether the branch is suspect, and fails if another cluster writes the archive too.
+async fn compare_branches(store: &Store, findings: &Findings, branch: Branch) -> Result<(), Error> {
+    let listing = catalog::listing(store).await?;
+    let suspect = listing.suspect(branch);
+    let rival = listing.rival(branch);
+    let mut found = findings.lock();
+    if let Some(suspect) = suspect.as_ref().filter(|_| found.suspect.is_none()) {
+        warn!(
+            reason = %suspect,
+            "the branch of the archive is suspect: the members may have lost their data. `etcdutl snapshot export` with \
+             --branch reads the earlier branch"
+        );
+    }
+    found.suspect = suspect;
+    found.is_only_writer = rival.is_none();
+    rival.map_or(Ok(()), |rival| Err(Error::Rival(rival)))
 }
 
 /// Records the result of a try, and logs a failure.

@@ -52,6 +52,14 @@ impl Node {
         self.member_without(version).is_none()
     }
 
+    /// True if all members answer, and report at least this version of the log. Then a step may end the way back.
+    pub fn is_upgraded_to(&self, version: u32) -> bool {
+        // A new member first applies lists of members that are long outdated.
+        let is_listed = self.reader().members().iter().any(|member| member.id == self.member_id());
+        // A silent member may have gone back since its last answer.
+        is_listed && self.raft().silent_peers().is_empty() && self.all_members_know(version)
+    }
+
     /// True if all other members can read compressed commands. Otherwise the log names one that may not.
     pub(crate) fn may_compress(&self) -> bool {
         static WAITING: Repeats = Repeats::every(Duration::from_secs(600));

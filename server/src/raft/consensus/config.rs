@@ -31,6 +31,8 @@ pub struct RaftConfig {
     pub initial_members: Vec<state::Node>,
     /// True: makes this member the only one of its cluster, whatever membership the log contains.
     pub force_new_cluster: bool,
+    /// If no leader has run since a restore, this member campaigns in a term above this one.
+    pub first_term: Option<u64>,
     /// Whether a member first asks if it would get enough votes, before it starts an election.
     pub pre_vote: bool,
     /// Whether a member may start its first election before a whole election timeout has passed.

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 use objects::Store;
 
 use crate::names::{BASES, LOGS};
-use crate::plan::{Listing, Suspect};
-use crate::{Base, Branch, Log, Moment};
+use crate::plan::Listing;
+use crate::{Base, Branch, Log, Moment, checksum, marks};
 
 /// An object in a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,7 +92,8 @@ async fn list_logs(store: &Store, prefix: &str) -> Result<Vec<Listed<Log>>, obje
     Ok(logs)
 }
 
-async fn list<T>(
+/// The objects with this prefix whose names `parse` accepts.
+pub(crate) async fn list<T>(
     store: &Store,
     prefix: &str,
     parse: fn(&str) -> Option<T>,
@@ -146,27 +147,17 @@ fn periods_of(bases: &[Listed<Base>], logs: &[Listed<Log>]) -> Vec<Period> {
     periods
 }
 
-/// All states and entries.
+/// The names of all objects.
 ///
 /// # Errors
 /// If the store cannot be listed.
 pub async fn listing(store: &Store) -> Result<Listing, objects::Error> {
-    Ok(Listing { bases: all_bases(store).await?, logs: list_logs(store, LOGS).await? })
-}
-
-/// [`Listing::suspect`]. Lists only the entries of other branches.
-///
-/// # Errors
-/// If the store cannot be listed.
-pub async fn suspect(store: &Store, branch: Branch) -> Result<Option<Suspect>, objects::Error> {
-    let mut listing = Listing { bases: all_bases(store).await?, logs: Vec::new() };
-    let mut others: Vec<Branch> = listing.bases.iter().map(|base| base.name.branch).collect();
-    others.dedup();
-    others.retain(|other| *other != branch && other.cluster_id == branch.cluster_id);
-    for other in others {
-        listing.logs.extend(logs(store, other).await?);
-    }
-    Ok(listing.suspect(branch))
+    // A leader writes marks and hashes after their entries. So the later lists have all entries that these name.
+    let marks = marks::list(store).await?;
+    let hashes = checksum::list(store).await?;
+    let bases = all_bases(store).await?;
+    let logs = list_logs(store, LOGS).await?;
+    Ok(Listing { bases, logs, marks, hashes })
 }
 
 #[cfg(test)]
@@ -186,7 +177,7 @@ mod tests {
     }
 
     fn log(branch: Branch, base: u64, first: u64, last: u64) -> Log {
-        Log { branch, base, first, end: at(last) }
+        Log { branch, base, first, end: at(last), suffix: crate::Suffix::Entries }
     }
 
     async fn store(bases: &[Base], logs: &[Log]) -> (tempfile::TempDir, Store) {

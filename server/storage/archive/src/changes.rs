@@ -16,7 +16,7 @@ use snapshot::schema::KeyValue;
 use state::{Block, Fault};
 
 use crate::restore::{Progress, Restore, Target};
-use crate::{Base, Branch, Error};
+use crate::{Base, Branch, Error, Refusal};
 
 /// A put or a delete.
 #[derive(Debug)]
@@ -70,18 +70,18 @@ impl<'a> Sections<'a> {
         prefix: &[u8],
         visit: &mut dyn FnMut(Change),
         progress: Progress<'_>,
-    ) -> Result<Option<Section>, Error> {
+    ) -> Result<Option<Section>, Refusal> {
         let target = self.later.map_or(self.target, |later| Target::Revision(later.at.revision - 1));
         let mut restore = match Restore::begin(self.store, self.branch, target, self.dir, progress).await {
-            Err(Error::TooEarly { .. }) if self.later.is_some() => return Ok(None),
+            Err(Refusal { error: Error::TooEarly { .. }, .. }) if self.later.is_some() => return Ok(None),
             begun => begun?,
         };
         if let Some(later) = self.later {
             restore.replay().end_at(later.at.revision);
         }
         for record in restore.replay().view().scan_revisions(0) {
-            let (revision, is_delete, kv) = record?;
-            let kv = decode(kv)?;
+            let (revision, is_delete, kv) = record.map_err(Error::from)?;
+            let kv = decode(kv).map_err(Error::from)?;
             if kv.key.starts_with(prefix) {
                 visit(Change { revision: revision.main, time: None, is_delete, kv });
             }
@@ -95,15 +95,16 @@ impl<'a> Sections<'a> {
             }
         };
         let is_cut_off = match restore.apply_observed(restore.last(), progress, &mut observe).await {
-            Err(Error::Gap { .. } | Error::TooLate { .. }) if self.later.is_some() => true,
+            Err(Refusal { error: Error::Gap { .. } | Error::TooLate { .. }, .. }) if self.later.is_some() => {
+                true
+            }
             applied => applied.map(|()| false)?,
         };
         let base = restore.base();
         self.branch = Some(base.branch);
         self.later = Some(base);
         let (restored, _) = restore.end();
-        let has_gap = is_cut_off || matches!(target, Target::Newest) && restored.may_be_older;
-        let gap_after = has_gap.then_some(restored.at.revision);
+        let gap_after = is_cut_off.then_some(restored.at.revision);
         Ok(Some(Section { base, end_time: restored.at.time, gap_after }))
     }
 }

@@ -1,19 +1,17 @@
 //! The hashes that the leader records, so that a restore can be compared with the cluster.
 //!
 //! ```text
-//!   hash/BRANCH/INDEX.hash      ┌──────────┬──────────┬─────────┐
-//!                               │ QUORSUM1 │ the hash │ SHA-256 │
-//!                               └──────────┴──────────┴─────────┘
+//!   hash/BRANCH/INDEX.hash      the hash, in an `envelope` that begins with QUORSUM1
 //! ```
 //!
-//! A restore needs none of these objects, and earlier releases ignore them.
+//! A restore works without these objects, but then has nothing to compare.
 
 use objects::Store;
 use prost::Message;
-use sha2::{Digest, Sha256};
+use state::HashKv;
 
 use crate::part::Damage;
-use crate::{Branch, Error};
+use crate::{Branch, Error, envelope};
 
 /// The beginning of the names.
 const HASHES: &str = "hash/";
@@ -41,12 +39,17 @@ pub struct Checksum {
 }
 
 impl Checksum {
+    /// Returns true if both hashes cover the same revisions, so that they must be equal.
+    pub(crate) fn covers_the_same(&self, found: HashKv) -> bool {
+        (self.revision, self.compact_revision) == (found.hash_revision, found.compact_revision)
+    }
+
     /// Writes the hash to the store.
     ///
     /// # Errors
     /// If the store refuses.
     pub async fn save(&self, store: &Store, branch: Branch) -> Result<(), objects::Error> {
-        store.create(&name(branch, self.index), &self.to_object()[..]).await.map(drop)
+        store.create(&name(branch, self.index), &envelope::wrap(MAGIC, self)[..]).await.map(drop)
     }
 
     /// Reads the hash after an entry.
@@ -55,24 +58,9 @@ impl Checksum {
     /// If the object is missing or damaged.
     pub async fn read(store: &Store, branch: Branch, index: u64) -> Result<Self, Error> {
         let name = name(branch, index);
-        let found = Self::from_object(&store.read(&name).await?);
+        let found = envelope::unwrap::<Self>(MAGIC, &store.read(&name).await?);
         let found = found.and_then(|found| if found.index == index { Ok(found) } else { Err(Damage::Name) });
         found.map_err(|damage| Error::Damaged { url: store.url_of(&name), damage })
-    }
-
-    fn to_object(self) -> Vec<u8> {
-        let mut bytes = [&MAGIC[..], &self.encode_to_vec()].concat();
-        bytes.extend(Sha256::digest(&bytes));
-        bytes
-    }
-
-    fn from_object(bytes: &[u8]) -> Result<Self, Damage> {
-        let (covered, digest) = bytes.split_last_chunk::<32>().ok_or(Damage::Digest)?;
-        if Sha256::digest(covered)[..] != digest[..] {
-            return Err(Damage::Digest);
-        }
-        let content = covered.strip_prefix(MAGIC).ok_or(Damage::Format)?;
-        Self::decode(content).map_err(|error| Damage::Content(error.to_string()))
     }
 }
 
@@ -103,10 +91,10 @@ mod tests {
     #[test]
     fn the_format_does_not_change_and_damage_is_found() {
         let checksum = Checksum { index: 9, revision: 5, compact_revision: 3, hash: 300, time: 7 };
-        let mut bytes = checksum.to_object();
+        let mut bytes = envelope::wrap(MAGIC, &checksum);
         assert_eq!(&bytes[..bytes.len() - 32], b"QUORSUM1\x08\x09\x10\x05\x18\x03\x20\xac\x02\x28\x07");
-        assert_eq!(Checksum::from_object(&bytes), Ok(checksum));
+        assert_eq!(envelope::unwrap::<Checksum>(MAGIC, &bytes), Ok(checksum));
         bytes[9] ^= 1;
-        assert_eq!(Checksum::from_object(&bytes), Err(Damage::Digest));
+        assert_eq!(envelope::unwrap::<Checksum>(MAGIC, &bytes), Err(Damage::Digest));
     }
 }

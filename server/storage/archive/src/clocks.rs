@@ -7,8 +7,8 @@ use std::time::UNIX_EPOCH;
 use objects::Store;
 
 use crate::catalog::Listed;
-use crate::restore::read;
-use crate::{Base, Error, Log, Moment};
+use crate::restore::{Target, read};
+use crate::{Base, Error, Log, Moment, Refusal};
 
 /// The clocks of two members may differ by this many milliseconds.
 const SKEW_MAX: u64 = 5000;
@@ -26,15 +26,9 @@ fn corrected<T>(moment: Moment, object: &Listed<T>) -> Moment {
     Moment { time: moment.time.min(u64::try_from(written).unwrap_or(u64::MAX)), ..moment }
 }
 
-/// Checks that the earlier branches had ended when the chosen one began. `earlier` are their objects with entries.
-///
-/// # Errors
-/// [`Error::Overlap`]
-pub(crate) fn check_earlier_branches(earlier: &[Listed<Log>], chosen: &[Listed<Base>]) -> Result<(), Error> {
-    match earlier.iter().find(|log| corrected(log.name.end, log).time > start_of(chosen).0 + SKEW_MAX) {
-        Some(log) => Err(Error::Overlap { earlier: log.name.branch, later: chosen[0].name.branch }),
-        None => Ok(()),
-    }
+/// Returns true if the object was written after the branch with these states had begun.
+pub(crate) fn is_after_start(log: &Listed<Log>, bases: &[Listed<Base>]) -> bool {
+    corrected(log.name.end, log).time > start_of(bases).0 + SKEW_MAX
 }
 
 /// Checks that the clock has reached `time` only once in a branch. `logs` must be ordered by their last entries.
@@ -46,7 +40,7 @@ pub(crate) async fn check_time(
     bases: &[Listed<Base>],
     logs: &[Listed<Log>],
     time: u64,
-) -> Result<(), Error> {
+) -> Result<(), Refusal> {
     let mut moments = Vec::new();
     let mut before = start_of(bases).0;
     for log in logs {
@@ -63,10 +57,11 @@ pub(crate) async fn check_time(
     moments.extend(bases.iter().map(|base| corrected(base.name.at, base)));
     // The sort is stable: a state stays after the entries with the same index.
     moments.sort_by_key(|moment| moment.index);
-    match reached_twice(&moments, time) {
-        Some((first, last)) => Err(Error::ClockSetBack { time, first, last }),
-        None => Ok(()),
-    }
+    let Some((first, last)) = reached_twice(&moments, time) else { return Ok(()) };
+    let branch = bases[0].name.branch;
+    Err(Refusal::from(Error::ClockSetBack { time, first, last })
+        .or(branch, Target::Revision(first), "the data when the clock first showed that time")
+        .or(branch, Target::Revision(last), "the data when the clock last showed that time"))
 }
 
 /// The revisions at the first and at the last time that the clock reached `time`, if they differ.

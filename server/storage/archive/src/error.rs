@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use state::Fault;
 use state::snapshot::{ExportError, ImportError};
 
+use crate::marks::Start;
 use crate::part::Damage;
-use crate::{Branch, time};
+use crate::plan::{Rival, Suspect};
+use crate::{Branch, Moment, time};
 
 /// The reason why the archive cannot be written, or why a state cannot be restored from it.
 #[derive(Debug, thiserror::Error)]
@@ -24,14 +26,83 @@ pub enum Error {
         url: String,
     },
     /// Two branches have entries of the same period, and no branch was chosen.
-    #[error(
-        "the branches {earlier} and {later} were written at the same time, or a clock was wrong: choose one with --branch"
-    )]
+    #[error("the branches {earlier} and {later} were written at the same time, or a clock was wrong")]
     Overlap {
         /// The branch that began first.
         earlier: Branch,
         /// The other branch.
         later: Branch,
+    },
+    /// The newest branch may lack data, and no branch was chosen.
+    #[error("{0}")]
+    Suspect(Suspect),
+    /// Another cluster writes the archive too.
+    #[error("{0}")]
+    Rival(Rival),
+    /// The store lacks a branch that is newer than all others.
+    #[error(
+        "the cluster has archived its data up to {} in the branch {branch}, but this folder has no base backup of it: the \
+         backup was deleted, or each host has its own folder at this path", time::show(*time)
+    )]
+    BranchLost {
+        /// The branch.
+        branch: Branch,
+        /// Its recorded end, in milliseconds since 1970.
+        time: u64,
+    },
+    /// A later branch has had the target, but has no state before it.
+    #[error(
+        "the cluster went on in the branch {branch} at {}, revision {}, but the base backup that this restore needs there is \
+         missing", time::show(start.time), start.revision
+    )]
+    StartLost {
+        /// The later branch.
+        branch: Branch,
+        /// Its beginning.
+        start: Start,
+    },
+    /// The branch ends before its recorded end.
+    #[error(
+        "the archive ends at {}, revision {}, but the cluster has archived later entries: the newest objects are missing",
+        time::show(end.time), end.revision
+    )]
+    EndLost {
+        /// The end of the remaining objects.
+        end: Moment,
+    },
+    /// The branch has lost the mark of its end.
+    #[error(
+        "the archive ends at {}, revision {}, but the object that records its end is missing: newer objects may be missing too",
+        time::show(end.time), end.revision
+    )]
+    EndUnknown {
+        /// The end of the remaining objects.
+        end: Moment,
+    },
+    /// The requested time lies after one branch, and before the next one of the same cluster.
+    #[error(
+        "the archive has nothing between revision {} at {} and revision {} at {}",
+        before.revision, time::show(before.time), after.revision, time::show(after.time)
+    )]
+    BetweenBranches {
+        /// The end of the earlier branch.
+        before: Moment,
+        /// The beginning of the later one.
+        after: Moment,
+    },
+    /// The archive does not know when some entries were applied.
+    #[error(
+        "the archive does not know the data at {}: the cluster had revision {} at {}, and revision {} at {}; the times of the \
+         changes in between were lost, as in a crash of the members",
+        time::show(*time), before.revision, time::show(before.time), after.revision, time::show(after.time)
+    )]
+    TimeUnknown {
+        /// The requested time, in milliseconds since 1970.
+        time: u64,
+        /// The last known state before it.
+        before: Moment,
+        /// The first known state after it.
+        after: Moment,
     },
     /// The archive does not have the chosen branch.
     #[error("the archive has no branch {branch}: `snapshot list` shows all branches")]
@@ -41,8 +112,7 @@ pub enum Error {
     },
     /// The clock of the archive has reached the requested time more than once.
     #[error(
-        "a member's clock was set back, so it passed {} at revision {first} and again at revision {last}: choose one \
-         with --to-revision", time::show(*time)
+        "a member's clock was set back, so it passed {} at revision {first} and again at revision {last}", time::show(*time)
     )]
     ClockSetBack {
         /// The requested time, in milliseconds since 1970.
@@ -53,13 +123,10 @@ pub enum Error {
         last: i64,
     },
     /// The archive has several clusters, and no branch was chosen.
-    #[error("the archive has several clusters: choose a branch with --branch: {}", list(branches))]
-    SeveralClusters {
-        /// The branches of these clusters.
-        branches: Vec<Branch>,
-    },
+    #[error("the archive has several clusters")]
+    SeveralClusters,
     /// The first state is newer than the target.
-    #[error("the archive begins at {}, revision {revision}: `snapshot list` shows all periods", time::show(*time))]
+    #[error("the archive begins at {}, revision {revision}", time::show(*time))]
     TooEarly {
         /// The revision of the first state.
         revision: i64,
@@ -67,17 +134,13 @@ pub enum Error {
         time: u64,
     },
     /// The branch ends before the requested revision.
-    #[error(
-        "this branch of the archive ends at revision {revision}: `snapshot list` shows all branches, --branch selects one"
-    )]
+    #[error("this branch of the archive ends at revision {revision}")]
     TooLate {
         /// The last revision.
         revision: i64,
     },
     /// Log entries are missing.
-    #[error(
-        "the log entries from {from} to {to} are missing: `snapshot list` shows to which times one can go back"
-    )]
+    #[error("the log entries from {from} to {to} are missing")]
     Gap {
         /// The first missing entry.
         from: u64,
@@ -104,6 +167,27 @@ pub enum Error {
         expected: i64,
         /// The revision of the restored state.
         found: i64,
+    },
+    /// The hash of the state that was computed differs from the cluster's.
+    #[error(
+        "the restored state does not have the hash that the cluster recorded at revision {revision}: recorded {recorded}, \
+         restored {found}"
+    )]
+    OtherHash {
+        /// The revision of both hashes.
+        revision: i64,
+        /// The cluster's hash.
+        recorded: u32,
+        /// The hash of the restored state.
+        found: u32,
+    },
+    /// The rows of the state contradict each other.
+    #[error("the restored state has errors ({count}); the first one: {first}")]
+    Rows {
+        /// The first contradiction.
+        first: String,
+        /// The number of all.
+        count: u64,
     },
     /// The snapshot in the archive is damaged.
     #[error("{url} is damaged or cannot be read: {error}")]
@@ -163,8 +247,4 @@ pub enum BaseError {
     /// A row is invalid.
     #[error(transparent)]
     Import(#[from] ImportError),
-}
-
-fn list(branches: &[Branch]) -> String {
-    branches.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 use objects::Store;
 
 use crate::plan::{Expiry, Listing};
-use crate::{Base, Branch, Error, catalog, checksum, inspect};
+use crate::{Base, Branch, Error, catalog, inspect};
 
 /// How many objects are removed at the same time. A day of objects then takes three minutes on a link of 300 ms.
 const REMOVALS_MAX: usize = 16;
@@ -22,30 +22,24 @@ pub struct Checked {
 /// state stays in any case. A state replaces older objects only if it is whole, so this reads it first.
 ///
 /// # Errors
-/// If an object cannot be listed, read or removed. The next call continues.
+/// If an object cannot be listed, read or removed. The next call continues. If another cluster writes the archive too: then
+/// nothing is removed.
 pub async fn expire(
     store: &Store,
     current: Branch,
     keep: Duration,
     checked: &mut Checked,
 ) -> Result<usize, Error> {
-    let hashes = checksum::list(store).await?;
     let mut listing = catalog::listing(store).await?;
+    if let Some(rival) = listing.rival(current) {
+        return Err(Error::Rival(rival));
+    }
     let Expiry { bases, logs, .. } = checked_expiry(store, &listing, current, keep, checked).await?;
     let mut removed = remove(store, bases.iter().map(ToString::to_string).collect()).await?;
     removed += remove(store, logs.iter().map(ToString::to_string).collect()).await?;
 
     listing.bases.retain(|base| !bases.contains(&base.name));
-    let mut unused = Vec::new();
-    for hashes in hashes.chunk_by(|a, b| a.0 == b.0).filter(|all| all[0].0.cluster_id == current.cluster_id) {
-        // Only the newest hash of a branch is compared. Those since the newest state stay for a running command.
-        let newest = hashes[hashes.len() - 1];
-        let from =
-            listing.bases_of(newest.0).last().map_or(u64::MAX, |base| base.name.at.index.min(newest.1));
-        let older = hashes.iter().filter(|(_, index)| *index < from);
-        unused.extend(older.map(|&(branch, index)| checksum::name(branch, index)));
-    }
-    remove(store, unused).await?;
+    remove(store, listing.outdated_records(current.cluster_id)).await?;
     Ok(removed)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   base/BRANCH/INDEX-REVISION-TIME.db                the state after the log entry INDEX
-//!   log/BRANCH/BASE/FIRST-LAST-REVISION-TIME.log      the log entries from FIRST to LAST
+//!   log/BRANCH/BASE/FIRST-LAST-REVISION-TIME.entries  the log entries from FIRST to LAST; also `.log`
 //! ```
 //!
 //! BASE is the index of the newest state when the entries were written, or 0 while the state before them was not complete
@@ -100,23 +100,46 @@ pub struct Log {
     /// The index of the last entry. Revision and time are the last known ones, so later entries in the object may have a
     /// higher revision.
     pub end: Moment,
+    /// The end of the name.
+    pub suffix: Suffix,
+}
+
+/// The end of the name of an object with log entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Suffix {
+    /// `.entries`
+    Entries,
+    /// `.log`. Release 1.0.0-rc.2 reads no other, but jobs against full disks delete such files.
+    Log,
+}
+
+impl Suffix {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Entries => "entries",
+            Self::Log => "log",
+        }
+    }
 }
 
 impl fmt::Display for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { branch, base, first, end: Moment { index, revision, time } } = self;
-        write!(f, "{LOGS}{branch}/{base:016}/{first:016}-{index:016}-{revision:016}-{time:013}.log")
+        let Self { branch, base, first, end: Moment { index, revision, time }, suffix } = self;
+        let suffix = suffix.text();
+        write!(f, "{LOGS}{branch}/{base:016}/{first:016}-{index:016}-{revision:016}-{time:013}.{suffix}")
     }
 }
 
 impl Log {
     /// Reads a name. `None` if it belongs to another object.
     pub fn parse(name: &str) -> Option<Self> {
-        let (branch, rest) = name.strip_prefix(LOGS)?.strip_suffix(".log")?.split_once('/')?;
+        let (path, suffix) = name.strip_prefix(LOGS)?.rsplit_once('.')?;
+        let suffix = [Suffix::Entries, Suffix::Log].into_iter().find(|known| known.text() == suffix)?;
+        let (branch, rest) = path.split_once('/')?;
         let (base, numbers) = rest.split_once('/')?;
         let [first, last, revision, time] = split(numbers)?;
         let end = moment(last, revision, time)?;
-        let log = Self { branch: branch.parse().ok()?, base: base.parse().ok()?, first, end };
+        let log = Self { branch: branch.parse().ok()?, base: base.parse().ok()?, first, end, suffix };
         (log.to_string() == name).then_some(log)
     }
 }
@@ -126,7 +149,7 @@ fn moment(index: u64, revision: u64, time: u64) -> Option<Moment> {
 }
 
 /// Exactly `N` numbers with dashes between them.
-fn split<const N: usize>(text: &str) -> Option<[u64; N]> {
+pub(crate) fn split<const N: usize>(text: &str) -> Option<[u64; N]> {
     let numbers: Option<Vec<u64>> = text.split('-').map(|number| number.parse().ok()).collect();
     numbers?.try_into().ok()
 }
@@ -140,7 +163,7 @@ mod tests {
         let branch = Branch { cluster_id: 0x4827_6a8f, id: u64::MAX };
         for (index, revision, time) in [(7, 5, 1_797_807_000_000), (u64::MAX, i64::MAX, u64::MAX)] {
             let at = Moment { index, revision, time };
-            let log = Log { branch, base: 7, first: 8, end: at };
+            let log = Log { branch, base: 7, first: 8, end: at, suffix: Suffix::Entries };
             let base = Base { branch, at };
             assert_eq!(Base::parse(&base.to_string()), Some(base));
             assert_eq!(Log::parse(&log.to_string()), Some(log));

@@ -35,8 +35,11 @@ pub struct Part {
     pub branch: Branch,
     /// The entries. Each index is one more than the one before.
     pub entries: Vec<Entry>,
-    /// The times and revisions after some of the entries, usually one for each second. Ascending by index.
+    /// The times and revisions after some of the entries, at least one for each second with writes. Ascending by index.
     pub moments: Vec<Moment>,
+    /// True: a pause between two entries has a moment at its end too, with the same index as the one at its beginning. So a
+    /// time without any moment is unknown, and not a pause. Objects of release 1.0.0-rc.2 and earlier do not tell the two apart.
+    pub marks_pauses: bool,
 }
 
 /// The reason why an object cannot be read.
@@ -69,6 +72,8 @@ struct Content {
     entries: Vec<EntryRecord>,
     #[prost(message, repeated, tag = "5")]
     moments: Vec<Moment>,
+    #[prost(bool, tag = "6")]
+    marks_pauses: bool,
 }
 
 /// An entry without its index. An entry that changes nothing has neither a command nor a membership.
@@ -91,6 +96,11 @@ struct MembershipRecord {
 }
 
 impl Part {
+    /// A part whose moments [mark the pauses](Self::marks_pauses).
+    pub fn new(branch: Branch, entries: Vec<Entry>, moments: Vec<Moment>) -> Self {
+        Self { branch, entries, moments, marks_pauses: true }
+    }
+
     /// The index of the first entry; 0 if there is none.
     pub fn first(&self) -> u64 {
         self.entries.first().map_or(0, |entry| entry.log_id.index.get())
@@ -109,6 +119,7 @@ impl Part {
             first: self.first(),
             entries: self.entries.into_iter().map(record).collect(),
             moments: self.moments,
+            marks_pauses: self.marks_pauses,
         };
         let mut encoder = FrameEncoder::new(MAGIC.to_vec());
         let written = encoder.write_all(&content.encode_to_vec()).and_then(|()| Ok(encoder.finish()?));
@@ -136,13 +147,13 @@ impl Part {
         };
         read.map_err(|error| Damage::Content(error.to_string()))?;
         let content = Content::decode(Bytes::from(content));
-        let Content { cluster_id, branch, first, entries, moments } =
+        let Content { cluster_id, branch, first, entries, moments, marks_pauses } =
             content.map_err(|error| Damage::Content(error.to_string()))?;
         if first.checked_add(entries.len() as u64 + 1).is_none() {
             return Err(Damage::Content(format!("the index {first} is too large")));
         }
         let entries = (first..).zip(entries).map(|(index, record)| entry(index, record)).collect();
-        Ok(Self { branch: Branch { cluster_id, id: branch }, entries, moments })
+        Ok(Self { branch: Branch { cluster_id, id: branch }, entries, moments, marks_pauses })
     }
 }
 
@@ -196,7 +207,7 @@ mod tests {
     #[test]
     fn the_greatest_index_is_refused() {
         let entries = vec![Entry { log_id: LogId { term: 1, index: LogIndex::MAX }, body: EntryBody::Blank }];
-        let part = Part { branch: Branch { cluster_id: 1, id: 1 }, entries, moments: Vec::new() };
+        let part = Part::new(Branch { cluster_id: 1, id: 1 }, entries, Vec::new());
         assert!(matches!(Part::decode(&part.encode()), Err(Damage::Content(_))));
     }
 
@@ -229,7 +240,7 @@ mod tests {
             let entries = (first..).zip(bodies).map(|(index, (term, body))| Entry { log_id: LogId { term, index: LogIndex::new(index) }, body });
             let moments = moments.into_iter().map(|(index, revision, time)| Moment { index, revision, time });
             let branch = Branch { cluster_id: 7, id: first };
-            let part = Part { branch, entries: entries.collect(), moments: moments.collect() };
+            let part = Part::new(branch, entries.collect(), moments.collect());
             let mut bytes = part.clone().encode();
             prop_assert_eq!(Part::decode(&bytes), Ok(part));
             let at = damaged.index(bytes.len());

@@ -7,6 +7,8 @@
 //! | [`Place`] | the next upload, the time for a state, and what a gap or a damage needs |
 //! | [`Listing::expiry`] | which objects are removed |
 //! | [`Listing::suspect`] | whether a branch may lack data of an earlier one |
+//! | [`Listing::rival`] | whether another cluster writes the archive too |
+//! | [`Listing::select`] | the branch and the state from which a restore begins |
 //! | [`Age`] | the newest second that can be restored, as each member sees it |
 //!
 //! The law: no acknowledged state within `--archive-keep` becomes unrestorable without a report. `tests/plan` checks it
@@ -14,12 +16,16 @@
 
 mod age;
 mod keys;
+mod lineage;
 mod listing;
 mod place;
 mod resume;
+mod select;
 
 pub use age::Age;
 pub use keys::{Access, access};
-pub use listing::{Expiry, Listing, Suspect};
+pub use lineage::{Cause, Rival, Suspect};
+pub use listing::{Expiry, Listing};
 pub use place::{Entries, Gap, Place, Step};
 pub use resume::{Break, Record, Survey};
+pub use select::Selected;

@@ -87,9 +87,7 @@ impl Replay {
     }
 
     pub(crate) fn hash_kv(&self) -> Result<HashKv, Error> {
-        self.reader.wait_compacted(self.reader.view().compacted(), COMPACTION_MAX);
-        let refused = |refusal: state::Refusal| Fault::Corrupt { what: "hash", detail: refusal.to_string() };
-        Ok(self.reader.hash_kv(0)?.map_err(refused)?)
+        hash_kv(&self.reader)
     }
 
     /// Applies the entries that the state lacks, until it [has reached](Self::has_reached) the entry `until`.
@@ -97,7 +95,9 @@ impl Replay {
         let applied = self.applied();
         let last = part.last();
         let mut entries = part.entries.into_iter().skip_while(|entry| entry.log_id.index.get() <= applied);
-        let moments = part.moments.iter().filter(|moment| moment.index > applied && moment.index <= last);
+        // Of two moments with one index, the first has the time of the entry.
+        let moments = part.moments.chunk_by(|a, b| a.index == b.index).map(|same| &same[0]);
+        let moments = moments.filter(|moment| moment.index > applied && moment.index <= last);
         let ends = moments.map(|moment| (moment.index, Some(moment))).chain([(last, None)]);
         for (end, moment) in ends {
             while self.applied() < end && !self.has_reached(until) {
@@ -134,6 +134,13 @@ impl Replay {
         let at = Moment { index: state.applied().index.get(), revision: reader.view().revision(), time };
         (at, Replayed { reader, dir })
     }
+}
+
+/// etcd's HashKV of the current revision, after the end of a running compaction.
+pub(crate) fn hash_kv(reader: &Reader) -> Result<HashKv, Error> {
+    reader.wait_compacted(reader.view().compacted(), COMPACTION_MAX);
+    let refused = |refusal: state::Refusal| Fault::Corrupt { what: "hash", detail: refusal.to_string() };
+    Ok(reader.hash_kv(0)?.map_err(refused)?)
 }
 
 /// Builds the state in `dir`, and checks the file's digest meanwhile.

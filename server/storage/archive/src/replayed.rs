@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use snapshot::schema::Bucket;
+use snapshot::verify::{Severity, verify_rows};
 use snapshot::{AddRow, Buckets};
-use state::Reader;
 use state::snapshot::ExportError;
+use state::{HashKv, Reader};
 
-use crate::{Error, save};
+use crate::{Error, replay, save};
 
 /// A state that changes no more. A data directory can be written directly from its [`Buckets`].
 #[derive(Debug)]
@@ -18,6 +19,24 @@ pub struct Replayed {
 }
 
 impl Replayed {
+    /// etcd's HashKV of the state.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub fn hash_kv(&self) -> Result<HashKv, Error> {
+        replay::hash_kv(&self.reader)
+    }
+
+    /// Checks that the rows fit each other. Returns the number of keys.
+    pub(crate) fn check_rows(&self) -> Result<u64, Error> {
+        let unreadable = |error| Error::File { path: self.dir.clone(), error: io::Error::other(error) };
+        let report = verify_rows(self).map_err(unreadable)?;
+        match report.findings.into_iter().find(|finding| finding.severity == Severity::Error) {
+            Some(first) => Err(Error::Rows { first: first.text, count: report.errors }),
+            None => Ok(report.live_keys),
+        }
+    }
+
     /// Replaces the state by a snapshot file without a digest ([`snapshot::file::append_digest`]). Returns its path.
     ///
     /// # Errors

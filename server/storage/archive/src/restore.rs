@@ -4,18 +4,22 @@
 //!   newest state before it ─► temporary state ─► log entries, one after the other
 //! ```
 //!
-//! The revisions in the archive are compared with those of the temporary state. So a difference is noticed.
+//! The revisions and the hash that the cluster has recorded are compared with those of the temporary state. So a
+//! difference is noticed.
+
+mod parts;
+mod timeline;
 
 use std::path::Path;
 
 use objects::Store;
-use state::HashKv;
 
-use crate::catalog::{self, Listed};
-use crate::part::Damage;
-use crate::plan::{Listing, Suspect};
+use crate::checksum::Checksum;
+use crate::plan::{Listing, Selected, Suspect};
 use crate::replay::{Observer, Replay};
-use crate::{Base, Branch, Error, Log, Moment, Part, Replayed, clocks};
+use crate::{Base, Branch, Error, Moment, Part, Refusal, Replayed, catalog};
+
+pub use parts::read;
 
 /// A part of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,13 +36,24 @@ pub type Progress<'a> = &'a mut dyn FnMut(Phase, u64, u64);
 /// The state to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// The newest state in the archive. If entries are missing after the newest whole state: the last state before the
-    /// gap.
+    /// The newest state that the cluster has archived.
     Newest,
     /// A state with this revision: the first one, or the one that was archived as a whole.
     Revision(i64),
-    /// The last state before this time, in milliseconds since 1970. The archive knows the state after each second.
+    /// The state at this time, in milliseconds since 1970, or up to a second before it. After the end of the archive: the
+    /// newest state.
     Time(u64),
+}
+
+/// The order for a restore.
+#[derive(Debug, Clone, Copy)]
+pub struct Request {
+    /// `None`: the newest branch that begins before the target.
+    pub branch: Option<Branch>,
+    /// The state.
+    pub target: Target,
+    /// False: accepts a state that does not have the hash that the cluster has recorded, or whose rows contradict each other.
+    pub is_checked: bool,
 }
 
 /// The result of a restore.
@@ -48,52 +63,59 @@ pub struct Restored {
     pub branch: Branch,
     /// The last applied entry, the revision, and the last known time before it.
     pub at: Moment,
-    /// True: the archive has no entries between this state and the requested time, or entries are missing after this
-    /// state. So the cluster may have had later states.
-    pub may_be_older: bool,
+    /// True: the archive ends before the requested time, so this is its newest state.
+    pub is_after_end: bool,
     /// The errors of damaged objects that the restore did without.
     pub damaged: Vec<String>,
-    /// Earlier branches may have data that this one lacks.
+    /// Earlier branches may have data that this one lacks. The request has named the branch.
     pub suspect: Option<Suspect>,
+    /// The hash of the cluster that the state had on its way. `None`: the cluster has recorded none between the whole
+    /// state and the target.
+    pub compared: Option<Checksum>,
+    /// The number of keys. `None`: the rows were not checked.
+    pub keys: Option<u64>,
 }
 
-/// Builds the state at `target` in `dir`, which must be empty. The directory needs disk space for
-/// three copies of the state. `branch` selects a branch; by default, the newest one that begins before the target.
+/// Builds the requested state in `dir`, which must be empty. The directory needs disk space for three copies of the state.
 /// If the newest state before the target is damaged, an older one and more entries take its place.
 ///
 /// The call blocks its thread while it applies entries. So it is for tools, not for members.
 ///
 /// # Errors
-/// If the archive does not contain the state, an object is damaged, the store does not answer, or the disk is full.
+/// If the archive does not contain the state, or leaves it in doubt. If an object is damaged, the store does not answer, or
+/// the disk is full.
 pub async fn state(
     store: &Store,
-    branch: Option<Branch>,
-    target: Target,
+    request: Request,
     dir: &Path,
     progress: Progress<'_>,
-) -> Result<(Restored, Replayed), Error> {
-    let mut restore = Restore::begin(store, branch, target, dir, progress).await?;
-    restore.apply_until(restore.last, progress).await?;
-    Ok(restore.end())
+) -> Result<(Restored, Replayed), Refusal> {
+    let mut restore = Restore::begin(store, request.branch, request.target, dir, progress).await?;
+    if request.is_checked {
+        restore.compare_hash(progress).await?;
+    }
+    restore.apply_observed(restore.last, progress, &mut |_, _| {}).await?;
+    let (mut restored, state) = restore.end();
+    if request.is_checked {
+        restored.keys = Some(state.check_rows()?);
+    }
+    Ok((restored, state))
 }
 
 /// A running restore.
 pub(crate) struct Restore<'a> {
     store: &'a Store,
     target: Target,
-    /// The states of the branch.
-    history: Vec<Listed<Base>>,
-    /// The newest state before the target.
-    wanted: Base,
-    /// The state from which the restore began. It is older than `wanted` if that one is damaged.
+    listing: Listing,
+    selected: Selected,
+    /// The state from which the restore began. It is older than the selected one if that is damaged.
     base: Base,
-    /// The entries that may be needed, ordered by their last entries.
-    logs: Vec<Log>,
     /// The last entry to apply.
     last: u64,
+    is_after_end: bool,
     replay: Replay,
     damaged: Vec<Error>,
-    suspect: Option<Suspect>,
+    compared: Option<Checksum>,
 }
 
 impl<'a> Restore<'a> {
@@ -104,42 +126,47 @@ impl<'a> Restore<'a> {
         target: Target,
         dir: &Path,
         progress: Progress<'_>,
-    ) -> Result<Self, Error> {
-        let (history, chosen, suspect) = choose(store, branch, target).await?;
-        let wanted = history[chosen].name;
-        // All entries are listed: while a state is written, they still refer to an earlier one, which may be removed by now.
-        let mut listed = catalog::logs(store, wanted.branch).await?;
-        listed.sort_by_key(|log| (log.name.end.index, log.name.first));
-        if let Target::Time(time) = target {
-            clocks::check_time(store, &history, &listed, time).await?;
-        }
-        let revision = if let Target::Revision(revision) = target { revision } else { i64::MAX };
-        let mut at = chosen;
-        let mut damaged = Vec::new();
-        let replay = loop {
-            match Replay::begin(store, history[at].name, dir, revision, progress).await {
-                Ok(replay) => break replay,
-                Err(error) if error.is_damage() => damaged.push(error),
-                Err(error) => return Err(error),
+    ) -> Result<Self, Refusal> {
+        let listing = catalog::listing(store).await.map_err(Error::from)?;
+        let selected = listing.select(branch, target, store.url())?;
+        let wanted = selected.base().at;
+        let mut is_after_end = false;
+        let mut last = match target {
+            Target::Newest => {
+                let end = selected.end_after(wanted);
+                listing.check_end(&selected, end)?;
+                end.index
             }
-            let Some(older) = at.checked_sub(1) else { return Err(damaged.swap_remove(0)) };
-            at = older;
-        };
-        let base = history[at].name;
-        // Only the entries between this state and the next one after the target may be needed.
-        let next = history.get(chosen + 1).map_or(u64::MAX, |next| next.name.at.index);
-        let logs = listed.into_iter().map(|log| log.name);
-        let logs: Vec<Log> = logs.filter(|log| log.end.index > base.at.index && log.first <= next).collect();
-        let last = match target {
-            Target::Newest => catalog::end_without_gap(base.at, logs.clone()).index,
             Target::Revision(_) => u64::MAX,
             Target::Time(time) => {
-                // The entries may have no time between the damaged state and the target.
-                let reached = catalog::end_without_gap(base.at, logs.clone()).index.min(wanted.at.index);
-                last_entry_before(store, &logs, time).await?.max(reached)
+                let found = timeline::find(store, &listing, &selected, time).await?;
+                is_after_end = found.is_after_end;
+                found.moment.index
             }
         };
-        Ok(Self { store, target, history, wanted, base, logs, last, replay, damaged, suspect })
+        let revision = if let Target::Revision(revision) = target { revision } else { i64::MAX };
+        let mut damaged = Vec::new();
+        let (base, replay) = open(store, &selected, dir, revision, &mut damaged, progress).await?;
+        let reached = selected.end_after(base.at);
+        // A damaged state may be ahead of all entries, by some that change nothing.
+        if last == wanted.index
+            && reached.revision == wanted.revision
+            && reached.index >= listing.recorded_end(base.branch)
+        {
+            last = last.min(reached.index);
+        }
+        Ok(Self {
+            store,
+            target,
+            listing,
+            selected,
+            base,
+            last,
+            is_after_end,
+            replay,
+            damaged,
+            compared: None,
+        })
     }
 
     pub(crate) fn base(&self) -> Base {
@@ -150,149 +177,135 @@ impl<'a> Restore<'a> {
         self.last
     }
 
-    pub(crate) fn hash_kv(&self) -> Result<HashKv, Error> {
-        self.replay.hash_kv()
-    }
-
     pub(crate) fn replay(&mut self) -> &mut Replay {
         &mut self.replay
     }
 
-    /// Applies the entries up to this one, or up to the revision of the target.
-    pub(crate) async fn apply_until(&mut self, last: u64, progress: Progress<'_>) -> Result<(), Error> {
-        self.apply_observed(last, progress, &mut |_, _| {}).await
-    }
-
-    /// Like [`Restore::apply_until`], and reports the changes.
+    /// Applies the entries up to this one, or up to the revision of the target, and reports the changes.
     pub(crate) async fn apply_observed(
         &mut self,
         last: u64,
         progress: Progress<'_>,
         observe: Observer<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Refusal> {
         let first = self.base.at.index;
-        let of = self.logs.last().map_or(0, |log| log.end.index).min(self.last).saturating_sub(first);
+        let of = self.bound().saturating_sub(first);
         while !self.replay.has_reached(last) {
-            let applied = self.replay.applied();
-            progress(Phase::Apply, applied - first, of);
-            let part = self.part_after(applied).await?;
-            self.replay.apply(part, last, observe)?;
+            progress(Phase::Apply, self.replay.applied() - first, of);
+            let revision = self.replay.revision();
+            let part = self.next_part().await.map_err(|error| self.stopped(revision, error))?;
+            self.replay.apply(part, last, observe).map_err(|error| self.stopped(revision, error))?;
         }
         progress(Phase::Apply, self.replay.applied() - first, of);
         Ok(())
     }
 
-    /// An object with the next entry. If it is damaged, another leader may have uploaded the entry, too.
-    async fn part_after(&mut self, applied: u64) -> Result<Part, Error> {
-        let mut failed = Vec::new();
-        for log in self.logs.iter().rev().filter(|log| log.first <= applied + 1 && log.end.index > applied) {
-            match read(self.store, log).await {
-                Ok(part) => {
-                    self.damaged.append(&mut failed);
-                    return Ok(part);
+    pub(crate) fn end(self) -> (Restored, Replayed) {
+        let Self { listing, base, is_after_end, replay, damaged, compared, .. } = self;
+        let (at, state) = replay.end();
+        let damaged = damaged.iter().map(ToString::to_string).collect();
+        let suspect = listing.suspect(base.branch);
+        (Restored { branch: base.branch, at, is_after_end, damaged, suspect, compared, keys: None }, state)
+    }
+
+    /// An entry that the restore does not pass.
+    fn bound(&self) -> u64 {
+        let Target::Revision(revision) = self.target else { return self.last };
+        let mut ends = self.selected.logs.iter().map(|log| log.name.end);
+        let end = ends.clone().find(|end| end.revision >= revision).or_else(|| ends.next_back());
+        end.map_or(0, |end| end.index).max(self.base.at.index)
+    }
+
+    /// Applies the entries up to the newest recorded hash before the target, and compares it.
+    async fn compare_hash(&mut self, progress: Progress<'_>) -> Result<(), Refusal> {
+        let Some(recorded) = self.newest_hash().await? else { return Ok(()) };
+        self.apply_observed(recorded.index, progress, &mut |_, _| {}).await?;
+        let is_same_entry = self.replay.applied() == recorded.index;
+        if !is_same_entry && self.replay.revision() != recorded.revision {
+            return Ok(());
+        }
+        let found = self.replay.hash_kv()?;
+        // A hash of another entry still holds if no key has changed in between, and nothing was compacted.
+        if !is_same_entry && !recorded.covers_the_same(found) {
+            return Ok(());
+        }
+        if !recorded.covers_the_same(found) || recorded.hash != found.hash {
+            let revision = recorded.revision;
+            return Err(Error::OtherHash { revision, recorded: recorded.hash, found: found.hash }.into());
+        }
+        self.compared = Some(recorded);
+        Ok(())
+    }
+
+    /// The newest hash that is not after the target, and that can be read.
+    async fn newest_hash(&mut self) -> Result<Option<Checksum>, Error> {
+        let bound = self.bound();
+        let hashes = self.listing.hashes.iter().rev();
+        for &(branch, index) in
+            hashes.filter(|(branch, index)| *branch == self.base.branch && *index <= bound)
+        {
+            match Checksum::read(self.store, branch, index).await {
+                Ok(hash) if matches!(self.target, Target::Revision(revision) if hash.revision > revision) => {
                 }
-                Err(error) if error.is_damage() => failed.push(error),
+                Ok(hash) => return Ok(Some(hash)),
+                // The leader has removed it since the list.
+                Err(Error::Store(objects::Error::Missing { .. })) => {}
+                Err(error) if error.is_damage() => self.damaged.push(error),
                 Err(error) => return Err(error),
             }
         }
-        let later = self.logs.iter().map(|log| log.first).filter(|first| *first > applied + 1).min();
-        Err(match later {
-            _ if !failed.is_empty() => failed.swap_remove(0),
+        Ok(None)
+    }
+
+    /// An object with the next entry.
+    async fn next_part(&mut self) -> Result<Part, Error> {
+        let applied = self.replay.applied();
+        if let Some(part) = parts::after(self.store, &self.selected.logs, applied, &mut self.damaged).await? {
+            return Ok(part);
+        }
+        if applied < self.selected.base().at.index {
             // The entries do not make up for the damaged state.
-            _ if applied < self.wanted.at.index => self.damaged.swap_remove(0),
-            Some(first) => Error::Gap { from: applied + 1, to: first - 1 },
-            None => Error::TooLate { revision: self.replay.revision() },
-        })
-    }
-
-    pub(crate) fn end(self) -> (Restored, Replayed) {
-        let Self { target, history, wanted, logs, last, replay, damaged, suspect, .. } = self;
-        let (at, state) = replay.end();
-        let may_be_older = match target {
-            _ if at.revision < wanted.at.revision => true,
-            Target::Newest => logs.last().is_some_and(|log| log.end.index > last),
-            Target::Revision(_) => false,
-            Target::Time(time) => {
-                let goes_on = logs.iter().any(|log| log.first <= at.index + 1 && log.end.index > at.index);
-                let is_current =
-                    |base: &Listed<Base>| base.name.at.time >= time && base.name.at.revision == at.revision;
-                at.time < time && !goes_on && !history.iter().any(is_current)
-            }
-        };
-        let damaged = damaged.iter().map(ToString::to_string).collect();
-        (Restored { branch: wanted.branch, at, may_be_older, damaged, suspect }, state)
-    }
-}
-
-/// Returns the states of the chosen branch, the position of the newest state before the target, and whether the branch
-/// is suspect.
-async fn choose(
-    store: &Store,
-    branch: Option<Branch>,
-    target: Target,
-) -> Result<(Vec<Listed<Base>>, usize, Option<Suspect>), Error> {
-    let bases = catalog::all_bases(store).await?;
-    let mut branches: Vec<&[Listed<Base>]> = bases.chunk_by(|a, b| a.name.branch == b.name.branch).collect();
-    branches.retain(|bases| branch.is_none_or(|branch| bases[0].name.branch == branch));
-    branches.sort_by_key(|bases| clocks::start_of(bases));
-    let Some(first) = branches.first().map(|bases| bases[0].name) else {
-        return Err(match branch {
-            Some(branch) if !bases.is_empty() => Error::NoBranch { branch },
-            _ => Error::NoArchive { url: store.url().to_owned() },
-        });
-    };
-    if branches.iter().any(|bases| bases[0].name.branch.cluster_id != first.branch.cluster_id) {
-        return Err(Error::SeveralClusters {
-            branches: branches.iter().map(|bases| bases[0].name.branch).collect(),
-        });
-    }
-    let before = |bases: &[Listed<Base>]| match target {
-        Target::Newest => bases.len().checked_sub(1),
-        Target::Time(time) => bases.iter().rposition(|base| base.name.at.time <= time),
-        Target::Revision(revision) => bases.iter().rposition(|base| base.name.at.revision <= revision),
-    };
-    let found = branches.iter().enumerate().rev().find_map(|(at, bases)| Some((at, before(bases)?)));
-    let Moment { revision, time, .. } = first.at;
-    let (at, base) = found.ok_or(Error::TooEarly { revision, time })?;
-    let history = branches[at].to_vec();
-    let chosen = branches[at][0].name.branch;
-    if branch.is_some() {
-        return Ok((history, base, catalog::suspect(store, chosen).await?));
-    }
-    let mut logs = Vec::new();
-    for earlier in &branches[..at] {
-        logs.extend(catalog::logs(store, earlier[0].name.branch).await?);
-    }
-    clocks::check_earlier_branches(&logs, &history)?;
-    Ok((history, base, Listing { bases, logs }.suspect(chosen)))
-}
-
-/// The last entry that was applied before a time; 0 if all are later. `logs` must be ordered by their last entries.
-///
-/// The clocks of two leaders may differ a little. So the last known time before `time` counts, in the order of the log, and not the
-/// first one after it.
-async fn last_entry_before(store: &Store, logs: &[Log], time: u64) -> Result<u64, Error> {
-    let until = logs.iter().rposition(|log| log.end.time <= time).map_or(0, |at| at + 1);
-    // The object after them may begin before that time.
-    for log in logs.iter().take(until + 1).rev() {
-        let part = read(store, log).await?;
-        if let Some(moment) = part.moments.iter().rfind(|moment| moment.time <= time) {
-            return Ok(moment.index);
+            return Err(self.damaged.swap_remove(0));
+        }
+        let end = Moment { revision: self.replay.revision(), ..self.selected.end_after(self.base.at) };
+        match self.listing.check_end(&self.selected, end).map_err(|refusal| refusal.error) {
+            Err(error @ (Error::Gap { .. } | Error::EndLost { .. } | Error::BranchLost { .. })) => Err(error),
+            _ => Err(Error::TooLate { revision: end.revision }),
         }
     }
-    Ok(0)
+
+    /// Adds the choices to the error of a restore that has reached this revision.
+    fn stopped(&self, revision: i64, error: Error) -> Refusal {
+        let own = self.base.branch;
+        match (error, self.target) {
+            (error @ Error::TooLate { .. }, Target::Revision(wanted)) => {
+                let others = self.listing.others_with(own, wanted);
+                let refusal = self.listing.or_branches(error, others, self.target);
+                refusal.or(own, Target::Revision(revision), "the newest data of this branch")
+            }
+            (error, _) if error.is_local() || matches!(error, Error::Store(_)) && !error.is_damage() => {
+                error.into()
+            }
+            (error, _) => self.selected.stopped_at(revision, error),
+        }
+    }
 }
 
-/// Reads an object with log entries.
-///
-/// # Errors
-/// If the object is damaged, or the store does not answer.
-pub async fn read(store: &Store, log: &Log) -> Result<Part, Error> {
-    let name = log.to_string();
-    let content = store.read(&name).await?;
-    let part = Part::decode(&content).and_then(|part| {
-        let named = (part.branch, part.first(), part.last()) == (log.branch, log.first, log.end.index);
-        if named { Ok(part) } else { Err(Damage::Name) }
-    });
-    part.map_err(|damage| Error::Damaged { url: store.url_of(&name), damage })
+/// Opens the selected state, or the newest whole one before it. Adds the errors of the others to `damaged`.
+async fn open(
+    store: &Store,
+    selected: &Selected,
+    dir: &Path,
+    revision: i64,
+    damaged: &mut Vec<Error>,
+    progress: Progress<'_>,
+) -> Result<(Base, Replay), Refusal> {
+    for state in selected.states[..=selected.at].iter().rev() {
+        match Replay::begin(store, state.name, dir, revision, progress).await {
+            Ok(replay) => return Ok((state.name, replay)),
+            Err(error) if error.is_damage() => damaged.push(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(selected.or_next_state(damaged.swap_remove(0).into()))
 }

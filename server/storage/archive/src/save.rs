@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
 use crate::names::{BASES, LOGS};
-use crate::{Base, Branch, Error, Log, Moment, Part};
+use crate::{Base, Branch, Error, Log, Moment, Part, Suffix};
 
 /// The bytes that are written at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -90,9 +90,9 @@ async fn upload(
 ///
 /// # Errors
 /// If the store refuses.
-pub async fn log(store: &Store, base: u64, part: Part, end: Moment) -> Result<Log, Error> {
+pub async fn log(store: &Store, base: u64, part: Part, end: Moment, suffix: Suffix) -> Result<Log, Error> {
     let end = Moment { index: part.last(), ..end };
-    let log = Log { branch: part.branch, base, first: part.first(), end };
+    let log = Log { branch: part.branch, base, first: part.first(), end, suffix };
     let content = spawn_blocking(|| part.encode()).await?;
     // If there is an object with this name, it has the same entries.
     store.create(&log.to_string(), &content[..]).await?;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use archive::restore::{self, Target};
-use archive::{Branch, Error, Moment, Part, catalog, save, time};
+use archive::restore::{self, Request, Target};
+use archive::{Branch, Error, Moment, Part, Suffix, catalog, save, time};
 use objects::Store;
 use prost::Message;
 use proto::command::{Command, command::Op};
@@ -71,7 +71,9 @@ fn rows(buckets: &dyn snapshot::Buckets) -> Vec<[Vec<u8>; 3]> {
 
 async fn restored(store: &Store, target: Target) -> Result<(Content, Moment), Error> {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (restored, state) = restore::state(store, None, target, dir.path(), &mut |_, _, _| {}).await?;
+    let request = Request { branch: None, target, is_checked: true };
+    let restored = restore::state(store, request, dir.path(), &mut |_, _, _| {}).await;
+    let (restored, state) = restored.map_err(|refusal| refusal.error)?;
     let direct = rows(&state);
     let file = state.into_file()?;
     assert!(
@@ -117,10 +119,12 @@ async fn archive(generator: &mut Generator, store: &Store) -> History {
         if base > 0 && (second == SECONDS || generator.chance(40)) {
             // Two members may archive the same entries.
             let from = archived - generator.rng.random_range(0..3).min(archived);
-            let part = Part { branch: BRANCH, entries: world.log[from..].to_vec(), moments: moments.clone() };
+            let part = Part::new(BRANCH, world.log[from..].to_vec(), moments.clone());
             // While a state is written, the entries still refer to the one before it.
             let named = if earlier_base > 0 && generator.chance(50) { earlier_base } else { base };
-            save::log(store, named, part, now).await.expect("written");
+            // An upgrade changes the suffix.
+            let suffix = if second < SECONDS / 2 { Suffix::Log } else { Suffix::Entries };
+            save::log(store, named, part, now, suffix).await.expect("written");
             archived = world.log.len();
         }
         if base == 0 || generator.chance(10) {
@@ -191,8 +195,8 @@ async fn archive_puts(store: &Store, branch: Branch, times: &[u64]) {
         let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         world.append(vec![EntryBody::Command(Command::from(put).encode_to_vec().into())]);
         let now = Moment { index: world.log.len() as u64, revision: world.model.revision, time };
-        let part = Part { branch, entries: world.log[world.log.len() - 1..].to_vec(), moments: vec![now] };
-        save::log(store, 1, part, now).await.expect("written");
+        let part = Part::new(branch, world.log[world.log.len() - 1..].to_vec(), vec![now]);
+        save::log(store, 1, part, now, Suffix::Entries).await.expect("written");
     }
 }
 
@@ -221,7 +225,8 @@ async fn a_branch_from_the_future_is_not_the_newest() {
     // The times of files have a coarse resolution.
     tokio::time::sleep(Duration::from_millis(20)).await;
     archive_puts(&store, Branch { id: 1, ..BRANCH }, &[time::now(); 2]).await;
-    assert_eq!(restored(&store, Target::Newest).await.expect("restored").1.revision, 2);
+    let found = restored(&store, Target::Newest).await;
+    assert!(matches!(&found, Err(Error::Suspect(suspect)) if suspect.branch.id == 1), "{found:?}");
 }
 
 /// Regression: a restored copy ran beside its original, with the same id. The newest state came from the copy.
@@ -232,7 +237,7 @@ async fn branches_of_the_same_period_need_a_choice() {
     archive_puts(&store, Branch { id: 1, ..BRANCH }, &[200_000, 210_000]).await;
     let found = restored(&store, Target::Newest).await;
     assert!(matches!(found, Err(Error::Overlap { .. })), "{found:?}");
-    assert_eq!(restored(&store, Target::Time(150_000)).await.expect("before the copy").1.revision, 2);
+    assert_eq!(restored(&store, Target::Time(110_500)).await.expect("before the copy").1.revision, 2);
 }
 
 /// Each problem has an error that names it.
@@ -246,31 +251,28 @@ async fn missing_and_damaged_objects_are_named() {
     world.append(vec![EntryBody::Blank; 3]);
     save::base(&store, BRANCH, world.reader().clone(), time::now).await.expect("written");
     world.append(vec![EntryBody::Blank; 6]);
-    let part = |range: std::ops::Range<usize>| Part {
-        branch: BRANCH,
-        entries: world.log[range].to_vec(),
-        moments: Vec::new(),
-    };
+    let part = |range: std::ops::Range<usize>| Part::new(BRANCH, world.log[range].to_vec(), Vec::new());
     let end = Moment { index: 0, revision: 1, time: 1 };
-    save::log(&store, 3, part(3..5), end).await.expect("written");
-    save::log(&store, 3, part(7..9), end).await.expect("written");
+    save::log(&store, 3, part(3..5), end, Suffix::Entries).await.expect("written");
+    save::log(&store, 3, part(7..9), end, Suffix::Entries).await.expect("written");
     assert!(error(Target::Revision(9)).await.contains("the log entries from 6 to 7 are missing"));
-    let copy = tempfile::tempdir().expect("a temporary directory");
-    let newest = restore::state(&store, None, Target::Newest, copy.path(), &mut |_, _, _| {}).await;
-    let newest = newest.expect("the entries before the gap are there").0;
-    assert_eq!((newest.at.index, newest.may_be_older), (5, true));
+    assert!(error(Target::Newest).await.contains("the log entries from 6 to 7 are missing"));
     assert!(error(Target::Time(1)).await.contains("the archive begins at"));
 
     let other = Branch { cluster_id: 8, id: 1 };
     let foreign = save::base(&store, other, world.reader().clone(), time::now).await.expect("written");
     let found = error(Target::Newest).await;
-    assert!(found.contains("several clusters") && found.contains(&other.to_string()), "{found}");
-    let unknown = Some(Branch { cluster_id: 1, id: 1 });
-    let found = restore::state(&store, unknown, Target::Newest, copy.path(), &mut |_, _, _| {}).await;
+    assert!(found.contains("several clusters"), "{found}");
+    let copy = tempfile::tempdir().expect("a temporary directory");
+    let unknown =
+        Request { branch: Some(Branch { cluster_id: 1, id: 1 }), target: Target::Newest, is_checked: true };
+    let found = restore::state(&store, unknown, copy.path(), &mut |_, _, _| {})
+        .await
+        .map_err(|refusal| refusal.error);
     assert!(matches!(found, Err(Error::NoBranch { .. })), "{found:?}");
     store.remove(&foreign.to_string()).await.expect("removed");
 
-    let damaged = save::log(&store, 3, part(5..8), end).await.expect("written").to_string();
+    let damaged = save::log(&store, 3, part(5..8), end, Suffix::Entries).await.expect("written").to_string();
     assert!(restored(&store, Target::Newest).await.is_ok());
     let mut content = store.read(&damaged).await.expect("read").to_vec();
     content.truncate(content.len() - 1);

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use archive::restore::{self, Target};
-use archive::{Branch, Error, Moment, Part, inspect, save};
+use archive::restore::{self, Request, Target};
+use archive::{Branch, Error, Moment, Part, Suffix, inspect, save};
 use objects::Store;
 use prost::Message as _;
 use proto::command::{Command, command::Op};
@@ -116,7 +116,7 @@ fn put(world: &mut World, time: u64) -> (Part, Moment) {
     let put = Op::Put(PutRequest { key: format!("k{time}").into(), ..PutRequest::default() });
     world.append(vec![EntryBody::Command(Command::from(put).encode_to_vec().into())]);
     let now = Moment { index: world.log.len() as u64, revision: world.model.revision, time };
-    (Part { branch: BRANCH, entries: world.log[world.log.len() - 1..].to_vec(), moments: vec![now] }, now)
+    (Part::new(BRANCH, world.log[world.log.len() - 1..].to_vec(), vec![now]), now)
 }
 
 /// An archive with this number of states, ten seconds apart. Two objects with one put follow each of them.
@@ -134,7 +134,9 @@ async fn archive(states: u64) -> (World, Objects) {
         let base = with_clock(&bucket, base).await.expect("saved");
         written_at(base.to_string(), time);
         for (part, end) in [1, 2].map(|later| put(&mut world, time + later)) {
-            let log = with_clock(&bucket, save::log(&store, base.at.index, part, end)).await.expect("saved");
+            let log = with_clock(&bucket, save::log(&store, base.at.index, part, end, Suffix::Entries))
+                .await
+                .expect("saved");
             written_at(log.to_string(), end.time);
         }
     }
@@ -162,7 +164,9 @@ async fn a_restore() {
     let expected = world.reader().hash_kv(0).expect("read").expect("the current revision").hash;
     let restore = async |store: &Store| {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (_, state) = restore::state(store, None, Target::Newest, dir.path(), &mut |_, _, _| {}).await?;
+        let request = Request { branch: None, target: Target::Newest, is_checked: true };
+        let restored = restore::state(store, request, dir.path(), &mut |_, _, _| {}).await;
+        let (_, state) = restored.map_err(|refusal| refusal.error)?;
         let image = snapshot::bbolt::Database::open(&state.into_file()?).expect("an image");
         Ok(snapshot::hash_kv::hash_kv(&image, 0, &mut |_, _| {}).expect("a hash").hash)
     };
@@ -176,7 +180,7 @@ async fn an_upload() {
     let (part, end) = put(&mut world, 1);
     let upload = async |store: &Store| {
         let base = save::base(store, BRANCH, world.reader().clone(), || 1).await?;
-        let log = save::log(store, 0, part.clone(), end).await?;
+        let log = save::log(store, 0, part.clone(), end, Suffix::Entries).await?;
         inspect::state(store, base).await?;
         Ok((restore::read(store, &log).await?.entries, [base.to_string(), log.to_string()]))
     };

@@ -10,6 +10,9 @@ use datadir::Founding;
 use prost::Message;
 use state::entry::{EntryBody, NodeRecord};
 
+/// The term in which a restored log begins, as openraft counts. Clients see it as term 2.
+pub const RESTORED_TERM: u64 = 1;
+
 /// The tag of an entry that changes nothing. It has no payload.
 pub const BLANK: u8 = 0;
 /// The tag of an entry with an encoded command.

@@ -9,12 +9,12 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 
-use crate::Error;
 use crate::bbolt::{self, Database};
 use crate::fingerprint::{Fingerprint, Fingerprints};
 use crate::schema::{
     self, Bucket, FINISHED_COMPACT_REV, KeyValue, RevisionKey, SCHEDULED_COMPACT_REV, revision_from_bytes,
 };
+use crate::{Buckets, Error};
 
 /// A hash and its revisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,18 +89,25 @@ pub fn hash_kv(
 
 /// The revision of the last compaction, finished or not; -1 if there was none.
 pub(crate) fn compacted(database: &Database) -> Result<i64, Error> {
+    schema::bucket(database, Bucket::Meta)?;
+    compacted_in(database)
+}
+
+/// As [`compacted`]. A missing bucket counts as empty.
+pub(crate) fn compacted_in(buckets: &dyn Buckets) -> Result<i64, Error> {
     let mut compacted = -1;
-    for row in schema::bucket(database, Bucket::Meta)?.rows() {
-        let (key, value) = row?;
-        if key == FINISHED_COMPACT_REV || key == SCHEDULED_COMPACT_REV {
-            let main = revision_from_bytes(&value);
-            let main = main.map_err(|problem| Error::row(Bucket::Meta, &key, problem))?;
+    buckets.copy(Bucket::Meta.name().as_bytes(), &mut |key, value| {
+        let is_finished = key == FINISHED_COMPACT_REV.as_bytes();
+        if is_finished || key == SCHEDULED_COMPACT_REV.as_bytes() {
+            let main =
+                revision_from_bytes(value).map_err(|problem| Error::row(Bucket::Meta, key, problem))?;
             // etcd ignores a scheduled compaction of revision 0.
-            if key == FINISHED_COMPACT_REV || main > 0 {
+            if is_finished || main > 0 {
                 compacted = compacted.max(main);
             }
         }
-    }
+        Ok(())
+    })?;
     Ok(compacted)
 }
 

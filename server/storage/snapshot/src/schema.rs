@@ -24,7 +24,7 @@ pub use complete::Complete;
 pub use key::{KeyValue, RevisionBytes, RevisionKey};
 pub(crate) use meta::bucket;
 pub use meta::{
-    CONF_STATE, CONSISTENT_INDEX, ConfState, FINISHED_COMPACT_REV, Meta, SCHEDULED_COMPACT_REV,
+    CONF_STATE, CONSISTENT_INDEX, ConfState, FINISHED_COMPACT_REV, Meta, QUOTA, SCHEDULED_COMPACT_REV,
     STORAGE_VERSION, TERM, revision_from_bytes, revision_to_bytes,
 };
 

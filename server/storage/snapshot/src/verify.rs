@@ -11,6 +11,8 @@ use crate::Error;
 use crate::bbolt::{self, Database};
 use crate::file::{self, DIGEST_LEN};
 
+pub use rows::verify_rows;
+
 /// A report lists at most this many findings; the others are only counted.
 pub const FINDINGS_MAX: usize = 1000;
 

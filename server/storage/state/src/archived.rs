@@ -11,6 +11,18 @@ use crate::storage::{Batch, Column, Read};
 
 /// The key of the row in the meta column. The value is an encoded [`Archived`].
 const KEY: &[u8] = b"archived";
+/// The key of an empty row in the meta column. Only a state that began with a snapshot or with etcd's data has it.
+const RESTORED: &[u8] = b"restored";
+
+/// Records that the state began with a restore. The archive tells that from a start without data.
+pub(crate) fn mark_restored(batch: &mut Batch) {
+    batch.put(Column::Meta, RESTORED, &[]);
+}
+
+/// Returns true after [`mark_restored`].
+pub(crate) fn is_restored(from: &impl Read) -> Result<bool, Fault> {
+    Ok(from.get(Column::Meta, RESTORED)?.is_some())
+}
 
 /// Stores the progress.
 pub(crate) fn put(batch: &mut Batch, progress: &Archived) {

@@ -16,7 +16,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use snapshot::bbolt::{Source, Visitor};
-use snapshot::schema::{Bucket, CONSISTENT_INDEX, STORAGE_VERSION, TERM};
+use snapshot::schema::{Bucket, CONSISTENT_INDEX, QUOTA, STORAGE_VERSION, TERM};
 
 use crate::cancel::is_wanted;
 use crate::mvcc::{Query, Rows, View};
@@ -194,7 +194,7 @@ fn mod_revision(row: Bytes) -> Result<i64, Fault> {
 }
 
 /// Hashes all rows of etcd's buckets, except for `consistent_index`, `term` and `storageVersion`: these differ between
-/// members at the same revision.
+/// members at the same revision. Our row for the quota is left out too.
 pub(crate) fn all(storage: &Storage) -> Result<u32, Fault> {
     let image = Image::of(storage, &is_wanted)?;
     let mut hasher = Hasher::default();
@@ -219,7 +219,7 @@ impl Visitor<ExportError> for Hasher {
     }
 
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), ExportError> {
-        let left_out = [CONSISTENT_INDEX, TERM, STORAGE_VERSION];
+        let left_out = [CONSISTENT_INDEX, TERM, STORAGE_VERSION, QUOTA];
         if !(self.in_meta && left_out.iter().any(|name| key == name.as_bytes())) {
             self.crc = crc32c::crc32c_append(self.crc, key);
             self.crc = crc32c::crc32c_append(self.crc, value);

@@ -6,7 +6,7 @@
 use proto::command::command::Op;
 
 /// The newest version of the log that this build knows.
-pub const LOG_VERSION: u32 = WITH_FORMAT_6;
+pub const LOG_VERSION: u32 = WITH_ARCHIVE_MARKS;
 /// The first version with users, roles and logins.
 pub const WITH_AUTH: u32 = 1;
 /// The first version with the progress of the archive.
@@ -27,6 +27,8 @@ pub const WITH_ZSTD: u32 = 8;
 pub const WITH_ALIGNMENT: u32 = 9;
 /// The first version that opens a data directory of format 6. It has no new command.
 pub const WITH_FORMAT_6: u32 = 10;
+/// The first version that reads the objects `*.entries` of an archive, and writes its marks. It has no new command.
+pub const WITH_ARCHIVE_MARKS: u32 = 11;
 
 /// The first version of the log that has this command. A new command gets a new version.
 pub fn log_version(op: &Op) -> u32 {

@@ -18,7 +18,8 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
     /// A compaction has failed. Ends the process, because the state in memory may now differ from the stored one.
     fn compaction_failed(&self, fault: &Fault) -> ! {
         tracing::error!(error = %fault, "a compaction has failed");
-        std::process::abort()
+        // An abort would leave a core file with stored values.
+        std::process::exit(2)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The storage quota of the cluster. It replaces the quotas with which the members were started.
 //!
-//! Snapshots do not contain it: a restored cluster begins with the settings of its members.
+//! Snapshots have it in a row that etcd ignores, so a restored cluster keeps it.
 
 use crate::Fault;
 use crate::storage::{Batch, Column, Read};

@@ -194,6 +194,14 @@ impl Reader {
         archived::read(&self.source.load_full().storage)
     }
 
+    /// Returns true if the cluster began with a snapshot or with the data of a stopped etcd, and not without data.
+    ///
+    /// # Errors
+    /// If RocksDB cannot read.
+    pub fn is_restored(&self) -> Result<bool, Fault> {
+        archived::is_restored(&self.source.load_full().storage)
+    }
+
     /// The storage quota of the cluster in bytes. Negative: no limit. `None`: each member has its own.
     ///
     /// # Errors

@@ -10,10 +10,6 @@ const PROGRESS: &str = "server/docs/archive.md#watch-the-progress";
 const BRANCHES: &str = "server/docs/archive.md#branches";
 const KEYS: &str = "server/docs/archive.md#encrypt-with-your-own-keys";
 
-/// A suspect branch is a warning for this number of seconds. Later it is a note, because a restore on purpose looks the
-/// same for as long as the earlier branch is kept.
-const SUSPECT_SECONDS: i64 = 86_400;
-
 /// A member that has reported on the archive.
 type Reported<'a> = (&'a Member, &'a Archive);
 
@@ -57,7 +53,7 @@ fn failure(member: &Member) -> Option<Finding> {
         ),
         (false, Some(error)) => (
             format!("{name} cannot use the archive: {error}"),
-            "It tries again each minute. If the store works, correct the member's settings, and restart it. If it leads before that, nothing is archived.",
+            "It tries again each minute. If the store works, correct the member's settings, and restart it. If it leads before that, the archive does not go on.",
         ),
         (false, None) => return None,
     };
@@ -180,12 +176,11 @@ fn suspect(cluster: &Cluster, archive: &Archive) -> Option<Finding> {
         suspect.earlier_revision
     );
     let advice = format!(
-        "If you have restored an older state on purpose, give the doctor --restored-branch={}. Otherwise the members have \
-         started without their data: restore it with --branch={}, before --archive-keep has passed.",
-        suspect.branch, suspect.earlier_branch
+        "If the members have lost their data, restore it with --branch={}, before --archive-keep has passed. If they have the \
+         right data, give the doctor --restored-branch={}; a restore then needs that branch in --branch.",
+        suspect.earlier_branch, suspect.branch
     );
-    let finding = if age < SUSPECT_SECONDS { Finding::warning } else { Finding::note };
-    Some(finding("archive", fact, &advice).see(BRANCHES))
+    Some(Finding::warning("archive", fact, &advice).see(BRANCHES))
 }
 
 #[cfg(test)]
@@ -259,7 +254,7 @@ mod tests {
             (|all| all[2].keys[0].check_value = 2, Warning, "different keys with the name k"),
             (|all| all[2].keys.clear(), Warning, "n3 lacks the key k"),
             (|all| all[0].suspect = began(99_000), Warning, "the earlier branch a-1"),
-            (|all| all[0].suspect = began(1), Note, "is suspect"),
+            (|all| all[0].suspect = began(1), Warning, "is suspect"),
         ];
         for (change, severity, text) in troubles {
             let found = findings(change);

@@ -10,7 +10,8 @@
 
 use std::io::{Read as _, Write as _};
 
-use archive::{Base, Branch, Log, Moment, Part};
+use archive::marks::{End, Fact, Mark, Origin, Start};
+use archive::{Base, Branch, Log, Moment, Part, Suffix};
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use numbering::LogIndex;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
@@ -57,6 +58,7 @@ fn with_digest(bytes: &[u8]) -> Vec<u8> {
 fn names(name: &str) {
     Base::parse(name).inspect(|base| assert_eq!(Base::parse(&base.to_string()), Some(*base)));
     Log::parse(name).inspect(|log| assert_eq!(Log::parse(&log.to_string()), Some(*log)));
+    Mark::parse(name).inspect(|mark| assert_eq!(Mark::parse(&mark.to_string()), Some(*mark)));
 }
 
 pub fn samples() -> Vec<Vec<u8>> {
@@ -64,8 +66,14 @@ pub fn samples() -> Vec<Vec<u8>> {
     let at = Moment { index: 6, revision: 2, time: 1 << 40 };
     let mut samples = vec![
         sample(&[NAME], [Base { branch, at }.to_string()]),
-        sample(&[NAME], [Log { branch, base: 3, first: 4, end: at }.to_string()]),
+        sample(&[NAME], [Log { branch, base: 3, first: 4, end: at, suffix: Suffix::Entries }.to_string()]),
     ];
+    for fact in [
+        Fact::End(End { index: 6, time: at.time }),
+        Fact::Origin(Origin::After(1), Start { revision: 2, time: at.time }),
+    ] {
+        samples.push(sample(&[NAME], [Mark { branch, fact }.to_string()]));
+    }
     for first in [4, 1 << 63] {
         let node = Node { id: 7, name: "m".into(), peer_urls: vec!["http://m:2380".into()], learner: true };
         let members = EntryBody::Membership { opaque: "raft".into(), nodes: vec![node] };
@@ -73,7 +81,7 @@ pub fn samples() -> Vec<Vec<u8>> {
         let entries = (first..)
             .zip(bodies)
             .map(|(index, body)| Entry { log_id: LogId { term: 2, index: LogIndex::new(index) }, body });
-        let object = Part { branch, entries: entries.collect(), moments: vec![at] }.encode();
+        let object = Part::new(branch, entries.collect(), vec![at]).encode();
         let covered = &object[..object.len() - SHA256_OUTPUT_LEN];
         let mut content = Vec::new();
         FrameDecoder::new(&covered[MAGIC.len()..]).read_to_end(&mut content).expect("our own object");

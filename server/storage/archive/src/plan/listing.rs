@@ -1,12 +1,11 @@
-//! Decisions that need the names of all objects: which ones expire, and whether a branch is suspect.
+//! The names of all objects, and which ones expire.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::catalog::Listed;
-use crate::clocks::start_of;
-use crate::{Base, Branch, Log, Moment, time};
+use crate::marks::{End, Fact, Mark, Origin};
+use crate::{Base, Branch, Log, checksum};
 
 /// A pause of this length between two objects always counts in full.
 const PAUSE_BELIEVED: Duration = Duration::from_secs(3600);
@@ -18,6 +17,10 @@ pub struct Listing {
     pub bases: Vec<Listed<Base>>,
     /// The objects with entries, in any order.
     pub logs: Vec<Listed<Log>>,
+    /// The marks, in any order.
+    pub marks: Vec<Listed<Mark>>,
+    /// The branch and the entry of each hash, in this order.
+    pub hashes: Vec<(Branch, u64)>,
 }
 
 /// The objects that are no longer needed.
@@ -29,42 +32,6 @@ pub struct Expiry {
     pub bases: Vec<Base>,
     /// The objects with entries.
     pub logs: Vec<Log>,
-}
-
-/// A branch that begins below the revision at which earlier branches end. Either somebody restored an older state, or
-/// the members lost their data and started without it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Suspect {
-    /// The branch.
-    pub branch: Branch,
-    /// Its first state.
-    pub start: Moment,
-    /// These earlier branches with their last revisions, the newest first.
-    pub earlier: Vec<(Branch, i64)>,
-}
-
-impl Suspect {
-    /// The earlier branch with the highest last revision, and that revision.
-    pub fn furthest(&self) -> Option<(Branch, i64)> {
-        self.earlier.iter().copied().max_by_key(|(_, revision)| *revision)
-    }
-}
-
-impl fmt::Display for Suspect {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { branch, start, earlier } = self;
-        write!(
-            f,
-            "the branch {branch} begins at {} with revision {}",
-            time::show(start.time),
-            start.revision
-        )?;
-        for (at, (branch, revision)) in earlier.iter().enumerate() {
-            let joint = if at == 0 { ", but" } else { ", and" };
-            write!(f, "{joint} the earlier branch {branch} ends with revision {revision}")?;
-        }
-        Ok(())
-    }
 }
 
 impl Listing {
@@ -159,22 +126,46 @@ impl Listing {
         found.map(|base| base.name).filter(|_| branch != current)
     }
 
-    /// Compares the beginning of a branch with the ends of the earlier branches of its cluster.
-    pub fn suspect(&self, branch: Branch) -> Option<Suspect> {
-        let own = self.bases_of(branch);
-        let start = own.first()?.name.at;
-        let mut branches: Vec<_> = self.bases.chunk_by(|a, b| a.name.branch == b.name.branch).collect();
-        branches.retain(|bases| {
-            bases[0].name.branch.cluster_id == branch.cluster_id && start_of(bases) < start_of(own)
-        });
-        branches.sort_by_key(|bases| std::cmp::Reverse(start_of(bases)));
-        let ends = branches.iter().filter_map(|bases| {
-            let branch = bases[0].name.branch;
-            let of_logs = self.logs_of(branch).map(|log| log.name.end.revision);
-            Some((branch, bases.iter().map(|base| base.name.at.revision).chain(of_logs).max()?))
-        });
-        let earlier: Vec<_> = ends.filter(|(_, end)| *end > start.revision).collect();
-        (!earlier.is_empty()).then_some(Suspect { branch, start, earlier })
+    /// The marks and hashes of a cluster that say nothing about its remaining objects. Call this after the removal of those
+    /// that [expire](Self::expiry).
+    pub fn outdated_records(&self, cluster_id: u64) -> Vec<String> {
+        let marks = self.marks.iter().filter(|mark| mark.name.branch.cluster_id == cluster_id);
+        let marks = marks.filter(|mark| self.is_outdated(mark)).map(|mark| mark.name.to_string());
+        let mut names: Vec<String> = marks.collect();
+        for hashes in self.hashes.chunk_by(|a, b| a.0 == b.0).filter(|all| all[0].0.cluster_id == cluster_id)
+        {
+            // The newest hash of a branch proves its end. Those since the newest state stay for a running command.
+            let (branch, newest) = hashes[hashes.len() - 1];
+            let from = self.bases_of(branch).last().map_or(u64::MAX, |base| base.name.at.index.min(newest));
+            let older = hashes.iter().filter(|(_, index)| *index < from);
+            names.extend(older.map(|&(branch, index)| checksum::name(branch, index)));
+        }
+        names
+    }
+
+    /// The marks of a branch without a state stay as long as an older state does: they link the branches before and after it.
+    fn is_outdated(&self, mark: &Listed<Mark>) -> bool {
+        let branch = mark.name.branch;
+        if self.bases_of(branch).is_empty() {
+            let mut own = self.marks.iter().filter(|other| other.name.branch == branch);
+            let oldest_state = self.bases.iter().map(|base| base.written).min();
+            return own.all(|other| Some(other.written) < oldest_state);
+        }
+        matches!(mark.name.fact, Fact::End(end) if Some(end) < self.end_of(branch))
+    }
+
+    /// The newest mark of a branch's end.
+    pub fn end_of(&self, branch: Branch) -> Option<End> {
+        self.facts_of(branch).filter_map(Fact::end).max()
+    }
+
+    /// The origin of a branch. `None`: the branch has no such mark.
+    pub fn origin_of(&self, branch: Branch) -> Option<Origin> {
+        self.facts_of(branch).find_map(Fact::origin)
+    }
+
+    fn facts_of(&self, branch: Branch) -> impl Iterator<Item = Fact> {
+        self.marks.iter().filter(move |mark| mark.name.branch == branch).map(|mark| mark.name.fact)
     }
 
     /// The states of a branch, ordered by index.
@@ -183,7 +174,8 @@ impl Listing {
         &self.bases[from..self.bases.partition_point(|base| base.name.branch <= branch)]
     }
 
-    fn logs_of(&self, branch: Branch) -> impl Iterator<Item = &Listed<Log>> {
+    /// The objects with entries of a branch, in any order.
+    pub fn logs_of(&self, branch: Branch) -> impl Iterator<Item = &Listed<Log>> {
         self.logs.iter().filter(move |log| log.name.branch == branch)
     }
 }
@@ -191,6 +183,7 @@ impl Listing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Moment, Suffix};
 
     fn branch(id: u64) -> Branch {
         Branch { cluster_id: 7, id }
@@ -206,7 +199,7 @@ mod tests {
             bytes: 1,
             written: UNIX_EPOCH + Duration::from_secs(second),
         };
-        Listing { bases: states.iter().map(listed).collect(), logs: Vec::new() }
+        Listing { bases: states.iter().map(listed).collect(), ..Listing::default() }
     }
 
     fn expired(listing: &Listing, current: u64, damaged: &[Base]) -> Vec<(u64, i64)> {
@@ -248,8 +241,13 @@ mod tests {
     fn entries_without_a_state_expire_after_a_long_pause_too() {
         const DAY: u64 = 86_400;
         let mut listing = listing(&[(2, 1, 31 * DAY)]);
-        let name =
-            Log { branch: branch(1), base: 0, first: 1, end: Moment { index: 1, revision: 1, time: 0 } };
+        let name = Log {
+            branch: branch(1),
+            base: 0,
+            first: 1,
+            end: Moment { index: 1, revision: 1, time: 0 },
+            suffix: Suffix::Entries,
+        };
         listing.logs.push(Listed { name, bytes: 1, written: UNIX_EPOCH });
         let expired = |days| listing.expiry(branch(2), Duration::from_secs(days * DAY), &[]).logs.len();
         assert_eq!([7, 31, 32].map(expired), [1, 1, 0]);
@@ -262,13 +260,5 @@ mod tests {
         assert_eq!(expired(&listing, 1, &[listing.bases[2].name]), [(1, 5)]);
         let branches = self::listing(&[(1, 5, 100), (2, 5, 200), (2, 6, 400)]);
         assert_eq!(expired(&branches, 2, &[branches.bases[1].name]), []);
-    }
-
-    #[test]
-    fn a_second_empty_start_does_not_hide_the_first() {
-        let listing = listing(&[(1, 50, 100), (2, 1, 200), (3, 1, 300), (4, 50, 400)]);
-        let earlier = |id| listing.suspect(branch(id)).map(|suspect| suspect.earlier);
-        let data = Some(vec![(branch(1), 50)]);
-        assert_eq!([1, 2, 3, 4].map(earlier), [None, data.clone(), data, None]);
     }
 }

@@ -41,6 +41,9 @@ pub enum Break {
     /// The newest objects cannot be read.
     #[error("a lifecycle rule has moved its newest objects to cold storage")]
     Cold,
+    /// The cluster may be a copy of the one that wrote the branch.
+    #[error("it was written at other peer URLs: this is a copy of the cluster, or the cluster has moved")]
+    Elsewhere,
 }
 
 /// The facts that a new leader has collected about the recorded branch.

@@ -1,7 +1,7 @@
 //! A leader that follows the planner in the order of the server's `archiver`. Each of its requests can fail.
 
 use archive::plan::{Entries, Place, Record, Step, Survey};
-use archive::{Base, Branch, Log};
+use archive::{Base, Branch, Log, Suffix};
 use rand::RngExt;
 
 use crate::{BASE_INTERVAL, KEEP, World};
@@ -89,7 +89,13 @@ impl World {
                 Step::Done => return Some(()),
                 Step::Skipped(gap) => self.report(gap.from + 1..=i64::MAX),
                 Step::Upload => {
-                    let log = Log { branch: place.branch(), base: 0, first, end: self.moment(last) };
+                    let log = Log {
+                        branch: place.branch(),
+                        base: 0,
+                        first,
+                        end: self.moment(last),
+                        suffix: Suffix::Entries,
+                    };
                     self.answer()?;
                     self.store.add_log(log, &entries, self.store_clock());
                     self.answer()?;

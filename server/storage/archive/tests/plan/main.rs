@@ -5,7 +5,6 @@
 //!  2. When a leader finds the archive complete, the newest state is restorable. So is each earlier one within `keep`,
 //!     unless a leader has reported its loss, or the store has lost an object that it needs.
 //!  3. No branch mixes two histories.
-//!  4. A branch that begins below the revision of an earlier one is suspect.
 //!
 //! `PLAN_HISTORIES=10000` runs more histories.
 //!
@@ -46,7 +45,6 @@ struct World {
     time: u64,
     member_skew: i64,
     store_skew: u64,
-    had_wrong_clock: bool,
     /// The share of the requests that fail, in percent.
     failures: u32,
     /// The Raft log. The leader lacks the first `purged` entries.
@@ -66,7 +64,6 @@ impl World {
             time: 1 << 40,
             member_skew: 0,
             store_skew: 0,
-            had_wrong_clock: false,
             failures: 0,
             log: Vec::new(),
             purged: 0,
@@ -190,7 +187,6 @@ impl World {
             // The state that is on its way may have a wrong time of the member.
             self.elect();
         }
-        self.had_wrong_clock |= (self.member_skew, self.store_skew) != (0, 0);
     }
 
     /// Something happens, and then the leader works.
@@ -226,8 +222,8 @@ impl World {
         for lost in self.within_keep().filter(|it| before.contains(&it.state)) {
             assert!(after.contains(&lost.state), "law 1: revision {} has expired", lost.revision);
         }
-        if let Some(branch) = complete {
-            self.check_complete(branch, &after);
+        if complete.is_some() {
+            self.check_complete(&after);
         }
     }
 
@@ -235,7 +231,7 @@ impl World {
         self.acknowledged.iter().filter(|state| state.until + KEEP.as_millis() as u64 > self.time)
     }
 
-    fn check_complete(&mut self, branch: Branch, restorable: &BTreeSet<u64>) {
+    fn check_complete(&mut self, restorable: &BTreeSet<u64>) {
         assert!(restorable.contains(&self.last().state), "law 2: the newest state is not restorable");
         for state in self.acknowledged.iter_mut().filter(|state| !restorable.contains(&state.state)) {
             state.is_excused |= self.reported.iter().any(|revisions| revisions.contains(&state.revision));
@@ -247,12 +243,6 @@ impl World {
                 "law 2: revision {} is lost in silence",
                 state.revision
             );
-        }
-        let listing = self.store.listing();
-        let first = listing.bases_of(branch)[0];
-        let mut earlier = listing.bases.iter().filter(|base| base.written < first.written);
-        if !self.had_wrong_clock && earlier.any(|base| base.name.at.revision > first.name.at.revision) {
-            assert!(listing.suspect(branch).is_some(), "law 4: {branch} is not suspect");
         }
     }
 }

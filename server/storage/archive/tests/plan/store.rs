@@ -40,7 +40,7 @@ impl Store {
 
     pub fn listing(&self) -> Listing {
         let bases = self.bases.iter().map(|(base, _)| *base).collect();
-        Listing { bases, logs: self.logs.iter().map(|(log, _)| *log).collect() }
+        Listing { bases, logs: self.logs.iter().map(|(log, _)| *log).collect(), ..Listing::default() }
     }
 
     pub fn bases_of(&self, branch: Branch) -> Vec<Base> {

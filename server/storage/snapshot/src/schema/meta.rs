@@ -20,6 +20,8 @@ pub const STORAGE_VERSION: &str = "storageVersion";
 pub const SCHEDULED_COMPACT_REV: &str = "scheduledCompactRev";
 /// The revision of the last finished compaction: [`revision_to_bytes`].
 pub const FINISHED_COMPACT_REV: &str = "finishedCompactRev";
+/// The quota of `etcdctl quota set` in bytes, negative for no limit: 8 bytes, big endian. etcd keeps this row, and ignores it.
+pub const QUOTA: &str = "quorateQuota";
 
 /// The members as Raft sees them (`raftpb.ConfState`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -90,6 +92,8 @@ pub struct Meta {
     pub consistent_index: Option<u64>,
     /// [`FINISHED_COMPACT_REV`]
     pub finished_compact_rev: Option<i64>,
+    /// [`QUOTA`]
+    pub quota: Option<i64>,
     /// [`SCHEDULED_COMPACT_REV`]
     pub scheduled_compact_rev: Option<i64>,
     /// [`STORAGE_VERSION`]
@@ -108,6 +112,7 @@ impl Meta {
                 FINISHED_COMPACT_REV,
                 self.finished_compact_rev.map(|main| revision_to_bytes(main).as_ref().to_vec()),
             ),
+            (QUOTA, self.quota.map(|bytes| bytes.to_be_bytes().to_vec())),
             (
                 SCHEDULED_COMPACT_REV,
                 self.scheduled_compact_rev.map(|main| revision_to_bytes(main).as_ref().to_vec()),
@@ -127,6 +132,7 @@ impl Meta {
             Ok(CONF_STATE) => self.conf_state = Some(ConfState::from_json(value)?),
             Ok(CONSISTENT_INDEX) => self.consistent_index = Some(number(CONSISTENT_INDEX, value)?),
             Ok(FINISHED_COMPACT_REV) => self.finished_compact_rev = Some(revision_from_bytes(value)?),
+            Ok(QUOTA) => self.quota = Some(number(QUOTA, value)?.cast_signed()),
             Ok(SCHEDULED_COMPACT_REV) => self.scheduled_compact_rev = Some(revision_from_bytes(value)?),
             Ok(STORAGE_VERSION) => self.storage_version = Some(Version::from_bytes(value)?),
             Ok(TERM) => self.term = Some(number(TERM, value)?),

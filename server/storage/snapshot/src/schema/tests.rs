@@ -121,13 +121,14 @@ fn rows_of_meta_are_ascending_and_decoded_as_encoded() {
         conf_state: Some(ConfState::default()),
         consistent_index: Some(7),
         finished_compact_rev: Some(5),
+        quota: Some(-1),
         scheduled_compact_rev: Some(6),
         storage_version: Some("3.7.0".parse().expect("a version")),
         term: Some(2),
     };
     let rows = meta.rows();
     assert!(rows.is_sorted());
-    assert_eq!(rows.len(), 6);
+    assert_eq!(rows.len(), 7);
     assert_eq!(rows[1], (CONSISTENT_INDEX, vec![0, 0, 0, 0, 0, 0, 0, 7]));
     assert_eq!(rows[2].1, b"\0\0\0\0\0\0\0\x05_\0\0\0\0\0\0\0\0");
     let mut again = Meta::default();

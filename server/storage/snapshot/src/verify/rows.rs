@@ -7,11 +7,11 @@ use bytes::Bytes;
 use super::history::History;
 use super::{Place, Report};
 use crate::bbolt::{self, Database};
-use crate::hash_kv;
 use crate::schema::{
     AUTH_ENABLED, AUTH_REVISION, Alarm, Bucket, CLUSTER_VERSION, DOWNGRADE, Downgrade, Lease, MEMBER_REMOVED,
     Malformed, Member, Meta, Role, User, Version, lease_id, member_id, member_key,
 };
+use crate::{Buckets, Error, hash_kv};
 
 /// Rows between two calls of `progress`.
 const PROGRESS_EVERY: u64 = 1 << 14;
@@ -70,6 +70,26 @@ pub(super) fn check(
     }
     facts.compare(report);
     Ok(())
+}
+
+/// Checks the rows of buckets that are in no file, as [`verify`](super::verify) checks those of a file.
+///
+/// # Errors
+/// When a row cannot be read.
+pub fn verify_rows(buckets: &dyn Buckets) -> Result<Report, Error> {
+    let mut report = Report { compact_revision: hash_kv::compacted_in(buckets)?, ..Report::default() };
+    let mut facts = Facts::new(report.compact_revision);
+    for bucket in Bucket::ALL {
+        buckets.copy(bucket.name().as_bytes(), &mut |key, value| {
+            let place = Place { key: Some(key), ..Place::bucket(bucket.name()) };
+            if let Err(problem) = facts.row(bucket, place, key, Bytes::copy_from_slice(value), &mut report) {
+                report.error(place, problem.to_string());
+            }
+            Ok(())
+        })?;
+    }
+    facts.compare(&mut report);
+    Ok(report)
 }
 
 /// The content of the rows read so far, as far as later rows refer to it.

@@ -11,7 +11,7 @@ use crate::members::Cluster;
 use crate::mvcc::Progress;
 use crate::mvcc::marks::{self, Spilled};
 use crate::storage::{Column, DbSnapshot, Read, Storage};
-use crate::{Fault, LogId, alarm, auth, lease};
+use crate::{Fault, LogId, alarm, auth, lease, quota};
 
 /// The export asks `wanted` again after this many records.
 const RECORDS_PER_CHECK: u32 = 1024;
@@ -24,6 +24,7 @@ pub struct Image<'a> {
     pub(super) snapshot: DbSnapshot<'a>,
     pub(super) progress: Progress,
     pub(super) cluster: Cluster,
+    pub(super) quota: Option<i64>,
     pub(super) wanted: &'a dyn Fn() -> bool,
 }
 
@@ -41,7 +42,8 @@ impl<'a> Image<'a> {
         let snapshot = storage.snapshot();
         let progress = Progress::read(&snapshot)?;
         let cluster = Cluster::read(&snapshot)?;
-        Ok(Self { snapshot, progress, cluster, wanted })
+        let quota = quota::read(&snapshot)?;
+        Ok(Self { snapshot, progress, cluster, quota, wanted })
     }
 
     /// The last log entry in the image.
@@ -211,6 +213,7 @@ impl<'a> Image<'a> {
             // etcd ignores a storage version that it cannot parse.
             storage_version: self.cluster.storage_version.as_deref().and_then(|text| text.parse().ok()),
             term: Some(applied.term),
+            quota: self.quota,
         }
     }
 }

@@ -18,7 +18,7 @@ use super::{ImportError, Problem, STORAGE_VERSION, version};
 use crate::directories::Directories;
 use crate::mvcc::{FIRST_REVISION, IMPORTING, ImportedState, Mvcc, applied};
 use crate::storage::Storage;
-use crate::{EntryHash, Fault, LogId, Node, Options, alarm, auth, lease, members, reader};
+use crate::{EntryHash, Fault, LogId, Node, Options, alarm, archived, auth, lease, members, quota, reader};
 
 /// The parts of the new state that do not come from the snapshot.
 #[derive(Debug, Clone)]
@@ -126,6 +126,7 @@ fn build(
     let meta = import.meta()?;
     import.cluster(meta.storage_version.as_ref())?;
     import.alarms()?;
+    quota::set(import.mvcc.batch(), meta.quota.unwrap_or(0));
     let follows_etcd = sent.is_some();
     if follows_etcd {
         auth::put_defaults(import.mvcc.batch());
@@ -198,7 +199,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Reads the progress of compactions and the storage version. The other rows describe the old log and are ignored.
+    /// Reads the progress of compactions, the quota and the storage version. The other rows describe the old log and are ignored.
     fn meta(&self) -> Result<Meta, ImportError> {
         let bucket = Bucket::Meta;
         let rows = self.image.bucket(bucket.name().as_bytes())?;
@@ -273,6 +274,7 @@ impl Import<'_> {
         let opaque = restore.membership.clone();
         let nodes = restore.nodes.clone();
         table.set(self.mvcc.batch(), restore.applied, opaque, nodes);
+        archived::mark_restored(self.mvcc.batch());
         Ok(restore.applied)
     }
 
