@@ -3,22 +3,19 @@
 // `println!` and `eprintln!` panic when the reader of the output has gone away.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod proxy;
-
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 
-use server::config::{self, Sources, Stop, help};
-use server::observe::logging;
-use server::process;
+use config::{self, Sources, Stop, help};
+use observe::logging;
 
 /// The C++ code of the storage engine uses it too. `docs/internals/decisions/0001-allocator.md` has the reasons.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Few arenas, because there are few threads. Freed pages return to the system after one second. Allocations are
-/// recorded for profiles only after `server::observe::profile::start`.
+/// recorded for profiles only after `observe::profile::start`.
 #[expect(unsafe_code, reason = "jemalloc reads its settings from a symbol with this name")]
 #[unsafe(export_name = "malloc_conf")]
 static ALLOCATOR_SETTINGS: &[u8; 100] =
@@ -69,7 +66,7 @@ fn explain(stop: Stop, sources: &Sources) -> ExitCode {
             ExitCode::SUCCESS
         }
         Stop::Version => {
-            print(io::stdout(), &help::version());
+            print(io::stdout(), &help::version(option_env!("QUORATE_GIT_SHA")));
             ExitCode::SUCCESS
         }
         Stop::Usage(message) => {
@@ -110,6 +107,6 @@ fn report_panics() {
         let thread = std::thread::current();
         let text = panic.payload_as_str().unwrap_or("a panic without a message");
         logging::fatal(text, &[("panic_at", &place), ("thread", thread.name().unwrap_or("unnamed"))]);
-        server::base::shutdown::crash();
+        base::shutdown::crash();
     }));
 }

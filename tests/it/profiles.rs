@@ -22,7 +22,7 @@ async fn go_shows_memory_by_function_and_cpu_time_by_thread() -> Result<()> {
         pprof.arg(format!("{}/debug/pprof/{profile}", member.client_url())).env("PPROF_TMPDIR", member.dir());
         tokio::task::spawn_blocking(move || pprof.output())
     };
-    shows(&show("heap").await??, &["Type: inuse_space", " server::", " rocksdb::"])?;
+    shows(&show("heap").await??, &["Type: inuse_space", " raft::", " rocksdb::"])?;
 
     let mut profile = show("profile?seconds=1");
     let output = loop {

@@ -237,7 +237,7 @@ impl Host {
             };
             tokio::spawn(simulated::catch_up(member.node.clone()));
             let (stop, stopping) = tokio::sync::watch::channel(false);
-            server::process::tasks::start_essential(&member.node, &stopping);
+            server::jobs::start_essential(&member.node, &stopping);
             *slot.lock() = Some(member.clone());
             net.listen(id);
             loop {

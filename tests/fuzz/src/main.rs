@@ -14,38 +14,36 @@ mod input;
 mod memory;
 mod targets;
 
-// The server's private parsers are compiled from their files, because the crate `server` takes minutes to compile.
-#[path = "../../../server/src/raft/etcd/transport/frames.rs"]
+// The server's private parsers are compiled from their files, because their crates take minutes to compile.
+#[path = "../../../server/layers/05-raft/src/etcd/transport/frames.rs"]
 mod frames;
-#[path = "../../../server/src/client/json/from_json.rs"]
+#[path = "../../../server/layers/09-client/src/json/from_json.rs"]
 mod from_json;
-#[path = "../../../server/src/client/json/numbers.rs"]
+#[path = "../../../server/layers/09-client/src/json/numbers.rs"]
 mod numbers;
-#[path = "../../../server/src/raft/etcd/follower/plan.rs"]
+#[path = "../../../server/layers/05-raft/src/etcd/follower/plan.rs"]
 mod plan;
 #[allow(dead_code, reason = "the server uses the rest")]
-#[path = "../../../server/src/client/json/to_json.rs"]
+#[path = "../../../server/layers/09-client/src/json/to_json.rs"]
 mod to_json;
 #[allow(dead_code, reason = "the server uses the rest")]
-#[path = "../../../server/src/config/value.rs"]
+#[path = "../../../server/layers/02-config/src/value.rs"]
 mod value;
 #[allow(dead_code, reason = "the server uses the rest")]
-#[path = "../../../server/src/config/yaml.rs"]
+#[path = "../../../server/layers/02-config/src/yaml.rs"]
 mod yaml;
 
-/// Stands in for the server's module.
-mod client {
-    pub mod api {
-        pub const PREFIX_LEN: usize = 5;
-    }
+/// Stands in for the module of the crate `client`.
+mod api {
+    pub const PREFIX_LEN: usize = 5;
 }
 
-/// Stands in for the server's module. The limit is lower, so that short inputs exceed it.
-mod observe {
-    pub mod audit {
-        pub fn shortened(text: &str) -> &str {
-            &text[..text.floor_char_boundary(16)]
-        }
+extern crate self as observe;
+
+/// Stands in for the module of the crate `observe`. The limit is lower, so that short inputs exceed it.
+mod audit {
+    pub fn shortened(text: &str) -> &str {
+        &text[..text.floor_char_boundary(16)]
     }
 }
 

@@ -2,7 +2,7 @@
 
 pub mod clock;
 pub mod error;
-#[cfg(test)]
+#[cfg(feature = "testing")]
 pub mod golden;
 pub mod shutdown;
 #[cfg(feature = "simulation")]

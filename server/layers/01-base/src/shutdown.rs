@@ -50,7 +50,7 @@ pub fn fatal(error: &dyn Display) -> ! {
     tracing::error!(%error, "the member stops after a fault; {advice}");
     flush_log();
     #[cfg(feature = "simulation")]
-    crate::base::simulation::end_member(error);
+    crate::simulation::end_member(error);
     #[cfg(not(feature = "simulation"))]
     crash()
 }
@@ -75,7 +75,7 @@ pub fn stop_following(reason: &dyn Display) -> ! {
     );
     flush_log();
     #[cfg(feature = "simulation")]
-    crate::base::simulation::end_member(&format!("{reason:#}"));
+    crate::simulation::end_member(&format!("{reason:#}"));
     // `exit` would destroy RocksDB's static objects while its threads run.
     #[cfg(not(feature = "simulation"))]
     signal_hook::low_level::exit(1)

@@ -12,12 +12,11 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
-
 #[cfg(not(feature = "simulation"))]
 pub use real::{Running, blocking, simulated_delay, spawn_or_run, start, together};
 #[cfg(feature = "simulation")]
 pub use simulated::{Running, blocking, simulated_delay, spawn_or_run, start, together};
+use tokio::runtime::{Builder, Runtime};
 
 /// The number of threads for blocking work in a runtime that serves no clients. It is high because each lookup of a
 /// name may wait for a name server that hangs.
@@ -129,7 +128,7 @@ mod simulated {
 
     use tokio::task::{JoinError, JoinHandle};
 
-    use crate::base::simulation;
+    use crate::simulation;
 
     /// A running task, in place of a thread.
     pub struct Running<T>(JoinHandle<T>);

@@ -55,11 +55,12 @@ pub fn flags() -> String {
     text
 }
 
-/// The output of `--version`: etcd's lines, then Quorate's own.
-pub fn version() -> String {
+/// The output of `--version`: etcd's lines, then Quorate's own. Only the program knows its commit, so that a commit compiles
+/// nothing else again.
+pub fn version(commit: Option<&str>) -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (Rust)\nGo OS/Arch: {}/{}\nQuorate Version: {QUORATE_VERSION}\n{}",
-        option_env!("QUORATE_GIT_SHA").unwrap_or("Not provided (use QUORATE_GIT_SHA at build time)"),
+        commit.unwrap_or("Not provided (use QUORATE_GIT_SHA at build time)"),
         std::env::consts::OS,
         match std::env::consts::ARCH {
             "x86_64" => "amd64",
@@ -78,7 +79,7 @@ mod tests {
     /// `UPDATE_GOLDEN=1 cargo test -p server --lib help`.
     #[test]
     fn help_is_golden() {
-        crate::base::golden::assert_equals("testdata/help.txt", &flags());
+        base::golden::assert_equals("testdata/help.txt", &flags());
     }
 
     #[test]
@@ -90,7 +91,7 @@ mod tests {
 
     #[test]
     fn version_begins_like_etcds() {
-        let version = version();
+        let version = version(None);
         let lines: Vec<&str> = version.lines().collect();
         assert!(lines[0].starts_with("etcd Version: 3.7."));
         assert!(lines[1].starts_with("Git SHA: "));

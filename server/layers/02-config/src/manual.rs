@@ -79,5 +79,5 @@ fn page() -> String {
 
 #[test]
 fn the_page_of_flags_is_golden() {
-    crate::base::golden::assert_equals("docs/reference/flags.md", &page());
+    base::golden::assert_equals("docs/reference/flags.md", &page());
 }

@@ -73,7 +73,7 @@ fn has_word(text: &str, word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Stop, load_with_sources};
+    use crate::{Stop, load_with_sources};
 
     /// The sources that the refusal of these flags and variables names.
     fn named(line: &str, variables: &[(&str, &str)]) -> String {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::config::help::ETCD_VERSION;
+use crate::help::ETCD_VERSION;
 
 /// A minor release. As text it has the form of a cluster version, `3.7.0`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,6 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
+use base::clock::timestamp;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -20,9 +21,8 @@ use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 
-use crate::base::clock::timestamp;
-use crate::observe::logging::Rotating;
-use crate::observe::metrics::METRICS;
+use crate::logging::Rotating;
+use crate::metrics::METRICS;
 
 /// How many bytes of lines may wait for the thread.
 const WAITING_BYTES_MAX: usize = 16 << 20;

@@ -12,23 +12,25 @@ mod parts;
 mod queue;
 mod rotate;
 
-pub use rotate::Rotating;
-
 use std::sync::{Arc, LazyLock};
 
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use base::shutdown;
+use config::flags::Flags;
+use config::{Note, value::Strings};
+pub use rotate::Rotating;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use self::line::{Format, Line};
 use self::output::Output;
-use crate::base::shutdown;
-use crate::config::flags::Flags;
-use crate::config::{Note, value::Strings};
 
 /// Our own crates. Other crates may only log warnings and errors.
-const OURS: &[&str] = &["etcd", "server", "adoption", "datadir", "dns", "state", "raftlog"];
+const OURS: &[&str] = &[
+    "etcd", "base", "config", "observe", "net", "raft", "watch", "node", "jobs", "client", "process",
+    "proxy", "adoption", "datadir", "dns", "state", "raftlog",
+];
 
 static LOGGER: LazyLock<ArcSwap<Logger>> = LazyLock::new(|| {
     ArcSwap::from_pointee(Logger {

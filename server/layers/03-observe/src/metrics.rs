@@ -101,7 +101,7 @@ mod tests {
             .collect();
         names.sort();
         let names = names.join("\n") + "\n";
-        crate::base::golden::assert_equals("testdata/metrics.txt", &names);
+        base::golden::assert_equals("testdata/metrics.txt", &names);
     }
 
     /// Dashboards subtract series from each other. So series that are still 0 must exist, too.

@@ -24,13 +24,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use config::flags::Flags;
 use http::HeaderMap;
 use proto::otlp::{self, KeyValue, SpanKind, StatusCode, any_value::Value};
 use tonic::Code;
 
 use self::export::Queue;
 use self::parent::Parent;
-use crate::config::flags::Flags;
 
 /// The greatest value of `--distributed-tracing-sampling-rate`: all requests are traced.
 const SAMPLING_MAX: u64 = 1_000_000;

@@ -12,11 +12,10 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 pub use datadir::storage_files_max;
+use observe::metrics::process::fd_limit;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
-
-use crate::observe::metrics::process::fd_limit;
 
 /// How many descriptors clients leave free for other members. Probes may use half of them.
 const PEERS: i64 = 24;

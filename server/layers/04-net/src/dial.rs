@@ -22,8 +22,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use config::Config;
 use datadir::url::Url;
 use http::{Response, Uri};
+use hyper_util::client::legacy::connect;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpStream, UnixStream};
@@ -36,9 +38,8 @@ use self::connection_errors::{ConnectionErrors, describe_connection_error};
 use self::last_addresses::LastAddresses;
 use self::progress::Progress;
 use super::timed::{Limits, PING_TIMEOUT, Timed};
-use crate::config::Config;
-use crate::net::forwarding::{WriteHooks, forward_writes};
-use crate::net::tls::{Connector, Protocol};
+use crate::forwarding::{WriteHooks, forward_writes};
+use crate::tls::{Connector, Protocol};
 
 /// The time limit for connecting, unless the flags allow more.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -332,6 +333,12 @@ pub struct Stream {
     first: Option<FirstRead>,
     /// `Some` if the connection belongs to a channel.
     progress: Option<Arc<Progress>>,
+}
+
+impl connect::Connection for Stream {
+    fn connected(&self) -> connect::Connected {
+        connect::Connected::new()
+    }
 }
 
 /// Reports the first bytes of a connection, or its end, to [`ConnectionErrors`].

@@ -6,7 +6,7 @@ use std::io;
 use std::task::{Context, Poll};
 
 /// The steps that a wrapper adds to the writes that it forwards. By default there are none.
-pub(crate) trait WriteHooks {
+pub trait WriteHooks {
     /// Runs before a write. After an error, nothing is written.
     fn before_write(&mut self, _context: &mut Context<'_>) -> io::Result<()> {
         Ok(())
@@ -34,6 +34,7 @@ pub(crate) trait WriteHooks {
 /// The methods of `AsyncWrite` for a type with [`WriteHooks`], whose field `$inner` is the wrapped stream.
 ///
 /// It is a macro, because only tokio may implement its trait for all types of another trait.
+#[macro_export]
 macro_rules! forward_writes {
     ($inner:ident) => {
         fn poll_write(
@@ -77,4 +78,4 @@ macro_rules! forward_writes {
     };
 }
 
-pub(crate) use forward_writes;
+pub use forward_writes;

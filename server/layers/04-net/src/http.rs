@@ -16,20 +16,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 
+use base::threads;
 use bytes::Bytes;
+use config::Config;
+use config::help::ETCD_VERSION;
 use http::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, ORIGIN};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use observe::hidden;
+use observe::metrics::METRICS;
 use proto::etcdserverpb as pb;
 use tokio::sync::{Mutex, oneshot};
 use tokio_rustls::server::TlsStream;
 
-use crate::base::threads;
-use crate::config::Config;
-use crate::config::help::ETCD_VERSION;
-use crate::net::tls::Acceptor;
-use crate::observe::hidden;
-use crate::observe::metrics::METRICS;
+use crate::tls::Acceptor;
 
 /// Proxies add one of these to a request.
 const FORWARDING_HEADERS: [&str; 5] =
@@ -367,7 +367,7 @@ fn version(health: &dyn Health) -> Response<Full<Bytes>> {
 }
 
 /// The body of `/version` for this cluster version and storage version.
-pub(crate) fn version_body(cluster: Option<&str>, storage: Option<&str>) -> String {
+pub fn version_body(cluster: Option<&str>, storage: Option<&str>) -> String {
     format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{}\",\"storage\":\"{}\"}}",
         cluster.unwrap_or("not_decided"),

@@ -2,7 +2,7 @@
 
 pub mod descriptors;
 pub mod dial;
-pub(crate) mod forwarding;
+pub mod forwarding;
 pub mod http;
 pub mod listen;
 pub mod timed;

@@ -9,16 +9,14 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
+pub use accepting::{Accepted, AsyncListener, Stream, set_tcp_options};
 use anyhow::{Context, anyhow};
+use config::flags::Flags;
 use datadir::url::Url;
+pub use opening::{HEAD_BYTES_MAX, OpeningTimeout};
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
-
-pub use accepting::{Accepted, AsyncListener, Stream, set_tcp_options};
-pub use opening::{HEAD_BYTES_MAX, OpeningTimeout};
 pub use waiting::FirstRequest;
-
-use crate::config::flags::Flags;
 
 /// How many connections may wait to be accepted. The kernel lowers this to its own limit.
 const BACKLOG: i32 = 4096;

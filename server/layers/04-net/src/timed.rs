@@ -9,11 +9,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use config::Config;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::config::Config;
-use crate::net::forwarding::{WriteHooks, forward_writes};
+use crate::forwarding::{WriteHooks, forward_writes};
 
 /// The timeout of a ping between members: practically none. A ping can wait behind a long message on a narrow link. The
 /// limit for reads closes a connection that is really dead.

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use config::Config;
 use datadir::url::Url;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -37,7 +38,6 @@ use self::read_ahead::ReadAhead;
 pub use self::rejected::Rejected;
 use self::reload::FromFiles;
 pub use self::reload::load;
-use crate::config::Config;
 
 /// The limit for the handshake, including the check of the client's address. A handshake takes milliseconds, but on a
 /// busy machine it may wait many seconds for the CPU. The limit can be generous, because the number of connections
@@ -271,5 +271,7 @@ fn make_server_config(
     Ok(config)
 }
 
+#[cfg(any(test, feature = "testing"))]
+pub mod test_pki;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use base::error::Unavailable;
+use base::threads;
+use config::{KEPT_MIN, RaftConfig};
 use numbering::{LogIndex, LogPosition};
 use openraft::RaftMetrics;
 use openraft::errors::{InitializeError, RaftError};
@@ -15,23 +18,20 @@ use proto::peer::History;
 use raftformat::RESTORED_TERM;
 use raftlog::Log;
 use recovery::history;
+use restored::RestoreCheck;
 use tonic::Status;
 
-use crate::base::error::Unavailable;
-use crate::base::threads;
-use crate::raft::replication::heartbeats::Heartbeats;
-use crate::raft::replication::network::{Network, Parts};
-use crate::raft::status::Shared;
-use crate::raft::storage::log_store::last_log_id;
-use crate::raft::storage::retention::Retention;
-use crate::raft::storage::send_snapshot::SendState;
-use crate::raft::storage::state_machine::StateMachine;
-use crate::raft::transport::peers::Peers;
-use crate::raft::transport::roster::Fact;
-use crate::raft::transport::{Transport, Transports};
-use crate::raft::types::{Indexed, OpenraftNode, TypeConfig, peer_urls};
-use config::{KEPT_MIN, RaftConfig};
-use restored::RestoreCheck;
+use crate::replication::heartbeats::Heartbeats;
+use crate::replication::network::{Network, Parts};
+use crate::status::Shared;
+use crate::storage::log_store::last_log_id;
+use crate::storage::retention::Retention;
+use crate::storage::send_snapshot::SendState;
+use crate::storage::state_machine::StateMachine;
+use crate::transport::peers::Peers;
+use crate::transport::roster::Fact;
+use crate::transport::{Transport, Transports};
+use crate::types::{Indexed, OpenraftNode, TypeConfig, peer_urls};
 
 /// A member has caught up when it lacks no more entries than this.
 pub(crate) const LAG_MAX: u64 = 1_000;

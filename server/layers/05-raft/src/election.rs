@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use engine::facts::{Facts, Peer};
+use engine::timer::First;
+use engine::{Action, Engine, Output};
 use mutants::Simulated;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
@@ -15,16 +18,13 @@ use openraft::raft::VoteResponse;
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::raft::consensus::{Consensus, LAG_MAX, forged, has_caught_up};
-use crate::raft::status::Leader;
-use crate::raft::storage::log_store::last_log_id;
-use crate::raft::transport::Feature;
-use crate::raft::transport::link::Link;
-use crate::raft::types::preference::Preference;
-use crate::raft::types::{Candidate, Indexed, TypeConfig};
-use engine::facts::{Facts, Peer};
-use engine::timer::First;
-use engine::{Action, Engine, Output};
+use crate::consensus::{Consensus, LAG_MAX, forged, has_caught_up};
+use crate::status::Leader;
+use crate::storage::log_store::last_log_id;
+use crate::transport::Feature;
+use crate::transport::link::Link;
+use crate::types::preference::Preference;
+use crate::types::{Candidate, Indexed, TypeConfig};
 
 /// This member's part in the elections.
 pub(crate) struct Elections {

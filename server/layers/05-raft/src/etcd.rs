@@ -37,31 +37,30 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use datadir::mixed::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
-use numbering::{EtcdTerm, LogIndex};
-use parking_lot::Mutex;
-use proto::command::EtcdEntry;
-use proto::raftpb::Message;
-use tokio::sync::{RwLock, Semaphore, broadcast, watch};
-
-use crate::base::shutdown::{if_not_following, stop_following as stop};
-use crate::raft::consensus::{Consensus, Current, Openraft};
-use crate::raft::replication::heartbeats::Heartbeats;
-use crate::raft::requests::Requests;
-use crate::raft::status::Shared;
-use crate::raft::storage::send_snapshot::SendState;
-use crate::raft::transport::peers::Peers;
+use base::shutdown::{if_not_following, stop_following as stop};
 use changes::Changes;
+use datadir::mixed::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
 use feed::Backlog;
 use finish::Stage;
 use follower::Inbox;
 use follower::reads::OpenReads;
+use numbering::{EtcdTerm, LogIndex};
+use parking_lot::Mutex;
+pub(super) use proposal::without_login;
+pub use proposal::{Proposal, Unsupported};
+use proto::command::EtcdEntry;
+use proto::raftpb::Message;
+pub use release::{Release, check_cluster, releases};
+use tokio::sync::{RwLock, Semaphore, broadcast, watch};
 use transport::client::Client;
 use transport::outbox::Outbox;
 
-pub(super) use proposal::without_login;
-pub use proposal::{Proposal, Unsupported};
-pub use release::{Release, check_cluster, releases};
+use crate::consensus::{Consensus, Current, Openraft};
+use crate::replication::heartbeats::Heartbeats;
+use crate::requests::Requests;
+use crate::status::Shared;
+use crate::storage::send_snapshot::SendState;
+use crate::transport::peers::Peers;
 
 /// Responses that a candidate or a leader has not read yet. Older ones are lost, as Raft allows.
 const RESPONSES_MAX: usize = 1024;
@@ -229,6 +228,6 @@ impl Etcd {
     /// Writes a small file durably, on another thread.
     async fn record(&self, name: &'static str, text: String) -> anyhow::Result<()> {
         let dir = self.dir();
-        crate::base::threads::blocking(move || datadir::write(&dir, name, &text)).await?
+        base::threads::blocking(move || datadir::write(&dir, name, &text)).await?
     }
 }

@@ -14,29 +14,29 @@ pub(super) mod wire;
 
 use std::sync::Arc;
 
+use base::error::Unavailable;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use numbering::LogIndex;
 use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+pub(super) use probes::probe_all;
 use proto::peer as pb;
+use to_leader::ToLeader;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
-use crate::base::error::Unavailable;
-use crate::raft::consensus::restored::RestoreCheck;
-use crate::raft::replication::heartbeats::Heartbeats;
-use crate::raft::status::Shared;
-use crate::raft::storage::send_snapshot::SendState;
-use crate::raft::transport::connections::ConnectionKind;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
-use crate::raft::transport::probes::Answer;
-use crate::raft::transport::{Answers, Append, Feature, Heartbeat, Transport};
-use crate::raft::types::{Read, TypeConfig, Vote};
-pub(super) use probes::probe_all;
-use to_leader::ToLeader;
+use crate::consensus::restored::RestoreCheck;
+use crate::replication::heartbeats::Heartbeats;
+use crate::status::Shared;
+use crate::storage::send_snapshot::SendState;
+use crate::transport::connections::ConnectionKind;
+use crate::transport::link::Link;
+use crate::transport::peers::Peers;
+use crate::transport::probes::Answer;
+use crate::transport::{Answers, Append, Feature, Heartbeat, Transport};
+use crate::types::{Read, TypeConfig, Vote};
 
 /// The sending side of the protocol.
 pub(crate) struct Grpc {

@@ -29,6 +29,8 @@ mod replication;
 mod requests;
 mod status;
 mod storage;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_raft;
 #[cfg(test)]
 mod tests;
 pub mod transport;

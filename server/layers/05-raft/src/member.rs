@@ -12,29 +12,28 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::error::Unavailable;
+use base::threads;
 use bytes::Bytes;
+pub use history::LogSummary;
 use numbering::{EtcdTerm, LogIndex};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
+pub use peers::Contact;
 use state::Reply;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::base::error::Unavailable;
-use crate::base::threads;
-use crate::raft::consensus::Consensus;
-use crate::raft::etcd::{self, Etcd};
-use crate::raft::grpc::service::Service;
-use crate::raft::requests::membership::Turn as MembershipTurn;
-use crate::raft::status::Status;
-use crate::raft::status::divergence::{self, Divergence};
-use crate::raft::status::fence::Fence;
-use crate::raft::storage::codec;
-use crate::raft::transport::Feature;
-use crate::raft::types::timeouts::Timeouts;
-
-pub use history::LogSummary;
-pub use peers::Contact;
+use crate::consensus::Consensus;
+use crate::etcd::{self, Etcd};
+use crate::grpc::service::Service;
+use crate::requests::membership::Turn as MembershipTurn;
+use crate::status::Status;
+use crate::status::divergence::{self, Divergence};
+use crate::status::fence::Fence;
+use crate::storage::codec;
+use crate::transport::Feature;
+use crate::types::timeouts::Timeouts;
 
 /// A handle to this member's consensus. Clones share it.
 #[derive(Clone)]
@@ -230,8 +229,8 @@ impl Raft {
     }
 
     /// Changes the membership without any check.
-    #[cfg(test)]
-    pub async fn change(&self, change: crate::raft::types::Change) -> Result<(), Unavailable> {
+    #[cfg(any(test, feature = "testing"))]
+    pub async fn change(&self, change: crate::types::Change) -> Result<(), Unavailable> {
         self.membership_turn().await?.commit(change).await
     }
 

@@ -1,7 +1,7 @@
 //! Queues for proposals and for requests for a read index.
 //!
 //! A task takes all waiting requests of a queue at once. On the leader, the proposals become one append, and the reads
-//! share one read index ([`crate::raft::requests::reads`]). Other members send them to the leader together.
+//! share one read index ([`crate::requests::reads`]). Other members send them to the leader together.
 
 mod group_commit;
 pub(super) mod membership;
@@ -11,6 +11,7 @@ pub(super) mod reads;
 use std::future::Future;
 use std::sync::Arc;
 
+use base::error::Unavailable;
 use bytes::Bytes;
 use mutants::Mutant;
 use numbering::LogIndex;
@@ -20,12 +21,11 @@ use state::Reply;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::error::Unavailable;
-use crate::raft::consensus::Consensus;
-use crate::raft::requests::group_commit::GroupCommit;
-use crate::raft::requests::queue::Queue;
-use crate::raft::status::Leader;
-use crate::raft::types::{Command, Indexed, Origin, Read, ResultSender, Term, TypeConfig, Written};
+use crate::consensus::Consensus;
+use crate::requests::group_commit::GroupCommit;
+use crate::requests::queue::Queue;
+use crate::status::Leader;
+use crate::types::{Command, Indexed, Origin, Read, ResultSender, Term, TypeConfig, Written};
 
 /// Proposals that may wait in the queue. Further ones are refused.
 const PROPOSALS_MAX: usize = 65_536;
@@ -337,7 +337,7 @@ fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> Unavailable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::test_member::{MEMBER, TestMember};
+    use crate::test_raft::{self, MEMBER};
 
     /// While the disk was slow, commands filled the memory although their clients had given up long ago.
     #[tokio::test]
@@ -366,8 +366,8 @@ mod tests {
         // The system accepts the connection, but no process reads from it.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", silent.local_addr().expect("bound"));
-        let member = TestMember::without_leader();
-        let consensus = member.node.raft().consensus();
+        let (member, _dir) = test_raft::without_leader();
+        let consensus = member.consensus();
         // Not a member, so that the membership does not change its URL.
         let leader = MEMBER + 7;
         consensus.peers.add(leader, &url);
@@ -381,19 +381,18 @@ mod tests {
         assert!(permits.available_permits() < 3);
         drop(silent);
         drop(permits.acquire_many(3).await.expect("all of it is free again"));
-        member.end().await;
+        member.shutdown().await;
     }
 
     /// A follower read up to its own committed index, and missed the last writes.
     #[tokio::test]
     async fn a_follower_does_not_read_without_the_leader() {
-        let member = TestMember::without_leader();
-        let raft = member.node.raft();
+        let (member, _dir) = test_raft::without_leader();
         // The member notices repeatedly that this leader does not exist.
         for _ in 0..20 {
-            raft.consensus().status.set_leader(Leader { id: MEMBER + 1, term: 1 });
-            assert_eq!(raft.read_index().await, Err(Unavailable::NoLeader));
+            member.consensus().status.set_leader(Leader { id: MEMBER + 1, term: 1 });
+            assert_eq!(member.read_index().await, Err(Unavailable::NoLeader));
         }
-        member.end().await;
+        member.shutdown().await;
     }
 }

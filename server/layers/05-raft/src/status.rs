@@ -9,18 +9,18 @@ pub(super) mod forwarded;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use base::error::Unavailable;
 use numbering::{EtcdTerm, LogIndex};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::base::error::Unavailable;
-use crate::raft::status::core_wait::CoreWait;
-use crate::raft::status::delays::Delays;
-use crate::raft::status::divergence::Fingerprints;
-use crate::raft::status::fence::Fence;
-use crate::raft::status::forwarded::Forwarded;
-use crate::raft::types::Vote;
-use crate::raft::types::timeouts::Timeouts;
+use crate::status::core_wait::CoreWait;
+use crate::status::delays::Delays;
+use crate::status::divergence::Fingerprints;
+use crate::status::fence::Fence;
+use crate::status::forwarded::Forwarded;
+use crate::types::Vote;
+use crate::types::timeouts::Timeouts;
 
 /// The value of [`Shared::read_index_alone`] while there are other members, or while it is unknown.
 const NOT_ALONE: u64 = u64::MAX;

@@ -11,8 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::error::Unavailable;
 use bytes::Bytes;
 use futures::poll;
+use net::dial::Dialer;
 use numbering::{ClusterId, EtcdTerm, LogIndex, LogPosition};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -22,15 +24,13 @@ use tokio::sync::oneshot;
 
 pub(super) use self::memory::Memory;
 use self::memory::{Content, Disk};
-use crate::base::error::Unavailable;
-use crate::net::dial::Dialer;
-use crate::raft::status::Shared;
-use crate::raft::storage::apply::{Applier, BYTES_MAX, Record, Surroundings};
-use crate::raft::storage::apply_timing::Timing;
-use crate::raft::storage::codec;
-use crate::raft::storage::machine::Machine;
-use crate::raft::transport::peers::Peers;
-use crate::raft::*;
+use crate::status::Shared;
+use crate::storage::apply::{Applier, BYTES_MAX, Record, Surroundings};
+use crate::storage::apply_timing::Timing;
+use crate::storage::codec;
+use crate::storage::machine::Machine;
+use crate::transport::peers::Peers;
+use crate::*;
 
 /// Remembers the last applied entry.
 #[derive(Clone, Default)]

@@ -23,18 +23,18 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use link::Link;
 use numbering::LogIndex;
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
+use probes::Answer;
 use proto::peer::{Method, ProposeRequest};
 use tokio::sync::{OwnedSemaphorePermit, RwLockWriteGuard, mpsc, watch};
 use tonic::Status;
 
-use crate::raft::types::{Read, TypeConfig, Vote};
-use link::Link;
-use probes::Answer;
+use crate::types::{Read, TypeConfig, Vote};
 
 /// The things that a peer protocol may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,7 @@ pub(super) mod timeouts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use base::error::Unavailable;
 use bytes::{Buf, Bytes};
 use numbering::{LogIndex, LogPosition};
 use openraft::errors::ClientWriteError;
@@ -14,8 +15,6 @@ use openraft::raft::ClientWriteResponse;
 use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-
-use crate::base::error::Unavailable;
 
 /// No member has this id.
 pub(crate) const NOBODY: u64 = 0;

@@ -10,10 +10,9 @@ pub mod previous;
 pub mod store;
 
 use bytes::Bytes;
+use encoding::{created_at, deleted, encode};
 use mutants::Mutant;
 use state::{Block, Fault, Revision};
-
-use encoding::{created_at, deleted, encode};
 use store::{Record, View};
 
 /// Changes in the order of their revisions. A revision is never split.

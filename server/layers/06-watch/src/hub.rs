@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use base::threads;
+use catch_up::CatchUp;
+use dispatch::Dispatcher;
+use shared::Shared;
 use state::Block;
+use stream::Stream;
 
 use super::changes::store::Store;
 use super::settings::Options;
 use super::table::Counts;
 use super::table::listeners::Listeners;
-use crate::base::threads;
-use catch_up::CatchUp;
-use dispatch::Dispatcher;
-use shared::Shared;
-use stream::Stream;
 
 /// Starts and ends watches. All clones have the same watchers.
 #[derive(Clone)]

@@ -52,8 +52,8 @@ mod hub;
 mod queue;
 mod settings;
 mod table;
-#[cfg(test)]
-pub(crate) mod test_store;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_store;
 #[cfg(test)]
 mod tests;
 

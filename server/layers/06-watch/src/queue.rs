@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use http2::STALL_MAX;
+use item::{Item, mutate};
+use lane::Lane;
+use observe::metrics::METRICS;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::changes::budget::Budget;
-use crate::observe::metrics::METRICS;
-use item::{Item, mutate};
-use lane::Lane;
 
 /// Bytes that each queue may always have, even when all queues together are full.
 pub const SHARE_BYTES: usize = 16 << 10;

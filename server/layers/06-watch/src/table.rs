@@ -27,10 +27,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
+use delivery::Delivery;
+use listeners::{Listening, Origin, StreamKey};
 use mutants::Mutant;
+use observe::metrics::METRICS;
+use open_stream::OpenStream;
 use parking_lot::{Mutex, MutexGuard};
 use slotmap::SlotMap;
 use state::{Fault, KeyRange};
+use sweep::Cursor;
+use watcher::{Create, State, Watcher};
 
 use super::changes::Changes;
 use super::changes::budget::Budget;
@@ -38,12 +44,6 @@ use super::changes::matcher::{Form, Matcher, WatcherKey};
 use super::changes::store::View;
 use super::queue::item::Item;
 use super::queue::{self, Queue};
-use crate::observe::metrics::METRICS;
-use delivery::Delivery;
-use listeners::{Listening, Origin, StreamKey};
-use open_stream::OpenStream;
-use sweep::Cursor;
-use watcher::{Create, State, Watcher};
 
 /// The watch id in responses about all watches of a stream, and about refused watches.
 pub const NO_WATCH: i64 = -1;

@@ -14,7 +14,7 @@ use super::changes::store::{Record, Store, View};
 
 /// Keeps every record in a map. A compaction at once deletes all records that it may delete.
 #[derive(Default)]
-pub(crate) struct TestStore(pub(super) Mutex<History>);
+pub struct TestStore(pub(super) Mutex<History>);
 
 #[derive(Default)]
 pub(super) struct History {
@@ -30,6 +30,7 @@ pub(super) struct History {
 }
 
 #[derive(Clone)]
+#[cfg_attr(not(test), expect(dead_code, reason = "only the tests of this crate read the changes"))]
 pub(super) struct PastEvent {
     pub(super) revision: i64,
     pub(super) key: Bytes,
@@ -43,7 +44,7 @@ struct TestStoreView {
 }
 
 /// Gives the hub views of the store.
-pub(crate) struct Source(pub(crate) Arc<TestStore>);
+pub struct Source(pub Arc<TestStore>);
 
 impl Store for Source {
     fn view(&self) -> Box<dyn View> {
@@ -101,7 +102,8 @@ impl View for TestStoreView {
 }
 
 impl TestStore {
-    pub(crate) fn new() -> Arc<Self> {
+    /// An empty store.
+    pub fn new() -> Arc<Self> {
         Arc::new(Self(Mutex::new(History { revision: 1, compacted: -1, ..Default::default() })))
     }
 
@@ -114,7 +116,7 @@ impl TestStore {
     }
 
     /// Changes keys in one revision: puts those with a value, deletes those without.
-    pub(crate) fn apply(&self, changes: &[(Bytes, Option<Bytes>)]) -> Option<Block> {
+    pub fn apply(&self, changes: &[(Bytes, Option<Bytes>)]) -> Option<Block> {
         let mut history = self.0.lock();
         let main = history.revision + 1;
         let mut events = Vec::new();
@@ -156,7 +158,8 @@ impl TestStore {
         Some(Block { revision: main, events })
     }
 
-    pub(crate) fn compact(&self, revision: i64) {
+    /// Compacts up to this revision.
+    pub fn compact(&self, revision: i64) {
         let mut history = self.0.lock();
         if revision <= history.compacted || revision > history.revision {
             return;

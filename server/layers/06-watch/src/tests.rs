@@ -16,6 +16,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use client::Client;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::WatchResponse;
@@ -31,7 +32,6 @@ use super::hub::shared::Shared;
 use super::settings::RESPONSE_REVISIONS_MAX;
 use super::test_store::{Source, TestStore};
 use super::*;
-use client::Client;
 
 fn watch(range: KeyRange, start_revision: i64) -> Create {
     Create {

@@ -20,18 +20,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http2::Space;
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
+use watch::Listeners;
 
-use crate::node::admission::pool::{Gauges, Permit, Pool};
-use crate::node::admission::write_rate::WriteRate;
-use crate::node::auth::Passwords;
-use crate::node::reads::long_read;
-use crate::node::{Invalid, Node};
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
-use crate::watch::Listeners;
+use crate::admission::pool::{Gauges, Permit, Pool};
+use crate::admission::write_rate::WriteRate;
+use crate::auth::Passwords;
+use crate::reads::long_read;
+use crate::{Invalid, Node};
 
 /// A message up to this length is short, in bytes. It counts as a part of its stream.
 pub const SHORT_BYTES: usize = 16 << 10;
@@ -145,8 +145,8 @@ impl Connection {
     }
 
     /// The only connection of a test.
-    #[cfg(test)]
-    pub(crate) fn alone() -> Arc<Self> {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn alone() -> Arc<Self> {
         Self::first(Pools::new(1 << 30))
     }
 
@@ -415,7 +415,7 @@ mod tests {
 
     #[test]
     fn the_lists_of_a_connection_leave_threads_for_others() {
-        crate::base::threads::runtime("read", long_read::LISTS_MAX).expect("a runtime").block_on(async {
+        base::threads::runtime("read", long_read::LISTS_MAX).expect("a runtime").block_on(async {
             let (greedy, modest) = connections(1);
             let endless = || {
                 while state::cancel::is_wanted() {

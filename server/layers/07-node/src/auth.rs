@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use crate::observe::audit::AuditLog;
+use observe::audit::AuditLog;
 pub use passwords::{PASSWORD_BYTES_MAX, Password, PasswordError, Passwords};
 pub use tokens::{Secret, Tokens, User};
 
@@ -57,7 +57,7 @@ impl std::ops::Deref for Auth {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl Default for Auth {
     /// Simple tokens, and passwords that are hashed quickly.
     fn default() -> Self {

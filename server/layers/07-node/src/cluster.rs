@@ -20,20 +20,20 @@ pub(super) mod retirement;
 
 use std::time::{Duration, Instant};
 
+use base::clock::unix_time;
+use change_lock::ChangeLock;
 use datadir::ids::{self, hex};
 use datadir::url::Url;
 use numbering::LogIndex;
+use observe::metrics::METRICS;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
+use raft::{Change, Contact, Feature};
 use tracing::{info, warn};
 
-use crate::base::clock::unix_time;
-use crate::node::peers::calls::at_leader;
-use crate::node::{Failure, Node, Reconfiguration};
-use crate::observe::metrics::METRICS;
-use crate::raft::{Change, Contact, Feature};
-use change_lock::ChangeLock;
+use crate::peers::calls::at_leader;
+use crate::{Failure, Node, Reconfiguration};
 
 /// How long a member must have answered to count as healthy, as in etcd. No answer must arrive within this time.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use proto::command::{Caller, Command, Limited, PrefixLimit, command::Op};
 use state::log_version::log_version;
 use state::rehearsal;
 
-use crate::node::Invalid;
+use crate::Invalid;
 
 /// The size in bytes of the header with the request's id, which etcd adds to a request in its log. etcd counts it for the
 /// size limit, so [`Encoded::size`] does too.
@@ -138,8 +138,34 @@ impl From<Command> for Encoded {
 #[cfg(test)]
 mod tests {
     use proto::etcdserverpb as pb;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
+
+    /// The bytes of a client's request become a command unchanged. They must never become a command of another kind.
+    #[test]
+    fn damaged_requests_keep_their_kind() {
+        let put = pb::PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..Default::default() };
+        let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put.clone())) }];
+        let txn = pb::TxnRequest { success, ..Default::default() };
+        let samples = [put.encode_to_vec(), txn.encode_to_vec(), Command::from(Op::Put(put)).encode_to_vec()];
+        seeds::run(6000, &[], |seed| {
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut bytes = samples[random.random_range(0..3)].clone();
+            let at = random.random_range(0..bytes.len());
+            bytes
+                .splice(at..at + random.random_range(0..2), vec![random.random(); random.random_range(0..3)]);
+            let kind = random.random_range(0..3);
+            let field = [Field::Put, Field::DeleteRange, Field::Txn][kind];
+            let Ok((encoded, op)) = Encoded::wrap(field, &bytes) else { return };
+            assert!(
+                matches!((kind, &op), (0, Op::Put(_)) | (1, Op::DeleteRange(_)) | (2, Op::Txn(_))),
+                "{op:?}"
+            );
+            assert_eq!(Command::decode(encoded.into_bytes()).expect("a command").op, Some(op));
+        });
+    }
 
     #[test]
     fn a_wrapped_request_is_the_command_with_that_request() {

@@ -5,10 +5,10 @@
 //! one election timeout apart, found no leader. All streams end when the member
 //! stops.
 
+use base::error::Unavailable;
 use tokio::sync::watch;
 
-use crate::base::error::Unavailable;
-use crate::node::Node;
+use crate::Node;
 
 #[derive(Debug, Clone, Copy, Default)]
 struct State {
@@ -46,7 +46,7 @@ impl Monitor {
 
 impl Node {
     /// Ends the streams of this member's clients.
-    pub(crate) fn leadership(&self) -> &Monitor {
+    pub fn leadership(&self) -> &Monitor {
         &self.shared.leadership
     }
 }

@@ -1,14 +1,14 @@
 //! The errors of requests.
 
+use base::error::Unavailable;
 use state::Refusal;
 use state::auth::AuthError;
 use tonic::Code;
 
-use crate::base::error::Unavailable;
-use crate::node::auth::PasswordError;
-use crate::node::{DowngradeError, OlderMember};
+use crate::auth::PasswordError;
+use crate::{DowngradeError, OlderMember};
 
-/// All errors of a client's request. Only `api::status` converts them to gRPC codes and texts.
+/// All errors of a client's request. Only `grpc_status` converts them to gRPC codes and texts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The state machine refused the command, as on every member.

@@ -22,14 +22,12 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use base::clock::unix_time;
 use parking_lot::Mutex;
-use state::cancel::is_wanted;
-use state::{Block, Fault, View};
-
-use crate::base::clock::unix_time;
-
 pub use sketch::{Counted, Sketch};
 pub use split::Split;
+use state::cancel::is_wanted;
+use state::{Block, Fault, View};
 pub use survey::{Largest, Size, end_of, keys_from, survey};
 
 /// The number of prefixes that each sketch and each survey has at most.

@@ -20,16 +20,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use numbering::{EtcdTerm, LeaseId, LogIndex};
+use observe::metrics::METRICS;
 use parking_lot::Mutex;
 use state::{Lease, LeaseChange};
+pub(crate) use table::Renewed;
+use table::Table;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::Instant;
-
-pub(crate) use table::Renewed;
-use table::Table;
-
-use crate::observe::metrics::METRICS;
 
 /// The time to live of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,12 +142,12 @@ impl Lessor {
 
     /// Up to `max` expired leases, as id and the log index of their grant. The same lease is returned again only after
     /// `retry`.
-    pub(crate) fn expired(&self, max: usize, retry: Duration) -> Vec<(LeaseId, LogIndex)> {
+    pub fn expired(&self, max: usize, retry: Duration) -> Vec<(LeaseId, LogIndex)> {
         self.0.table.lock().expired(Instant::now(), max, retry)
     }
 
     /// Records that the revocations of these leases from [`Lessor::expired`] are proposed.
-    pub(crate) fn set_revoking(&self, leases: &[(LeaseId, LogIndex)]) {
+    pub fn set_revoking(&self, leases: &[(LeaseId, LogIndex)]) {
         let mut table = self.0.table.lock();
         for (id, granted_at) in leases {
             table.set_revoking(*id, *granted_at);
@@ -157,12 +155,12 @@ impl Lessor {
     }
 
     /// Up to `max` leases whose remaining time must be recorded, as id and remaining seconds.
-    pub(crate) fn checkpoints(&self, max: usize) -> Vec<(LeaseId, i64)> {
+    pub fn checkpoints(&self, max: usize) -> Vec<(LeaseId, i64)> {
         self.0.table.lock().checkpoints(Instant::now(), max)
     }
 
     /// Resolves when leases were revoked, or when this member became leader or ceased to be leader.
-    pub(crate) fn changed(&self) -> Notified<'_> {
+    pub fn changed(&self) -> Notified<'_> {
         self.0.changed.notified()
     }
 

@@ -16,6 +16,7 @@ pub mod cluster;
 mod command;
 mod end_signal;
 mod failure;
+pub mod grpc_status;
 pub mod insight;
 pub mod lessor;
 pub mod mixed;
@@ -23,8 +24,8 @@ pub mod peers;
 pub mod quota;
 pub mod reads;
 mod sink;
-#[cfg(test)]
-pub(crate) mod test_member;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_member;
 #[cfg(test)]
 mod tests;
 
@@ -32,33 +33,32 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use numbering::{EtcdTerm, LogIndex};
-use proto::etcdserverpb as pb;
-use state::compressed;
-use state::{Fault, Reader, Reply, Response};
-use tokio::time::timeout;
-
 pub use admission::pool::Permit;
 pub use auth::access::{Credentials, Needs};
+use base::error::Unavailable;
+use base::shutdown::fatal;
 pub use cluster::downgrade::DowngradeError;
 pub use cluster::older_members::OlderMember;
 pub use command::{Encoded, Field};
 pub use end_signal::EndSignal;
 pub use failure::{Failure, Invalid, LockOrElectionError, Reconfiguration};
+use numbering::{EtcdTerm, LogIndex};
+use observe::metrics::METRICS;
+use observe::spans;
+use observe::stages::{self, Stage};
+use proto::etcdserverpb as pb;
 pub use quota::prefixes::{Prefixes, Usage, prefix_name};
-pub use sink::Sink;
-
-use crate::base::error::Unavailable;
-use crate::base::shutdown::fatal;
-use crate::node::auth::Auth;
-use crate::node::lessor::Lessor;
-use crate::node::quota::size::Quota;
-use crate::observe::metrics::METRICS;
-use crate::observe::spans;
-use crate::observe::stages::{self, Stage};
-use crate::raft::{Feature, Raft, Status, Timeouts};
-use crate::watch::Hub;
+use raft::{Feature, Raft, Status, Timeouts};
 use reads::Until;
+pub use sink::Sink;
+use state::compressed;
+use state::{Fault, Reader, Reply, Response};
+use tokio::time::timeout;
+use watch::Hub;
+
+use crate::auth::Auth;
+use crate::lessor::Lessor;
+use crate::quota::size::Quota;
 
 /// If more committed entries than this are not applied yet, proposals are refused.
 const APPLY_BACKLOG_MAX: u64 = 5_000;

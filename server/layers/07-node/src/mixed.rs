@@ -1,6 +1,6 @@
 //! A member in a mixed cluster: the work that needs the adapter for etcd's protocol.
 //!
-//! Other code asks whether the cluster [supports](crate::raft::Raft::supports) a feature, or calls one of these methods.
+//! Other code asks whether the cluster [supports](raft::Raft::supports) a feature, or calls one of these methods.
 
 pub mod adoption;
 pub mod comparison;
@@ -11,25 +11,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
+use base::error::Unavailable;
+use base::threads;
 use bytes::Bytes;
+use config::version::Version;
 use datadir::mixed::ARCHIVED;
 use numbering::{EtcdTerm, LogIndex};
 use prost::Message;
 use proto::command::Archived;
 use proto::command::{Caller, Command, command::Op};
 use proto::{etcdserverpb as pb, insight};
+pub use raft::etcd::Unsupported;
+use raft::etcd::{Etcd, Proposal};
+use raft::{Change, Feature};
 use state::{response_limit, txn};
 use tokio::time::timeout;
 
-use crate::base::error::Unavailable;
-use crate::base::threads;
-use crate::config::version::Version;
-use crate::node::insight::INSIGHT;
-use crate::node::{Applied, Failure, Node, ask, read_failure};
-use crate::raft::etcd::{Etcd, Proposal};
-use crate::raft::{Change, Feature};
-
-pub use crate::raft::etcd::Unsupported;
+use crate::insight::INSIGHT;
+use crate::{Applied, Failure, Node, ask, read_failure};
 
 impl Node {
     /// The adapter, until the adoption is finished.

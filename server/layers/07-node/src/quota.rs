@@ -10,14 +10,14 @@ pub mod size;
 
 use std::time::Duration;
 
+use observe::repeats::Repeats;
 use proto::command::command::Op;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use raft::Feature;
 use state::Refusal;
 use tracing::{info, warn};
 
-use crate::node::{Applied, Encoded, Failure, Invalid, Node};
-use crate::observe::repeats::Repeats;
-use crate::raft::Feature;
+use crate::{Applied, Encoded, Failure, Invalid, Node};
 
 /// The smallest quota that can be set at runtime, in bytes. A smaller one probably lacks its unit.
 const QUOTA_MIN: i64 = 1 << 20;
@@ -69,18 +69,15 @@ impl Node {
         Ok(())
     }
 
-    pub(crate) async fn propose_no_space(
-        &self,
-        action: AlarmAction,
-        member_id: u64,
-    ) -> Result<Applied, Failure> {
+    /// Raises or ends the alarm NOSPACE.
+    pub async fn propose_no_space(&self, action: AlarmAction, member_id: u64) -> Result<Applied, Failure> {
         let action = action as i32;
         let alarm = pb::AlarmType::Nospace as i32;
         self.propose(Encoded::new(Op::Alarm(pb::AlarmRequest { action, member_id, alarm }))).await
     }
 
     /// Raises the alarm, but never as a learner of etcd. Returns false if it must be tried again.
-    pub(crate) async fn raise_no_space(&self) -> bool {
+    pub async fn raise_no_space(&self) -> bool {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
         if !self.raft().supports(Feature::SpaceRecovery) && self.status().is_learner {
             if LOGGED.allow("quota") {
@@ -116,7 +113,8 @@ impl Node {
         raised.is_ok()
     }
 
-    pub(crate) fn has_space_alarm(&self) -> bool {
+    /// Returns true if any member has the alarm NOSPACE.
+    pub fn has_space_alarm(&self) -> bool {
         self.reader().alarms().iter().any(|alarm| alarm.alarm == pb::AlarmType::Nospace as i32)
     }
 }
@@ -124,7 +122,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::test_member::TestMember;
+    use crate::test_member::TestMember;
 
     #[tokio::test]
     async fn the_quota_can_be_changed_at_any_time() {

@@ -11,13 +11,13 @@ pub mod long_read;
 
 use std::sync::Arc;
 
+use base::error::Unavailable;
 use parking_lot::Mutex;
+use raft::Raft;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::base::error::Unavailable;
-use crate::node::ask;
-use crate::raft::Raft;
+use crate::ask;
 
 type Waiter = oneshot::Sender<Result<(), Unavailable>>;
 

@@ -1,16 +1,16 @@
 //! Forwards the changes of applied entries to the watchers and the lessor.
 
 use mutants::Mutant;
+use observe::metrics::METRICS;
+use raft::ApplySink;
 use state::auth::TokenChange;
 use state::{Block, LeaseChange, LogId, Reader};
+use watch::Hub;
 
-use crate::node::Prefixes;
-use crate::node::auth::Auth;
-use crate::node::insight::INSIGHT;
-use crate::node::lessor::Lessor;
-use crate::observe::metrics::METRICS;
-use crate::raft::ApplySink;
-use crate::watch::Hub;
+use crate::Prefixes;
+use crate::auth::Auth;
+use crate::insight::INSIGHT;
+use crate::lessor::Lessor;
 
 /// Sends events to the watchers and lease changes to the lessor, before the clients get their replies.
 pub struct Sink {
@@ -86,9 +86,9 @@ mod tests {
     use proto::command::{Command, command::Op};
     use proto::etcdserverpb as pb;
     use state::{Entry, EntryBody, KeyRange, Options, State};
+    use watch::{Create, Item};
 
     use super::*;
-    use crate::watch::{Create, Item};
 
     fn entry(index: u64, op: Op) -> Entry {
         let body = EntryBody::Command(Command::from(op).encode_to_vec().into());
@@ -110,7 +110,7 @@ mod tests {
         let (mut theirs, their_reader) = open("theirs");
         let lessor = Lessor::new([]);
         let views = reader.clone();
-        let hub = Hub::start(Arc::new(move || views.view()), crate::watch::Options::default());
+        let hub = Hub::start(Arc::new(move || views.view()), watch::Options::default());
         let hub = hub.expect("threads");
         let mut sink = Sink::new(hub.clone(), lessor.clone(), Auth::default(), reader, Prefixes::default());
         let mut stream = hub.open();

@@ -7,21 +7,20 @@ use proto::authpb;
 use proto::command::auth_change::Change;
 use proto::command::{AuthChange, command::Op};
 use proto::etcdserverpb as pb;
+pub use raft::test_raft::{CLUSTER, MEMBER};
+use raft::{ApplySink, Opened, Timeouts, test_raft};
 use state::auth::TokenChange;
 use state::{Block, LeaseChange, LogId};
 use tempfile::TempDir;
+use watch::Hub;
 
-use crate::node::auth::Auth;
-use crate::node::lessor::Lessor;
-use crate::node::{Credentials, Encoded, Node, Prefixes, Settings, Sink};
-use crate::raft::{self, ApplySink, Raft, RaftConfig, Timeouts};
-use crate::watch::Hub;
-
-pub(crate) const CLUSTER: u64 = 7;
-pub(crate) const MEMBER: u64 = 9;
+use crate::auth::Auth;
+use crate::lessor::Lessor;
+use crate::{Credentials, Encoded, Node, Prefixes, Settings, Sink};
 
 /// A member without peers. Its background tasks run only if the test starts them.
-pub(crate) struct TestMember {
+pub struct TestMember {
+    /// The member.
     pub node: Node,
     holds: mpsc::Sender<Arc<Barrier>>,
     _dir: TempDir,
@@ -61,38 +60,7 @@ impl TestMember {
             state::State::open(state::Options::new(dir.path().join("state"))).expect("a state");
         let lessor = Lessor::new(reader.leases());
         let views = reader.clone();
-        let hub =
-            Hub::start(Arc::new(move || views.view()), crate::watch::Options::default()).expect("threads");
-        let peer_urls = vec!["http://127.0.0.1:1".to_owned()];
-        let member =
-            |&id| state::Node { id, name: format!("m{id}"), peer_urls: peer_urls.clone(), learner: false };
-        let config = RaftConfig {
-            member_id: MEMBER,
-            name: format!("m{MEMBER}"),
-            peer_urls: peer_urls.clone(),
-            cluster_id: CLUSTER,
-            force_new_cluster: false,
-            first_term: None,
-            pre_vote: true,
-            advance_first_election: true,
-            preference: Default::default(),
-            replication_threads: 0,
-            group_interval: Duration::ZERO,
-            dialer: crate::net::dial::Dialer::default(),
-            known_peers: Vec::new(),
-            receive_dir: dir.path().join("receive"),
-            initial_members: members.iter().map(member).collect(),
-            timeouts: Timeouts::default(),
-            wal_dir: dir.path().join("wal"),
-            log_end_dir: None,
-            fence: Default::default(),
-            repairs: None,
-            fsync: false,
-            slow_apply: Duration::ZERO,
-            snapshot_count: 10_000,
-            catchup_entries: 5_000,
-            archived: None,
-        };
+        let hub = Hub::start(Arc::new(move || views.view()), watch::Options::default()).expect("threads");
         let (holds, asked) = mpsc::channel();
         let auth = Auth::default();
         let mut settings = Settings {
@@ -116,16 +84,12 @@ impl TestMember {
         let prefixes = settings.prefixes.clone();
         let sink = Sink::new(hub.clone(), lessor.clone(), auth.clone(), reader.clone(), prefixes);
         let sink = HeldSink { sink, asked };
-        let disk = Arc::new(raftlog::RealDisk::for_inspection(&config.wal_dir, true));
-        let log = raftlog::Inspection::read(disk, Some(MEMBER), None).expect("no log");
-        let raft = Raft::start(
-            config,
-            None,
-            log,
-            raft::Opened { state, reader: reader.clone(), stands_in: None },
+        let raft = test_raft::start(
+            dir.path(),
+            members,
+            Opened { state, reader: reader.clone(), stands_in: None },
             sink,
-        )
-        .expect("a log");
+        );
         Self { node: Node::new(raft, reader, hub, lessor, auth, settings), holds, _dir: dir }
     }
 
@@ -152,6 +116,7 @@ impl TestMember {
         Hold(barrier)
     }
 
+    /// Stops the member.
     pub async fn end(self) {
         self.node.hub().end();
         self.node.raft().clone().shutdown().await;
@@ -159,7 +124,7 @@ impl TestMember {
 }
 
 /// A point at which the apply thread stops.
-pub(crate) struct Hold(Arc<Barrier>);
+pub struct Hold(Arc<Barrier>);
 
 impl Hold {
     /// Blocks until the apply thread has stopped there.

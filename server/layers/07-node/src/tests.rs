@@ -5,10 +5,10 @@ use std::cell::Cell;
 use futures::poll;
 use proto::command::command::Op;
 use proto::peer::Method;
+use raft::Change;
 
-use crate::node::test_member::TestMember;
-use crate::node::*;
-use crate::raft::Change;
+use crate::test_member::TestMember;
+use crate::*;
 
 fn put(value: &str) -> Encoded {
     let value = value.to_owned().into();

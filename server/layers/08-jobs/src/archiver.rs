@@ -33,8 +33,11 @@ mod upkeep;
 use std::time::Duration;
 
 use archive::plan::Gap;
+use base::shutdown::stopped;
 use bytes::Bytes;
+use node::Node;
 use objects::Store;
+use observe::metrics::METRICS;
 use prost::Message;
 use proto::command::{Command, command::Op};
 use state::{Entry, EntryBody};
@@ -46,9 +49,6 @@ use self::leader::Archiver;
 use self::marks::Writer;
 use self::progress::Findings;
 use self::revision_times::RevisionTimes;
-use crate::base::shutdown::stopped;
-use crate::node::Node;
-use crate::observe::metrics::METRICS;
 
 /// A failure is logged again after this time.
 const REPEATED_AFTER: Duration = Duration::from_secs(60);

@@ -2,14 +2,21 @@
 //!
 //! A new cluster has 3.0.0 until all members have reported their versions. The
 //! leader then raises it to the lowest of them. It lowers the cluster version only
-//! for a requested downgrade ([`crate::node::cluster::downgrade`]), by one minor version. It
+//! for a requested downgrade ([`node::cluster::downgrade`]), by one minor version. It
 //! ends the downgrade when all members run the target version.
 
 use std::time::Duration;
 
 use anyhow::ensure;
+use base::shutdown::stopped;
 use bytes::Bytes;
+use config::help::ETCD_VERSION;
+use config::version::Version;
 use futures::future::join_all;
+use net::dial::Dialer;
+use node::cluster::downgrade;
+use node::{Encoded, Node};
+use observe::repeats::{Repeats, without_current_time};
 use prost::Message;
 use proto::command::ClusterVersion;
 use proto::command::command::Op;
@@ -20,14 +27,6 @@ use state::Reader;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 use tracing::{error, info, warn};
-
-use crate::base::shutdown::stopped;
-use crate::config::help::ETCD_VERSION;
-use crate::config::version::Version;
-use crate::net::dial::Dialer;
-use crate::node::cluster::downgrade;
-use crate::node::{Encoded, Node};
-use crate::observe::repeats::{Repeats, without_current_time};
 
 /// The interval at which the leader asks for the members' versions.
 const ROUND: Duration = Duration::from_secs(4);

@@ -7,16 +7,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use base::shutdown::stopped;
+use config::AutoCompaction;
+use node::{Encoded, Failure, Node};
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use state::Refusal;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
-
-use crate::base::shutdown::stopped;
-use crate::config::AutoCompaction;
-use crate::node::{Encoded, Failure, Node};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The polling interval of the mode `revision`.
@@ -197,8 +196,9 @@ pub async fn run(node: Node, kept: AutoCompaction, mut stop: watch::Receiver<boo
 
 #[cfg(test)]
 mod tests {
+    use node::test_member::TestMember;
+
     use super::*;
-    use crate::node::test_member::TestMember;
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)

@@ -11,20 +11,19 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use base::shutdown::stopped;
+use base::ticks;
 use futures::StreamExt;
 use mutants::{Mutant, Rule};
+use node::lessor::keep_alive::propose_checkpoints;
+use node::{Encoded, Failure, Node};
 use numbering::EtcdTerm;
+use observe::metrics::METRICS;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb as pb;
 use state::Refusal;
 use tokio::sync::watch;
 use tracing::{debug, warn};
-
-use crate::base::shutdown::stopped;
-use crate::base::ticks;
-use crate::node::lessor::keep_alive::propose_checkpoints;
-use crate::node::{Encoded, Failure, Node};
-use crate::observe::metrics::METRICS;
 
 /// The interval between two checks for expired leases.
 const ROUND: Duration = Duration::from_millis(500);
@@ -158,11 +157,11 @@ async fn checkpoint(node: &Node, term: EtcdTerm) {
 mod tests {
     use std::time::Duration;
 
+    use node::test_member::TestMember;
     use numbering::LeaseId;
     use state::Lease;
 
     use super::*;
-    use crate::node::test_member::TestMember;
 
     fn grant(id: i64) -> Encoded {
         Encoded::new(Op::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 }))

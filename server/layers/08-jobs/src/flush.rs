@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
+use base::shutdown::stopped;
+use node::Node;
+use node::reads::long_read::blocking;
 use tokio::sync::watch;
-
-use crate::base::shutdown::stopped;
-use crate::node::Node;
-use crate::node::reads::long_read::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 

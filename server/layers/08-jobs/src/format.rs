@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use base::shutdown::stopped;
+use base::threads::blocking;
 use datadir::Format;
+use node::Node;
 use state::log_version::WITH_FORMAT_6;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
-
-use crate::base::shutdown::stopped;
-use crate::base::threads::blocking;
-use crate::node::Node;
 
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_secs(60);

@@ -9,13 +9,12 @@
 
 use std::time::Duration;
 
+use base::shutdown::{fatal, stopped};
 use datadir::Reserve;
+use node::Node;
 use state::Shortage;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
-
-use crate::base::shutdown::{fatal, stopped};
-use crate::node::Node;
 
 /// The interval between two checks of the free space.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -4,20 +4,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::clock::unix_time;
+use base::shutdown::stopped;
+use base::threads;
+use net::tls::{CertificateFile, PeerAccess};
+use node::insight::INSIGHT;
+use node::insight::history::INTERVAL_SECONDS;
+use node::insight::host::Condition;
 use proto::insight::{Certificate, PeerPort};
+use raft::Raft;
 use state::Reader;
 use tokio::sync::watch;
 use tracing::warn;
-
-use crate::base::clock::unix_time;
-use crate::base::shutdown::stopped;
-use crate::base::threads;
-use crate::net::tls::{CertificateFile, PeerAccess};
-use crate::node::insight::INSIGHT;
-use crate::node::insight::history::INTERVAL_SECONDS;
-use crate::raft::Raft;
-
-use crate::node::insight::host::Condition;
 
 /// The files of a member whose host is observed.
 #[derive(Debug)]

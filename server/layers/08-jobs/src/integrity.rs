@@ -21,6 +21,8 @@ mod majority;
 
 use datadir::ids::hex;
 use futures::future::join_all;
+use node::peers::calls;
+use node::{Encoded, Failure, Node};
 use prost::Message;
 use proto::command::command::Op;
 use proto::data_check::{Request, Verdict, request::Task};
@@ -30,8 +32,6 @@ use tokio::time::timeout;
 use tracing::{debug, error, warn};
 
 use self::majority::Ruling;
-use crate::node::peers::calls;
-use crate::node::{Encoded, Failure, Node};
 
 /// The voters, and those of them that are fenced.
 fn voters(node: &Node) -> (Vec<u64>, Vec<u64>) {

@@ -1,12 +1,11 @@
 //! Watches who leads: logs each change, and ends streams when there is no leader for too long.
 
+use base::shutdown::stopped;
+use node::Node;
+use observe::metrics::METRICS;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::info;
-
-use crate::base::shutdown::stopped;
-use crate::node::Node;
-use crate::observe::metrics::METRICS;
 
 /// Ends the streams that require a leader when there is none for too long. Ends all streams when the member stops.
 pub async fn end_streams(node: Node, mut stop: watch::Receiver<bool>) {

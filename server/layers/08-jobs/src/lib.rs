@@ -1,6 +1,6 @@
 //! Background jobs. Each one wakes, reads the node, decides, and proposes a command or writes to an object store.
 //!
-//! `process/tasks.rs` starts them.
+//! `process::tasks` starts them.
 
 pub mod archiver;
 pub mod cluster_version;
@@ -15,3 +15,14 @@ pub mod leader;
 pub mod prefix_sizes;
 pub mod promotion;
 pub mod space_alarm;
+
+use node::Node;
+use tokio::sync::watch;
+
+/// Starts the tasks that need only a node. A simulated member has no others. They end when `stop` is true.
+pub fn start_essential(node: &Node, stop: &watch::Receiver<bool>) {
+    tokio::spawn(space_alarm::run(node.clone(), stop.clone()));
+    tokio::spawn(prefix_sizes::run(node.clone(), stop.clone()));
+    tokio::spawn(leader::end_streams(node.clone(), stop.clone()));
+    tokio::spawn(expiry::run(node.clone(), stop.clone()));
+}

@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use base::shutdown::stopped;
+use node::Node;
+use observe::repeats::Repeats;
 use tokio::sync::watch;
 use tracing::warn;
-
-use crate::base::shutdown::stopped;
-use crate::node::Node;
-use crate::observe::repeats::Repeats;
 
 /// The shortest pause between two measurements …
 const INTERVAL: Duration = Duration::from_secs(10);

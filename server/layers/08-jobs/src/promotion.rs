@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use base::shutdown::stopped;
+use node::{Node, cluster};
+use observe::repeats::Repeats;
 use proto::etcdserverpb as pb;
 use tokio::sync::watch;
 use tracing::warn;
-
-use crate::base::shutdown::stopped;
-use crate::node::{Node, cluster};
-use crate::observe::repeats::Repeats;
 
 /// The pause after a refusal.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -6,19 +6,18 @@
 
 use std::time::{Duration, Instant};
 
+use base::shutdown::stopped;
+use base::ticks;
 use futures::FutureExt;
+use node::Node;
+use node::quota::size::{NEARLY_REACHED_PERCENT, Quota};
 use numbering::LogIndex;
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use raft::Feature;
 use tokio::sync::watch;
 use tracing::{info, warn};
-
-use crate::base::shutdown::stopped;
-use crate::base::ticks;
-use crate::node::Node;
-use crate::node::quota::size::{NEARLY_REACHED_PERCENT, Quota};
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
-use crate::raft::Feature;
 
 /// The interval between two polls of the size.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -169,11 +168,11 @@ fn log_alarm_changes(alarms: Vec<pb::AlarmMember>, logged: &mut Vec<pb::AlarmMem
 
 #[cfg(test)]
 mod tests {
+    use node::Encoded;
+    use node::test_member::TestMember;
     use proto::command::command::Op;
 
     use super::*;
-    use crate::node::Encoded;
-    use crate::node::test_member::TestMember;
 
     /// A full database stayed read-only after a compaction had freed it, until somebody noticed the alarm.
     #[tokio::test]

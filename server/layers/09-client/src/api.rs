@@ -7,7 +7,7 @@
 //!   services/    the handlers: kv, range, watch, lease, auth, …
 //!   responses/   large responses: their memory, their thread, their pieces
 //!   call/        the steps that all calls share: checks, the audit log, metrics, traces
-//!   wire/        messages, bodies, statuses, frames and trailers
+//!   wire/        messages, bodies, frames and trailers
 //! ```
 
 mod call;
@@ -23,20 +23,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::Either;
-use http::header::AUTHORIZATION;
-use http::{Request, Response, StatusCode};
-use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Code, Status};
-
 pub(crate) use call::audit::Draft;
 use call::interceptor::{Call, CallMetrics, Deadline};
 use call::method::Method;
 use call::trace;
+use futures::future::Either;
+use http::header::AUTHORIZATION;
+use http::{Request, Response, StatusCode};
+use node::admission::Connection;
+use node::{Credentials, Failure, Invalid, Node};
+use observe::spans;
+use observe::stages::{self, Stage};
 pub use services::watch;
 use services::{
     auth, cluster, election, health, insight, keep_alive, kv, lease, lock, maintenance, quota, snapshot,
 };
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::{Code, Status};
 pub use wire::body::Body;
 pub use wire::dialect::Dialect;
 pub use wire::frames::Wire;
@@ -44,12 +47,7 @@ pub use wire::message::{Counter, Messages, PREFIX_LEN, framed, framed_len, put_p
 use wire::message::{GRPC_ENCODING, GZIP};
 pub(crate) use wire::request_body::{BodyReader, announced_len, skip_body};
 pub use wire::request_body::{BoxError, RequestBody};
-pub use wire::{body, deadline, status};
-
-use crate::node::admission::Connection;
-use crate::node::{Credentials, Failure, Invalid, Node};
-use crate::observe::spans;
-use crate::observe::stages::{self, Stage};
+pub use wire::{body, deadline};
 
 /// How long the server waits for the request message of a refused call.
 const READ_REFUSED_TIMEOUT: Duration = Duration::from_millis(100);
@@ -73,7 +71,7 @@ pub struct Service {
 
 impl Service {
     /// The member's fence.
-    pub fn fence(&self) -> &crate::raft::Fence {
+    pub fn fence(&self) -> &raft::Fence {
         self.node.raft().fence()
     }
 
@@ -246,7 +244,7 @@ async fn call_handler(call: Call<'_>, message: Bytes) -> Result<Response<Body>, 
 async fn audited(node: &Node, call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure> {
     let draft = Draft::new(node, call.method(), &message).await;
     let answer = call_handler(call, message).await;
-    let code = answer.as_ref().err().map_or(Code::Ok, |failure| status::code_and_text(failure).0);
+    let code = answer.as_ref().err().map_or(Code::Ok, |failure| node::grpc_status::code_and_text(failure).0);
     if let Some(mut draft) = draft {
         draft.write(code);
     }
@@ -312,7 +310,7 @@ async fn rare(call: Call<'_>, message: Bytes) -> Result<Response<Body>, Failure>
 
         Method::Sample => call.unary(message, insight::sample).await,
         Method::SetQuota => call.unary(message, quota::set).await,
-        Method::FinishAdoption => call.unary(message, crate::node::mixed::adoption::finish).await,
+        Method::FinishAdoption => call.unary(message, node::mixed::adoption::finish).await,
 
         Method::Put | Method::Range | Method::Txn | Method::LeaseKeepAlive | Method::Watch => {
             unreachable!("dispatched before")

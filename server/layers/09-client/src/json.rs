@@ -27,14 +27,14 @@ use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, Head
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, request};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
+use net::http::{paths, plain_error};
+use node::Permit;
+use objects::Objects;
 use proto::schema;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use crate::client::api::{self, Body, BodyReader, BoxError, Client, RequestBody, put_prefix, skip_body};
-use crate::net::http::{paths, plain_error};
-use crate::node::Permit;
-use objects::Objects;
+use crate::api::{self, Body, BodyReader, BoxError, Client, RequestBody, put_prefix, skip_body};
 
 /// The old name of [`PREFIX`], which still works.
 const OLD_PREFIX: &str = "/v3beta/";

@@ -17,18 +17,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::shutdown::stopped;
+pub use connection::{is_grpc, serve_http};
+use net::descriptors::Caller;
+use net::http::HttpContext;
+use net::listen::{self, AsyncListener};
+use net::tls;
+use node::Node;
 use tokio::sync::watch;
 use tracing::error;
 
-pub use connection::{is_grpc, serve_http};
-
-use crate::base::shutdown::stopped;
-use crate::client::api;
-use crate::net::descriptors::Caller;
-use crate::net::http::HttpContext;
-use crate::net::listen::{self, AsyncListener};
-use crate::net::tls;
-use crate::node::Node;
+use crate::api;
 
 /// A bound socket and its settings.
 pub struct Listener {

@@ -19,21 +19,21 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use base::shutdown::stopped;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use config::Config;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::{Response, StatusCode};
 use http_body_util::Full;
+use net::http::{Page, PageRequest, plain_error, respond};
+use node::{Credentials, Node};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 use self::access::{ClientPort, Logins, Refused};
 use self::data::Collector;
-use crate::base::shutdown::stopped;
-use crate::config::Config;
-use crate::net::http::{Page, PageRequest, plain_error, respond};
-use crate::node::{Credentials, Node};
 
 const PAGE: &str = include_str!("ui/page.html");
 

@@ -15,20 +15,19 @@ mod trust;
 
 use adoption::{Standing, V2Keys, accused, convert, identity};
 use anyhow::Context;
+pub(super) use cluster::running_report;
 use cluster::{Decision, StoppedCluster};
+use config::Config;
+use config::value::V2Deprecation;
 use datadir::{DataDir, Founding, Member, RestoredDir};
+use net::dial::Dialer;
+use raft::transport::http::PeerHttp;
 use snapshot::bbolt::Database;
 use snapshot::directory::{Digest, Position};
 use tracing::{info, warn};
 use trust::Evidence;
 
-pub(super) use cluster::running_report;
-
 use super::systemd;
-use crate::config::Config;
-use crate::config::value::V2Deprecation;
-use crate::net::dial::Dialer;
-use crate::raft::transport::http::PeerHttp;
 
 const UNCHANGED: &str = "this member cannot move alone, and has changed nothing";
 

@@ -25,20 +25,20 @@ pub(super) mod survivor;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use config::Config;
+use config::value::ClusterState;
 use datadir::url::Url;
 use datadir::{DataDir, Founding, Member, Named};
 use diagnosis::GUIDES;
 use futures::future::join_all;
+use net::dial::Dialer;
+use observe::repeats::Repeats;
+use raft::transport::http::{EMPTY, FOUNDING, PeerHttp};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::bootstrap::{self, RunningCluster};
 use super::join::{Joiner, join};
-use crate::config::Config;
-use crate::config::value::ClusterState;
-use crate::net::dial::Dialer;
-use crate::observe::repeats::Repeats;
-use crate::raft::transport::http::{EMPTY, FOUNDING, PeerHttp};
 
 /// The pause between two attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);

@@ -8,25 +8,22 @@
 
 use std::time::Duration;
 
+use config::Config;
+use config::value::ClusterState;
+use config::version::Version;
 use datadir::url::Url;
 use datadir::{Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls};
 use diagnosis::GUIDES;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use net::dial::Dialer;
 use numbering::{EtcdTerm, LogIndex};
+use observe::repeats::Repeats;
+use raft::etcd;
+use raft::transport::http::{CLUSTER_ID, DOWNGRADE, FORCED, LOG_END, MEMBER_ID, MEMBERS, PROGRAM, SERVING};
 use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::{debug, warn};
-
-use crate::config::Config;
-use crate::config::value::ClusterState;
-use crate::config::version::Version;
-use crate::net::dial::Dialer;
-use crate::observe::repeats::Repeats;
-use crate::raft::etcd;
-use crate::raft::transport::http::{
-    CLUSTER_ID, DOWNGRADE, FORCED, LOG_END, MEMBER_ID, MEMBERS, PROGRAM, SERVING,
-};
 
 /// The advice when `--initial-cluster` does not match the members of the running cluster.
 const LIST_ADVICE: &str =
@@ -350,18 +347,18 @@ mod tests {
     use std::net::TcpListener;
     use std::pin::Pin;
 
+    use net::listen::Listener;
+    use net::timed::Limits;
+    use node::peers::service::PeerService;
     use proto::etcdserverpb as pb;
+    use raft::transport::http::{Cluster, PeerHttp};
+    use raft::transport::listen::{DeferredService, serve};
 
     use super::*;
-    use crate::net::listen::Listener;
-    use crate::net::timed::Limits;
-    use crate::node::peers::service::PeerService;
-    use crate::raft::transport::http::{Cluster, PeerHttp};
-    use crate::raft::transport::listen::{DeferredService, serve};
 
     fn config(line: &str) -> Config {
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        crate::config::load(&args, &BTreeMap::new()).expect(line)
+        config::load(&args, &BTreeMap::new()).expect(line)
     }
 
     async fn start(line: &str) -> Result<Founding, String> {
@@ -502,7 +499,7 @@ mod tests {
         let founding = start(&line).await.unwrap();
         assert_eq!(founding.identity, Identity { cluster_id: 0xc1, member_id: 8 });
         assert_eq!(founding.founders, []);
-        assert_eq!(founding.peers, [crate::raft::transport::http::listed(member(7, &url, true))]);
+        assert_eq!(founding.peers, [raft::transport::http::listed(member(7, &url, true))]);
     }
 
     /// Only members of the target version may join during a downgrade.

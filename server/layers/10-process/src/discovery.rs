@@ -5,11 +5,10 @@ mod records;
 mod registry;
 
 use anyhow::{Context, ensure};
+use config::Config;
+use config::value::ClusterState;
 use datadir::url::Url;
 use tracing::warn;
-
-use crate::config::Config;
-use crate::config::value::ClusterState;
 
 /// Names and peer URLs of the members: by discovery if the flags ask for it, otherwise from `--initial-cluster`.
 ///

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use datadir::DataDir;
+use net::dial::Dialer;
+use node::Node;
 use tracing::{info, warn};
 
 use super::{End, GRACE, PeerPort, PeerView, Survival, Tasks, removal, survivor, systemd};
-use crate::net::dial::Dialer;
-use crate::node::Node;
 
 /// The parts of a running member that stop in order.
 pub(super) struct Running {

@@ -3,15 +3,14 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use base::shutdown::fatal;
+use config::version::Version;
 use datadir::Cause;
+use net::http::{Checked, Health};
+use node::Node;
+use observe::metrics::METRICS;
 use proto::etcdserverpb as pb;
 use tokio::time::timeout;
-
-use crate::base::shutdown::fatal;
-use crate::config::version::Version;
-use crate::net::http::{Checked, Health};
-use crate::node::Node;
-use crate::observe::metrics::METRICS;
 
 /// The error of a read until the node exists.
 const STARTING: &str = "etcdserver: server is starting";

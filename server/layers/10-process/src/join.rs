@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use config::Config;
 use datadir::{Founding, Identity, Member};
+use net::dial::Dialer;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{CallRequest, Method};
 use proto::refusal::NOT_LEADER;
+use raft::transport::http::listed;
+use raft::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::bootstrap::{self, RunningCluster};
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::raft::transport::http::listed;
-use crate::raft::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 
 /// The member that joins.
 pub(super) struct Joiner {

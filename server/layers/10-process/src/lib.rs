@@ -41,37 +41,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use datadir::Founding;
-use tokio::runtime::{Handle, Runtime};
-use tracing::{info, warn};
-
-use crate::base::{shutdown, threads};
-use crate::client::ui::Ui;
-use crate::config::Config;
-use crate::config::gates::Gate;
-use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
-use crate::jobs::format::raise_if_due;
-use crate::jobs::integrity::corruption;
-use crate::net::descriptors;
-use crate::net::dial::Dialer;
-use crate::net::timed::Limits;
-use crate::node::Node;
-use crate::observe::logging;
-use crate::observe::metrics::METRICS;
-use crate::observe::profile;
-use crate::observe::spans;
-use crate::raft::transport::http::PeerHttp;
-
-use crate::config::value::DbMarker;
 use auto_membership::survivor::{self, Survival};
 use auto_membership::{restore, rivals, scheme};
+use base::{shutdown, threads};
+use client::ui::Ui;
+use config::Config;
+use config::gates::Gate;
+use config::help::{ETCD_VERSION, QUORATE_VERSION};
+use config::value::DbMarker;
+use datadir::Founding;
+use jobs::format::raise_if_due;
+use jobs::integrity::corruption;
+use net::descriptors;
+use net::dial::Dialer;
+use net::timed::Limits;
+use node::Node;
+use observe::logging;
+use observe::metrics::METRICS;
+use observe::profile;
+use observe::spans;
 use opening::Opened;
 use peer_view::PeerView;
 use ports::{PeerPort, Sockets};
+use raft::transport::http::PeerHttp;
 use signals::Signals;
-use tasks::Tasks;
-
 pub use signals::exit_on_early_signals;
+use tasks::Tasks;
+use tokio::runtime::{Handle, Runtime};
+use tracing::{info, warn};
 
 /// The member does not start if the limit of file descriptors is lower.
 const FDS_MIN: i64 = 150;
@@ -91,7 +88,7 @@ const GRACE: Duration = Duration::from_secs(3);
 /// When the member cannot start or continue.
 pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     descriptors::raise_limit();
-    let limit = crate::observe::metrics::process::fd_limit();
+    let limit = observe::metrics::process::fd_limit();
     METRICS.process.refresh();
     ensure!(
         limit >= FDS_MIN,

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use base::shutdown::stopped;
+use base::ticks;
+use net::dial::connection_errors::ConnectionErrors;
+use observe::repeats::{Repeats, without_current_time};
 use proto::etcdserverpb::Member;
+use raft::transport::http::Cluster;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{PeerView, systemd};
-use crate::base::shutdown::stopped;
-use crate::base::ticks;
-use crate::net::dial::connection_errors::ConnectionErrors;
-use crate::observe::repeats::{Repeats, without_current_time};
-use crate::raft::transport::http::Cluster;
 
 /// The interval between two checks. A reason is logged only if two checks in a row find it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

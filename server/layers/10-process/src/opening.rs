@@ -1,8 +1,11 @@
 //! Opens the data directory, and finds a member id with which its data can be used.
 
 use anyhow::{Context, ensure};
+use config::Config;
 use datadir::{DataDir, Founding, Repairs};
 use diagnosis::GUIDES;
+use net::dial::Dialer;
+use raft::transport::http::PeerHttp;
 use tracing::warn;
 
 use super::auto_membership::survivor::{self, Survival};
@@ -10,9 +13,6 @@ use super::auto_membership::{self, Beginning, restore};
 use super::parts::{self, Stored};
 use super::restored::FencedRestore;
 use super::{adoption, bootstrap, describe, discovery, replacement, runbooks};
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::raft::transport::http::PeerHttp;
 
 /// A member that may start.
 pub(super) struct Opened {

@@ -5,29 +5,28 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use base::shutdown::if_damaged;
+use config::Config;
+use config::gates::Gate;
 use datadir::mixed::{FINISHED, SEALED};
 use datadir::{Cause, DataDir, Founding, Repairs};
+use jobs::archiver;
+use jobs::cluster_version;
+use net::descriptors;
+use net::dial::Dialer;
+use node::auth::Auth;
+use node::lessor::Lessor;
+use node::{Node, Prefixes, Settings, Sink};
 use numbering::LogIndex;
 use objects::{Keys, Store};
+use observe::audit::AuditLog;
+use observe::metrics::CompactionObserver;
 use proto::command::EtcdEntry;
+use raft::{Fence, Opened, Raft, RaftConfig, Timeouts, etcd};
 use recovery::{Accepts, Covered};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
-
-use crate::base::shutdown::if_damaged;
-use crate::config::Config;
-use crate::config::gates::Gate;
-use crate::jobs::archiver;
-use crate::jobs::cluster_version;
-use crate::net::descriptors;
-use crate::net::dial::Dialer;
-use crate::node::auth::Auth;
-use crate::node::lessor::Lessor;
-use crate::node::{Node, Prefixes, Settings, Sink};
-use crate::observe::audit::AuditLog;
-use crate::observe::metrics::CompactionObserver;
-use crate::raft::{Fence, Opened, Raft, RaftConfig, Timeouts, etcd};
-use crate::watch::{self, Hub};
+use watch::Hub;
 
 /// The settings of the archive.
 pub(super) fn archive_settings(config: &Config, upkeep: Handle) -> anyhow::Result<archiver::Settings> {

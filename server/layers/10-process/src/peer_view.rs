@@ -4,13 +4,12 @@ use std::future::Future;
 use std::pin::Pin;
 
 use datadir::{Founding, Identity, Member as PeerMember};
+use node::Node;
 use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
+use raft::Feature;
+use raft::transport::http::{Cluster, EtcdRoutes};
 use snapshot::directory::Position;
-
-use crate::node::Node;
-use crate::raft::Feature;
-use crate::raft::transport::http::{Cluster, EtcdRoutes};
 
 use super::adoption;
 

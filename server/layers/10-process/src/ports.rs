@@ -3,23 +3,22 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use client::serve::{self, Transport};
+use client::ui::Ui;
+use config::Config;
 use datadir::url::{Url, Urls};
+use net::http::{HttpContext, Page, Port, listener};
+use net::listen::{self, Listener};
+use net::timed::Limits;
+use net::tls::Acceptor;
+use node::Node;
+use node::peers::service::PeerService;
 use proto::peer::peer_server::PeerServer;
+use raft::Feature;
+use raft::transport;
+use raft::transport::http::PeerHttp;
+use raft::transport::listen::DeferredService;
 use tracing::{info, warn};
-
-use crate::client::serve::{self, Transport};
-use crate::client::ui::Ui;
-use crate::config::Config;
-use crate::net::http::{HttpContext, Page, Port, listener};
-use crate::net::listen::{self, Listener};
-use crate::net::timed::Limits;
-use crate::net::tls::Acceptor;
-use crate::node::Node;
-use crate::node::peers::service::PeerService;
-use crate::raft::Feature;
-use crate::raft::transport;
-use crate::raft::transport::http::PeerHttp;
-use crate::raft::transport::listen::DeferredService;
 
 use super::{GRACE, PeerView, health};
 

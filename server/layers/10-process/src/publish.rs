@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use base::error::Unavailable;
+use config::Config;
+use jobs::cluster_version;
+use node::{Encoded, Node};
+use observe::repeats::Repeats;
 use proto::command::MemberAttributes;
 use proto::command::command::Op;
 use tracing::{info, warn};
-
-use crate::base::error::Unavailable;
-use crate::config::Config;
-use crate::jobs::cluster_version;
-use crate::node::{Encoded, Node};
-use crate::observe::repeats::Repeats;
 
 /// The pause after a failed proposal. There may be no leader yet.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -8,25 +8,25 @@ mod evidence;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use base::ticks;
 use datadir::{DataDir, IF_REMOVED};
 use diagnosis::GUIDES;
+use evidence::{Answer, Verdict};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use mutants::Rule;
+use net::dial::Dialer;
+use net::dial::connection_errors::OTHER_MEMBER;
+use node::Node;
 use numbering::LogIndex;
 use prost::Message;
 use proto::peer::{Method, RemovalRequest, RemovalResponse};
+use raft::{LogSummary, is_refusal_of_removed};
 use state::{LogId, Removal};
 use tokio::time::{Instant, timeout};
 use tracing::{error, warn};
 
 use super::auto_membership::is_empty;
-use crate::base::ticks;
-use crate::net::dial::Dialer;
-use crate::net::dial::connection_errors::OTHER_MEMBER;
-use crate::node::Node;
-use crate::raft::{LogSummary, is_refusal_of_removed};
-use evidence::{Answer, Verdict};
 
 /// How often, at most, a member checks its state for its own removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

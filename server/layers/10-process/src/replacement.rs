@@ -10,11 +10,14 @@
 //!  3. The member joins only the cluster that has removed it. It never founds one.
 
 use anyhow::{Context, anyhow, bail, ensure};
+use config::Config;
 use datadir::url::Url;
 use datadir::{Cause, DataDir, Founding, IF_MAJORITY_LOST, Identity, Rejoin, Repairs};
 use diagnosis::GUIDES;
 use futures::future::join_all;
 use mutants::Rule;
+use net::dial::Dialer;
+use observe::repeats::Repeats;
 use proto::peer::{Method, RetireRequest};
 use recovery::{Covered, NeedsNewId};
 use tokio::time::sleep;
@@ -25,9 +28,6 @@ use super::auto_membership::{PAUSE, REPEAT};
 use super::bootstrap::RunningCluster;
 use super::join::{Joiner, Leader, join};
 use super::parts::with_advice;
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::observe::repeats::Repeats;
 
 /// Gives up the id of a member whose start was refused: asks the leader to remove the id until that succeeds, and then
 /// marks the directory as replaced. The caller opens the directory again, which moves the old files aside.

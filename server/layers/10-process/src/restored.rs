@@ -9,15 +9,15 @@ use anyhow::anyhow;
 use datadir::{Cause, DataDir, Identity};
 use diagnosis::GUIDES;
 use futures::future::join_all;
+use net::dial::Dialer;
+use observe::repeats::Repeats;
+use raft::transport::http::{PeerHttp, RESTORED};
 use recovery::{Covered, NeedsNewId};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::auto_membership::{PAUSE, REPEAT};
 use super::bootstrap::fetch_members_from;
-use crate::net::dial::Dialer;
-use crate::observe::repeats::Repeats;
-use crate::raft::transport::http::{PeerHttp, RESTORED};
 
 const SITUATION: &str = "this member was restored while others ran on their old data";
 

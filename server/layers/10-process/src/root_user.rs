@@ -4,16 +4,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use config::Config;
+use node::auth::PASSWORD_BYTES_MAX;
+use node::{Encoded, Node};
+use observe::repeats::Repeats;
 use proto::command::AuthChange;
 use proto::command::auth_change::Change;
 use proto::command::command::Op;
 use proto::{authpb, etcdserverpb as pb};
 use tracing::{info, warn};
-
-use crate::config::Config;
-use crate::node::auth::PASSWORD_BYTES_MAX;
-use crate::node::{Encoded, Node};
-use crate::observe::repeats::Repeats;
 
 /// The name of the user, and of its role.
 const ROOT: &str = "root";

@@ -7,19 +7,19 @@
 //!     other member still has data of this cluster.
 
 use anyhow::{Result, bail, ensure};
+use config::Config;
 use datadir::{DataDir, Emptied, Founding, SnapshotInPlace};
 use diagnosis::GUIDES;
 use futures::future::join_all;
+use net::dial::Dialer;
+use observe::repeats::Repeats;
+use raft::transport::http::{FOUNDING, PeerHttp};
 use recovery::Covered;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::auto_membership::{PAUSE, REPEAT, restore};
 use super::bootstrap::fetch_members_from;
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::observe::repeats::Repeats;
-use crate::raft::transport::http::{FOUNDING, PeerHttp};
 
 /// With `--force-new-cluster`, restores a snapshot that lies at the path of etcd's database.
 ///

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use anyhow::Context;
+use base::shutdown::CRASHED;
 use signal_hook::consts::{SIGQUIT, SIGXFSZ};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::End;
-use crate::base::shutdown::CRASHED;
 
 /// While this is true, a signal ends process 1 at once: before the member runs, nothing has to stop in order.
 static STARTING: AtomicBool = AtomicBool::new(true);

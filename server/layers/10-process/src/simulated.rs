@@ -9,27 +9,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::simulation::end_member;
 use bytes::Bytes;
+use net::dial::Wire;
+use net::timed::Limits;
+use node::auth::Auth;
+use node::lessor::Lessor;
+use node::peers::service::PeerService;
+use node::{Node, Settings, Sink};
 use numbering::LogIndex;
 use proto::command::EtcdEntry;
+use raft::transport::http::PeerHttp;
+use raft::{ApplySink, Checkpointer, Fence, Machine, Opened, Persistent, Raft, RaftConfig, Verifier, etcd};
 use recovery::Accepts;
 use state::auth::TokenChange;
 use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply};
+use watch::Hub;
 
 use super::parts::StateObserver;
 use super::peer_view::PeerView;
-use crate::base::simulation::end_member;
-use crate::net::dial::Wire;
-use crate::net::timed::Limits;
-use crate::node::auth::Auth;
-use crate::node::lessor::Lessor;
-use crate::node::peers::service::PeerService;
-use crate::node::{Node, Settings, Sink};
-use crate::raft::transport::http::PeerHttp;
-use crate::raft::{
-    ApplySink, Checkpointer, Fence, Machine, Opened, Persistent, Raft, RaftConfig, Verifier, etcd,
-};
-use crate::watch::{self, Hub};
 
 /// The longest real time that a compaction may take.
 const COMPACTION_MAX: Duration = Duration::from_secs(60);
@@ -145,7 +143,7 @@ pub async fn catch_up(node: Node) {
 pub async fn serve(node: &Node, stream: Box<dyn Wire>) {
     let http = PeerHttp::default();
     http.set(PeerView::of(node));
-    crate::raft::transport::listen::serve_connection(
+    raft::transport::listen::serve_connection(
         stream,
         PeerService::new(node.clone()),
         http,

@@ -2,8 +2,8 @@
 //!
 //! | task | at an error | at shutdown |
 //! |---|---|---|
-//! | [`expiry`] | tries again in the next round | ends; the next leader counts the leases again |
-//! | [`space_alarm`], [`prefix_sizes`], [`compactor`], [`cluster_version`], [`promotion`] | logs it, and tries again in the next round | ends |
+//! | [`jobs::expiry`] | tries again in the next round | ends; the next leader counts the leases again |
+//! | [`jobs::space_alarm`], [`jobs::prefix_sizes`], [`compactor`], [`cluster_version`], [`promotion`] | logs it, and tries again in the next round | ends |
 //! | [`flush`], [`mod@format`], [`file_check`] | logs it, and tries again in the next round | ends |
 //! | [`dispute`], [`corruption`], [`data_check`] | logs it; only different data fences a member, or raises an alarm | ends; the data check continues after a start |
 //! | [`etcd_check`], in a mixed cluster instead of the first and the last | tries again; only different data ends the member | ends |
@@ -21,38 +21,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use client::serve::{self, Listener, Transport};
+use client::ui::Ui;
+use config::Config;
+use config::gates::Gate;
+use config::value::GoDuration;
 use datadir::{DataDir, Reserve};
+use jobs::integrity::{corruption, data_check, dispute, etcd_check, file_check};
+use jobs::{archiver, cluster_version, compactor, flush, format, full_disk, host, leader, promotion};
+use net::dial::Dialer;
+use net::tls::{CertificateFile, PeerAccess};
+use node::Node;
+use raft::Feature;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::{GRACE, PeerView, missing};
-use crate::client::serve::{self, Listener, Transport};
-use crate::client::ui::Ui;
-use crate::config::Config;
-use crate::config::gates::Gate;
-use crate::config::value::GoDuration;
-use crate::jobs::integrity::{corruption, data_check, dispute, etcd_check, file_check};
-use crate::jobs::{
-    archiver, cluster_version, compactor, expiry, flush, format, full_disk, host, leader, prefix_sizes,
-    promotion, space_alarm,
-};
-use crate::net::dial::Dialer;
-use crate::net::tls::{CertificateFile, PeerAccess};
-use crate::node::Node;
-use crate::raft::Feature;
 
 /// How long a member that stops waits for its last upload to the archive.
 const LAST_UPLOAD_MAX: Duration = Duration::from_secs(2);
-
-/// Starts the tasks that need only a node. A simulated member has no others. They end when `stop` is true.
-pub fn start_essential(node: &Node, stop: &watch::Receiver<bool>) {
-    tokio::spawn(space_alarm::run(node.clone(), stop.clone()));
-    tokio::spawn(prefix_sizes::run(node.clone(), stop.clone()));
-    tokio::spawn(leader::end_streams(node.clone(), stop.clone()));
-    tokio::spawn(expiry::run(node.clone(), stop.clone()));
-}
 
 /// The running tasks of a member.
 pub(super) struct Tasks {
@@ -75,7 +64,7 @@ impl Tasks {
         reserves: Vec<Reserve>,
     ) -> anyhow::Result<Self> {
         let (stop, stopping) = watch::channel(false);
-        start_essential(node, &stopping);
+        jobs::start_essential(node, &stopping);
         let certificates = CertificateFile::all(config)?;
         let files = host::Host {
             data_dir: config.data_dir.clone(),

@@ -5,15 +5,15 @@
 //! or swapped has no twin, and starts as in etcd.
 
 use anyhow::bail;
+use config::Config;
 use diagnosis::GUIDES;
 use futures::future::join_all;
+use net::dial::Dialer;
+use raft::transport::http::Cluster;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::{PeerView, bootstrap};
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::raft::transport::http::Cluster;
 
 /// Warns if `--name` is the name of another member. Fails if the owner of the directory also answers at its peer URL.
 /// This process must not answer its peers yet, or it could take itself for the owner.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dns::Service;
 use futures::future::join_all;
-use server::net::tls::{ClientTls, Connector, Protocol};
+use net::tls::{ClientTls, Connector, Protocol};
 use tokio::time::timeout;
 use tracing::{info, warn};
 

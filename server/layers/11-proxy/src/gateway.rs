@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use config::flags::Flags as MemberFlags;
 use datadir::url::Url;
 use dns::Service;
 use gotext::split_host_port;
-use server::config::flags::Flags as MemberFlags;
-use server::net::descriptors::Caller;
-use server::net::listen::{self, Accepted, AsyncListener, Stream};
-use server::process::systemd;
+use net::descriptors::Caller;
+use net::listen::{self, Accepted, AsyncListener, Stream};
+use process::systemd;
 use tokio::io::copy_bidirectional;
 use tokio::net::lookup_host;
 use tracing::{debug, info};

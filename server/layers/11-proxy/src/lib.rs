@@ -22,9 +22,8 @@ use std::process::ExitCode;
 
 use gocli::failure::{self, Failure, exit};
 use gocli::output;
-use server::net::descriptors;
-use server::observe::logging;
-use server::process;
+use net::descriptors;
+use observe::logging;
 
 use self::command_line::Command;
 

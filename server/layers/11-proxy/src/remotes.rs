@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use dns::Service;
 use futures::future::join_all;
+use net::listen::set_tcp_options;
 use rustix::io::Errno;
-use server::net::listen::set_tcp_options;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};

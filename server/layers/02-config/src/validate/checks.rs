@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use datadir::url::Urls;
 
-use crate::config::flags::Flags;
-use crate::config::gates::Gate;
-use crate::config::value::DiscoveryFallback;
+use crate::flags::Flags;
+use crate::gates::Gate;
+use crate::value::DiscoveryFallback;
 
 const ELECTION_MS_MAX: u64 = 50_000;
 const REPLICATION_THREADS_MAX: u64 = 16;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::value::GoDuration;
+use crate::value::GoDuration;
 
 /// The history that automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

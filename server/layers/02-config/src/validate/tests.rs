@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::config::gates::Gate;
+use crate::gates::Gate;
 
 fn load(line: &str) -> Result<Config, Stop> {
     let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    let given = crate::config::parse::read(&args, &BTreeMap::new())?;
+    let given = crate::parse::read(&args, &BTreeMap::new())?;
     validate(given, || Some("10.1.2.3".to_owned()))
 }
 

@@ -2,7 +2,7 @@
 
 use datadir::url::Url;
 
-use crate::config::flags::Flags;
+use crate::flags::Flags;
 
 /// A TLS version that can be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use proto::peer::MESSAGE_BYTES_MAX;
 
-use crate::config::LARGE_QUOTA_BYTES;
-use crate::config::flags::Flags;
-use crate::config::gates::Gate;
-use crate::config::parse::Note;
-use crate::config::value::GoDuration;
+use crate::LARGE_QUOTA_BYTES;
+use crate::flags::Flags;
+use crate::gates::Gate;
+use crate::parse::Note;
+use crate::value::GoDuration;
 
 const RECOMMENDED_REQUEST_BYTES: u64 = 10 * 1024 * 1024;
 /// The maximum size of a request. A message between members has 4 MiB more, for shorter requests in the same message.

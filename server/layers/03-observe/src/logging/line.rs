@@ -3,10 +3,9 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use base::clock;
 use tracing::Metadata;
 use tracing::field::{Field, Visit};
-
-use crate::base::clock;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +130,10 @@ pub fn caller(metadata: &Metadata<'_>) -> String {
     let mut parts = path.rsplit('/');
     let file = parts.next().unwrap_or(path);
     let directory = match parts.next() {
-        Some("src") => parts.next(),
+        // The folder of a layer begins with its number.
+        Some("src") => {
+            parts.next().map(|folder| folder.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-'))
+        }
         other => other,
     };
     format!("{}/{file}:{}", directory.unwrap_or("src"), metadata.line().unwrap_or(0))

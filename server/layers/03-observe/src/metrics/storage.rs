@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use base::clock::unix_time;
+
 use super::METRICS;
-use crate::base::clock::unix_time;
 
 metrics! {
     /// Metrics `etcd_disk_*`, `etcd_mvcc_*`, `etcd_snap_*`, and the related `etcd_debugging_*`.
@@ -81,6 +82,6 @@ impl state::Observer for CompactionObserver {
     }
 
     fn compaction_failed(&self, fault: &state::Fault) -> ! {
-        crate::base::shutdown::fatal(&format_args!("compact the history: {fault}"))
+        base::shutdown::fatal(&format_args!("compact the history: {fault}"))
     }
 }

@@ -2,12 +2,11 @@
 
 use std::io::Write;
 
+use base::clock::unix_time;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message;
 use proto::pprof::{Function, Line, Location, Mapping, Profile, Sample, ValueType};
-
-use crate::base::clock::unix_time;
 
 /// A profile that is being written. Its samples contain the ids of functions.
 pub(super) struct Writer(Profile);

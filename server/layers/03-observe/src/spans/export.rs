@@ -6,6 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
+use base::threads;
+use config::flags::Flags;
+use config::help::QUORATE_VERSION;
 use proto::otlp::any_value::Value;
 use proto::otlp::trace_service_client::TraceServiceClient;
 use proto::otlp::{
@@ -17,10 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tracing::warn;
 
-use crate::base::threads;
-use crate::config::flags::Flags;
-use crate::config::help::QUORATE_VERSION;
-use crate::observe::repeats::Repeats;
+use crate::repeats::Repeats;
 
 /// How many spans may wait for the thread. Further ones are lost.
 const WAITING_MAX: usize = 2048;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use config::flags::Flags;
 use datadir::url::Url;
 
 use super::Dialer;
-use crate::config::flags::Flags;
-use crate::net::tls::{ClientTls, Connector};
+use crate::tls::{ClientTls, Connector};
 
 /// The settings of the connections.
 #[derive(Clone, Debug)]

@@ -11,9 +11,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use base::threads;
 use parking_lot::Mutex;
-
-use crate::base::threads;
 
 /// The file in the folder `member`. It is only a hint.
 const FILE: &str = "peer-addresses";

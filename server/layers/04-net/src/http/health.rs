@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 use proto::etcdserverpb::AlarmType;
 use tracing::warn;
 
 use super::{Health, add_nosniff, plain_error, respond};
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
 
 /// One check of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
+use base::threads;
 use hyper::service::service_fn;
 use hyper::{Request, body::Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -17,12 +18,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::{debug, warn};
 
 use super::{HttpContext, Visitor, handle};
-use crate::base::threads;
-use crate::net::descriptors::Caller;
-use crate::net::listen::{
+use crate::descriptors::Caller;
+use crate::listen::{
     Accepted, AsyncListener, FirstRequest, HEAD_BYTES_MAX, Listener, OpeningTimeout, Stream,
 };
-use crate::net::tls::Acceptor;
+use crate::tls::Acceptor;
 
 /// How long a client may take to send its headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -101,11 +101,11 @@ mod tests {
     use std::io::{Read, Write};
     use std::sync::Arc;
 
+    use config::flags::Flags;
     use datadir::url::Url;
 
     use super::super::{Checked, Health, Port};
     use super::*;
-    use crate::config::flags::Flags;
 
     struct Starting;
 
@@ -138,8 +138,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("metrics");
         let url = Url::parse(&format!("unix://{}", path.display())).unwrap();
-        let listener = crate::net::listen::bind(&url, &Flags::default()).unwrap();
-        let config = crate::config::load(&[], &BTreeMap::new()).unwrap();
+        let listener = crate::listen::bind(&url, &Flags::default()).unwrap();
+        let config = config::load(&[], &BTreeMap::new()).unwrap();
         serve(vec![(listener, HttpContext::new(&config, Port::Metrics, Arc::new(Starting)), None)]).unwrap();
         let mut stream = std::os::unix::net::UnixStream::connect(path).unwrap();
         stream.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").unwrap();

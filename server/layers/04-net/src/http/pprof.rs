@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
+use base::threads;
 use bytes::Bytes;
 use http::header::{HeaderName, HeaderValue, LOCATION};
 use http::{Response, StatusCode};
 use http_body_util::Full;
+use observe::profile;
 use tokio::sync::oneshot;
 
 use super::health::values;
 use super::{add_nosniff, plain_error, respond, vars};
-use crate::base::threads;
-use crate::observe::profile;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 

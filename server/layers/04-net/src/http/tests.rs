@@ -47,7 +47,7 @@ impl Health for Member {
 
 fn context(port: Port, flags: &[&str], member: Member) -> HttpContext {
     let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    let config = crate::config::load(&flags, &BTreeMap::new()).unwrap();
+    let config = config::load(&flags, &BTreeMap::new()).unwrap();
     HttpContext::new(&config, port, Arc::new(member))
 }
 

@@ -1,8 +1,7 @@
 //! `/debug/vars`: a few variables of the process, in the format of Go's `expvar`.
 
+use observe::metrics::METRICS;
 use serde_json::{Value, json};
-
-use crate::observe::metrics::METRICS;
 
 /// The variables as JSON, with one line for each.
 pub fn render(raft_status: &Value) -> String {

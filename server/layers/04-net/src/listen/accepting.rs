@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use observe::repeats::Repeats;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};
@@ -22,9 +23,8 @@ use tracing::warn;
 use super::Listener;
 use super::opening::OPENING_MAX;
 use super::waiting::{FirstRequest, Waiting, WaitingConnections};
-use crate::net::descriptors::{Caller, WAITING_MAX};
-use crate::net::forwarding::{WriteHooks, forward_writes};
-use crate::observe::repeats::Repeats;
+use crate::descriptors::{Caller, WAITING_MAX};
+use crate::forwarding::{WriteHooks, forward_writes};
 
 /// The pause after a failed accept, for example because of too little memory.
 const PAUSE: Duration = Duration::from_millis(100);

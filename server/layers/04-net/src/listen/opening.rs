@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use super::waiting::FirstRequest;
-use crate::net::forwarding::{WriteHooks, forward_writes};
+use crate::forwarding::{WriteHooks, forward_writes};
 
 /// The maximum length of an HTTP/1 request head in bytes. Each connection may use this much memory before its first
 /// request.

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-use crate::net::descriptors::WAITING_MAX;
+use crate::descriptors::WAITING_MAX;
 
 /// How many displaced connections may be open before the port accepts another one. Otherwise an attacker could open
 /// connections faster than this member closes them.

@@ -3,10 +3,9 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use config::{Config, TlsVersion};
 use rustls::SupportedProtocolVersion;
 use rustls::crypto::CryptoProvider;
-
-use crate::config::{Config, TlsVersion};
 
 /// The allowed versions and cipher suites.
 #[derive(Clone, Debug)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use config::Config;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls_pki_types::ServerName;
@@ -14,7 +15,6 @@ use tokio_rustls::client::TlsStream;
 use trust::{Roots, Verifier};
 
 use super::{Ciphers, PeerFiles, non_empty, peer_names, reload, verify};
-use crate::config::Config;
 
 /// The protocol inside the encrypted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use config::Config;
 use datadir::url::Url;
 use trust::{Certificate, pem};
 
 use super::reload::Reloading;
 use super::{PeerFiles, non_empty};
-use crate::config::Config;
 
 /// A file with certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]

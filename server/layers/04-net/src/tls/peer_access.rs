@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use config::Config;
 use datadir::url::Url;
 use proto::insight::PeerPort;
 use trust::Roots;
 
 use super::non_empty;
-use crate::config::Config;
 
 /// The settings that decide about the access to the peer port.
 #[derive(Debug)]

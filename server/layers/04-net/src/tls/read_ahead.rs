@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use crate::net::forwarding::{WriteHooks, forward_writes};
+use crate::forwarding::{WriteHooks, forward_writes};
 
 /// The bytes in one read.
 const READ_BYTES: usize = 32 << 10;

@@ -4,9 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use observe::repeats::{Repeats, without_current_time};
 use tracing::{debug, warn};
-
-use crate::observe::repeats::{Repeats, without_current_time};
 
 /// Clients retry at once. So the same error from the same host is logged at most once within this time.
 static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));

@@ -1,52 +1,20 @@
 //! TLS handshakes over a connection in memory.
 
-use rustls::crypto::ring;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use rcgen::{CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, KeyPair};
+use rcgen::{CertificateParams, KeyPair};
+use rustls::crypto::ring;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
+use super::test_pki::Pki;
 use super::*;
 
-pub(crate) struct Pki {
-    dir: tempfile::TempDir,
-    ca: CertifiedIssuer<'static, KeyPair>,
-}
-
 impl Pki {
-    pub(crate) fn new() -> Pki {
-        let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign, rcgen::KeyUsagePurpose::CrlSign];
-        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
-        Pki { dir, ca }
-    }
-
-    pub(crate) fn path(&self, name: &str) -> String {
-        self.dir.path().join(name).display().to_string()
-    }
-
-    pub(crate) fn issue(&self, name: &str, hosts: &[&str]) -> u64 {
-        let mut params =
-            CertificateParams::new(hosts.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>()).unwrap();
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let serial = 7 + u64::try_from(name.len()).unwrap();
-        params.serial_number = Some(serial.into());
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.ca).unwrap();
-        fs::write(self.path(&format!("{name}.pem")), certificate.pem()).unwrap();
-        fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
-        serial
-    }
-
     fn acceptor(&self, more: &str) -> anyhow::Result<Acceptor> {
         Acceptor::for_clients(&self.config(more)?).map(|acceptor| acceptor.expect("https is listened on"))
     }
@@ -59,7 +27,7 @@ impl Pki {
             self.path("server.key")
         );
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        crate::config::load(&args, &BTreeMap::new()).map_err(|stop| anyhow::anyhow!("{stop:?}"))
+        config::load(&args, &BTreeMap::new()).map_err(|stop| anyhow::anyhow!("{stop:?}"))
     }
 
     /// Connects, receives one byte, and returns the server's certificate.

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use net::dial::Dialer;
 use numbering::LogIndex;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
-use crate::net::dial::Dialer;
-use crate::raft::status::fence::Fence;
-use crate::raft::types::preference::Preference;
-use crate::raft::types::timeouts::Timeouts;
+use crate::status::fence::Fence;
+use crate::types::preference::Preference;
+use crate::types::timeouts::Timeouts;
 
 /// The log keeps at least this many entries, whatever the configuration says: openraft must always find the entries
 /// near those that it applies.

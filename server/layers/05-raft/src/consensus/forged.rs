@@ -11,7 +11,7 @@ use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use super::Openraft;
-use crate::raft::types::{NOBODY, OpenraftLogId, TypeConfig, Vote};
+use crate::types::{NOBODY, OpenraftLogId, TypeConfig, Vote};
 
 type Answer = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
 

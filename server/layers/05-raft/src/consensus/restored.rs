@@ -17,11 +17,10 @@ use std::time::{Duration, Instant};
 
 use diagnosis::GUIDES;
 use numbering::LogIndex;
+use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use proto::peer as pb;
 use state::Reader;
-
-use crate::observe::repeats::Repeats;
 
 /// A candidate that has not asked for so many election timeouts has stopped.
 const TIMEOUTS_OF_SILENCE: u32 = 5;

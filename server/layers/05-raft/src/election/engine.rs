@@ -19,14 +19,14 @@ pub(super) mod timer;
 
 use std::time::{Duration, Instant};
 
-use mutants::Simulated;
-
-use crate::raft::types::preference::Preference;
-use crate::raft::types::{Candidate, is_quorum};
 use check_quorum::{Condition, Verdict, verdict};
 use facts::Facts;
+use mutants::Simulated;
 use step_down::{Cause, Heartbeats, StepDown};
 use timer::{First, Timer};
+
+use crate::types::preference::Preference;
+use crate::types::{Candidate, is_quorum};
 
 /// The decisions of one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

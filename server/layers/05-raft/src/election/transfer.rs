@@ -7,16 +7,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::error::Unavailable;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::engine::Reason;
 use super::{Elections, facts};
-use crate::base::error::Unavailable;
-use crate::raft::consensus::{Consensus, has_caught_up};
-use crate::raft::status::Leader;
-use crate::raft::transport::probes::Answer;
-use crate::raft::types::Vote;
+use crate::consensus::{Consensus, has_caught_up};
+use crate::status::Leader;
+use crate::transport::probes::Answer;
+use crate::types::Vote;
 
 impl Elections {
     /// Returns when this member has heard from `to` as the leader.

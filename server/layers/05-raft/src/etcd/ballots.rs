@@ -11,15 +11,15 @@ use tonic::Status;
 use super::Etcd;
 use super::follower::plan::EtcdLogId;
 use super::follower::{in_etcd, in_openraft, term_of, vote_of};
-use crate::raft::election::Elections;
-use crate::raft::types::{Candidate, NOBODY, TypeConfig, Vote};
+use crate::election::Elections;
+use crate::types::{Candidate, NOBODY, TypeConfig, Vote};
 
 /// The context of a candidate that its leader has chosen. Members answer it although they hear that leader.
 const TRANSFER: Bytes = Bytes::from_static(b"CampaignTransfer");
 
 impl Etcd {
     /// Asks for a vote or a pre-vote until the peer answers. etcd stays silent while it hears a leader.
-    pub(in crate::raft) async fn ask_for_vote(
+    pub(crate) async fn ask_for_vote(
         &self,
         to: u64,
         request: VoteRequest<TypeConfig>,

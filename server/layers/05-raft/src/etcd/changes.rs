@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use raftlog::{Entry, Log, LogId};
 use tokio::sync::watch;
 
-use crate::raft::types::Indexed;
+use crate::types::Indexed;
 
 /// Bytes of the log in one read.
 const READ_BYTES: usize = 8 << 20;

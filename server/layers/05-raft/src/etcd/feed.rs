@@ -11,10 +11,10 @@ use numbering::LogIndex;
 use openraft::EntryPayload;
 
 use super::{Etcd, Stage, snapshot};
-use crate::raft::storage::Feed;
-use crate::raft::storage::apply::Applier;
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::state_machine::{StateMachine, queue};
+use crate::storage::Feed;
+use crate::storage::apply::Applier;
+use crate::storage::log_store::LogStore;
+use crate::storage::state_machine::{StateMachine, queue};
 
 /// The work of the feed.
 pub(super) struct Backlog {

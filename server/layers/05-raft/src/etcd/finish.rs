@@ -10,6 +10,8 @@
 
 use std::sync::Arc;
 
+use base::error::Unavailable;
+use base::threads;
 use datadir::mixed::SEALED;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{EntryPayload, Precondition};
@@ -19,9 +21,7 @@ use state::etcd_log::Corrections;
 use tokio::sync::watch;
 
 use super::Etcd;
-use crate::base::error::Unavailable;
-use crate::base::threads;
-use crate::raft::types::Term;
+use crate::types::Term;
 
 /// The progress of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

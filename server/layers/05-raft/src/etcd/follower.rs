@@ -24,11 +24,11 @@ use tracing::warn;
 use self::plan::{EtcdLogId, Step, Unfit};
 use super::snapshot::{self, Checked};
 use super::{Etcd, Release, stop};
-use crate::raft::consensus::Consensus;
-use crate::raft::election::Elections;
-use crate::raft::storage::codec;
-use crate::raft::storage::state_machine::StateFiles;
-use crate::raft::types::{Command, Indexed, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, openraft_log_id};
+use crate::consensus::Consensus;
+use crate::election::Elections;
+use crate::storage::codec;
+use crate::storage::state_machine::StateFiles;
+use crate::types::{Command, Indexed, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, openraft_log_id};
 
 /// Messages that may wait. Then the streams are not read, and etcd holds further ones back.
 const MESSAGES_MAX: usize = 4096;

@@ -18,11 +18,11 @@ use tonic::Status;
 use super::Etcd;
 use super::follower::plan::EtcdLogId;
 use super::follower::{in_etcd, term_of};
-use crate::raft::replication::inflights::{Inflights, limit_in_flight};
-use crate::raft::storage::codec;
-use crate::raft::storage::log_store::last_log_id;
-use crate::raft::transport::link::Link;
-use crate::raft::types::{Indexed, OpenraftEntry, OpenraftLogId, TypeConfig};
+use crate::replication::inflights::{Inflights, limit_in_flight};
+use crate::storage::codec;
+use crate::storage::log_store::last_log_id;
+use crate::transport::link::Link;
+use crate::types::{Indexed, OpenraftEntry, OpenraftLogId, TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Answer = Result<AppendResult<TypeConfig>, Status>;
@@ -53,7 +53,7 @@ struct Flight {
 
 impl Etcd {
     /// Answers openraft's requests for one follower, in order.
-    pub(in crate::raft) async fn replicate(
+    pub(crate) async fn replicate(
         self: &Arc<Self>,
         link: &Arc<Link>,
         mut requests: impl Stream<Item = Request> + Send + Unpin + 'static,
@@ -72,7 +72,7 @@ impl Etcd {
     }
 
     /// Tells the successor to campaign, once it has all entries. The other members need no message.
-    pub(in crate::raft) async fn hand_over(
+    pub(crate) async fn hand_over(
         self: &Arc<Self>,
         to: u64,
         request: &TransferLeaderRequest<TypeConfig>,

@@ -24,7 +24,7 @@ use proto::raftpb::{
 use snapshot::schema::Member;
 use state::{EntryBody, KeyRange};
 
-use crate::raft::types::Change;
+use crate::types::Change;
 
 /// The reason why a member that follows etcd does not propose a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -164,7 +164,7 @@ impl Proposal {
 }
 
 /// Makes a blank entry of a login. A login changes no stored data, and a reader of etcd's entry could use its token.
-pub(in crate::raft) fn without_login(entry: state::Entry) -> state::Entry {
+pub(crate) fn without_login(entry: state::Entry) -> state::Entry {
     if let EntryBody::Command(command) = &entry.body
         && let Ok(Command { op: Some(Op::EtcdEntry(inner)), .. }) = Command::decode(command.clone())
         && Envelope::decode(inner.data).is_ok_and(|envelope| envelope.login.is_some())

@@ -5,13 +5,13 @@ use std::fmt;
 use anyhow::{Context, ensure};
 use datadir::Member;
 use futures::future::join_all;
+use net::dial::Dialer;
 use serde::Deserialize;
 use snapshot::schema::Version;
 use tokio::time::timeout;
 
 use super::transport::client::{VERSION, header};
-use crate::net::dial::Dialer;
-use crate::raft::transport::http::PROGRAM;
+use crate::transport::http::PROGRAM;
 
 /// A release `3.minor.patch` of etcd 3.5, 3.6 or 3.7.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::shutdown::fatal;
 use datadir::mixed::FINISHED;
 use numbering::LogIndex;
 use openraft::ChangeMembers;
@@ -17,18 +18,17 @@ use tokio::time::{Instant, sleep};
 
 use super::follower::Follower;
 use super::{Etcd, Stage, snapshot};
-use crate::base::shutdown::fatal;
-use crate::raft::consensus::Consensus;
-use crate::raft::election::Elections;
-use crate::raft::requests::membership;
-use crate::raft::storage::log_store::{LogStore, last_log_id};
-use crate::raft::storage::state_machine::StateMachine;
-use crate::raft::transport::roster::Fact;
-use crate::raft::types::{Indexed, OpenraftNode, SnapshotMeta, peer_urls};
+use crate::consensus::Consensus;
+use crate::election::Elections;
+use crate::requests::membership;
+use crate::storage::log_store::{LogStore, last_log_id};
+use crate::storage::state_machine::StateMachine;
+use crate::transport::roster::Fact;
+use crate::types::{Indexed, OpenraftNode, SnapshotMeta, peer_urls};
 
 impl Etcd {
     /// Starts openraft with the applied members.
-    pub(in crate::raft) async fn start_openraft(
+    pub(crate) async fn start_openraft(
         self: &Arc<Self>,
         consensus: &Consensus,
         machine: &mut StateMachine,
@@ -58,7 +58,7 @@ impl Etcd {
 
     /// Takes part in the cluster. `supervise` runs beside each openraft, and returns its fault. This returns when the adoption
     /// is finished, and openraft runs without the adapter.
-    pub(in crate::raft) async fn run<F: Future<Output = String>>(
+    pub(crate) async fn run<F: Future<Output = String>>(
         self: &Arc<Self>,
         consensus: &Consensus,
         elections: &Elections,

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use adoption::entries::to_log;
+use base::simulation;
 use datadir::mixed::RELEASE;
 use numbering::EtcdTerm;
 use proto::command::command::Op;
@@ -12,9 +13,8 @@ use proto::raftpb::{Entry, Kind, Message};
 use raftlog::Log;
 
 use super::{Etcd, Proposal, Release};
-use crate::base::simulation;
-use crate::raft::storage::codec;
-use crate::raft::types::{Change, NOBODY, Vote};
+use crate::storage::codec;
+use crate::types::{Change, NOBODY, Vote};
 
 /// Fills an empty log and the adapter's directory, as if etcd had founded a cluster and set its version.
 ///

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
+use base::threads;
 use bytes::BytesMut;
 use datadir::mixed::{DATABASE, MESSAGE, Waiting};
 use hyper::body::Incoming;
@@ -36,10 +37,9 @@ use super::follower::{in_openraft, in_state};
 use super::transport::client::next_bytes;
 use super::transport::frames::Frames;
 use super::{Etcd, Release, stop};
-use crate::base::threads;
-use crate::raft::storage::apply::Applier;
-use crate::raft::storage::state_machine::stored;
-use crate::raft::types::SnapshotMeta;
+use crate::storage::apply::Applier;
+use crate::storage::state_machine::stored;
+use crate::types::SnapshotMeta;
 
 const PART: &str = "snapshot.part";
 const IMPORT: &str = "import";
@@ -62,7 +62,7 @@ pub(super) struct Checked {
 
 impl Etcd {
     /// Makes the received file count as the state, also after a crash.
-    pub(in crate::raft) async fn keep_snapshot(&self, database: Waiting) -> io::Result<()> {
+    pub(crate) async fn keep_snapshot(&self, database: Waiting) -> io::Result<()> {
         let dir = self.dir();
         let keeping = threads::blocking(move || {
             // The name of the message must be on disk first.

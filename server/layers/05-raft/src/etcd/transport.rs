@@ -26,11 +26,11 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Etcd;
-use crate::raft::storage::send_snapshot::{STALL_MAX, SendState};
-use crate::raft::transport::link::Link;
-use crate::raft::transport::probes::Answer;
-use crate::raft::transport::{Answers, Append, Feature, Heartbeat, Sent, Transport};
-use crate::raft::types::{Read, TypeConfig, Vote};
+use crate::storage::send_snapshot::{STALL_MAX, SendState};
+use crate::transport::link::Link;
+use crate::transport::probes::Answer;
+use crate::transport::{Answers, Append, Feature, Heartbeat, Sent, Transport};
+use crate::types::{Read, TypeConfig, Vote};
 
 #[tonic::async_trait]
 impl Transport for Etcd {

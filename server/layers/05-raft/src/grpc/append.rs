@@ -8,6 +8,7 @@ use std::task::Poll;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use mutants::Mutant;
+use net::dial::progress::REPLACED;
 use numbering::LogPosition;
 use parking_lot::Mutex;
 use prost::Message;
@@ -18,14 +19,13 @@ use tonic::metadata::MetadataValue;
 
 use super::keepalive::with_pulses;
 use super::{Grpc, wire};
-use crate::net::dial::progress::REPLACED;
-use crate::raft::replication::inflights::{Inflights, limit_in_flight};
-use crate::raft::status::divergence;
-use crate::raft::transport::connections::{Connection, ConnectionKind};
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::{HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER};
-use crate::raft::transport::{Answers, Append, Heartbeat};
-use crate::raft::types::new_log_id;
+use crate::replication::inflights::{Inflights, limit_in_flight};
+use crate::status::divergence;
+use crate::transport::connections::{Connection, ConnectionKind};
+use crate::transport::link::Link;
+use crate::transport::peers::{HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER};
+use crate::transport::{Answers, Append, Heartbeat};
+use crate::types::new_log_id;
 
 impl Grpc {
     pub(super) async fn send_entries(

@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::select_ok;
 use futures::stream::FuturesUnordered;
+use net::dial::progress::State;
 use proto::peer as pb;
 use tokio::time::{sleep, timeout};
 
-use crate::net::dial::progress::State;
-use crate::raft::transport::connections::{Connection, ConnectionKind};
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
+use crate::transport::connections::{Connection, ConnectionKind};
+use crate::transport::link::Link;
+use crate::transport::peers::Peers;
 
 /// Ends each detour to this peer as soon as one of its URLs answers. Never returns.
 pub(super) async fn leave_all(peers: &Peers, link: &Link) {

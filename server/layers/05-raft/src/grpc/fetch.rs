@@ -11,11 +11,11 @@ use tracing::info;
 
 use super::keepalive::pulses;
 use super::service::blocking;
-use crate::raft::storage::receive_snapshot::ReceiveState;
-use crate::raft::storage::send_snapshot::{INSTALL_MAX, STALL_MAX};
-use crate::raft::transport::connections::ConnectionKind;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
+use crate::storage::receive_snapshot::ReceiveState;
+use crate::storage::send_snapshot::{INSTALL_MAX, STALL_MAX};
+use crate::transport::connections::ConnectionKind;
+use crate::transport::link::Link;
+use crate::transport::peers::Peers;
 
 /// A transfer from one member.
 pub(crate) struct Fetch<'a> {

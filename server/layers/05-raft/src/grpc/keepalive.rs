@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::raft::transport::link::Link;
+use crate::transport::link::Link;
 
 /// The time between two pulses. `--raft-read-timeout` is at least five seconds. A slow link delays all pulses alike.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use super::service::Service;
-use crate::raft::consensus::Consensus;
-use crate::raft::storage::send_snapshot::{STALL_MAX, chunks};
+use crate::consensus::Consensus;
+use crate::storage::send_snapshot::{STALL_MAX, chunks};
 
 impl Service {
     /// The member `from` asks for a checkpoint.

@@ -10,11 +10,11 @@ use proto::peer as pb;
 use tonic::Status;
 
 use super::detour;
-use crate::raft::transport::connections::ConnectionKind;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::{Peers, is_of_other_member};
-use crate::raft::transport::probes::Answer;
-use crate::raft::types::preference::Preference;
+use crate::transport::connections::ConnectionKind;
+use crate::transport::link::Link;
+use crate::transport::peers::{Peers, is_of_other_member};
+use crate::transport::probes::Answer;
+use crate::types::preference::Preference;
 
 /// Probes all peers for as long as they are members, and ends the detours to them. A slow peer does not delay the probes of the others.
 pub(crate) async fn probe_all(peers: Peers) -> Infallible {

@@ -6,8 +6,11 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 
+use base::error::Unavailable;
+use base::threads;
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use numbering::LogIndex;
+use observe::metrics::METRICS;
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::storage::Snapshot;
@@ -21,20 +24,17 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::base::error::Unavailable;
-use crate::base::threads;
-use crate::observe::metrics::METRICS;
-use crate::raft::consensus::{Consensus, Openraft};
-use crate::raft::election::Elections;
-use crate::raft::grpc::wire;
-use crate::raft::grpc::{probes, tunnel};
-use crate::raft::requests::Requests;
-use crate::raft::status::Shared;
-use crate::raft::storage::log_store::last_log_id;
-use crate::raft::storage::receive_snapshot::ReceiveState;
-use crate::raft::storage::send_snapshot::SendState;
-use crate::raft::storage::state_machine::{StateFiles, stored};
-use crate::raft::types::{Indexed, Origin, SnapshotMeta, TypeConfig};
+use crate::consensus::{Consensus, Openraft};
+use crate::election::Elections;
+use crate::grpc::wire;
+use crate::grpc::{probes, tunnel};
+use crate::requests::Requests;
+use crate::status::Shared;
+use crate::storage::log_store::last_log_id;
+use crate::storage::receive_snapshot::ReceiveState;
+use crate::storage::send_snapshot::SendState;
+use crate::storage::state_machine::{StateFiles, stored};
+use crate::types::{Indexed, Origin, SnapshotMeta, TypeConfig};
 
 /// Responses that may wait until the peer reads them.
 const ANSWERS_MAX: usize = 4096;
@@ -340,7 +340,7 @@ impl Service {
         let membership = request.membership_at.map(|at| (id(at), request.membership));
         let malformed = |error: std::io::Error| Status::invalid_argument(error.to_string());
         let meta = SnapshotMeta {
-            last_log_id: request.last.map(id).and_then(crate::raft::types::openraft_log_id),
+            last_log_id: request.last.map(id).and_then(crate::types::openraft_log_id),
             last_membership: stored(membership).map_err(malformed)?,
         };
         let receive = self.receive.clone();
@@ -375,7 +375,7 @@ async fn append_one(
 }
 
 fn compare_fingerprints(status: &Shared, of_leader: Vec<pb::Fingerprint>) {
-    for (index, theirs) in of_leader.into_iter().map(crate::raft::status::divergence::decode) {
+    for (index, theirs) in of_leader.into_iter().map(crate::status::divergence::decode) {
         status.fingerprints.leader_applied(index, theirs);
     }
 }
@@ -412,7 +412,7 @@ mod tests {
     use proto::peer::append_response::Outcome;
 
     use super::*;
-    use crate::raft::tests::{Memory, block_on, start, wait_for_leadership};
+    use crate::tests::{Memory, block_on, start, wait_for_leadership};
 
     #[test]
     fn only_responses_that_the_leader_does_not_need_are_omitted() {

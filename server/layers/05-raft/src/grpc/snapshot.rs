@@ -9,11 +9,11 @@ use tonic::{Code, Status};
 
 use super::keepalive::with_pulses;
 use super::wire;
-use crate::raft::storage::send_snapshot::{INSTALL_MAX, STALL_MAX, SendState, StoredCheckpoint, chunks};
-use crate::raft::transport::connections::ConnectionKind;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
-use crate::raft::types::{TypeConfig, Vote};
+use crate::storage::send_snapshot::{INSTALL_MAX, STALL_MAX, SendState, StoredCheckpoint, chunks};
+use crate::transport::connections::ConnectionKind;
+use crate::transport::link::Link;
+use crate::transport::peers::Peers;
+use crate::types::{TypeConfig, Vote};
 
 /// Returns when the member has installed the checkpoint.
 pub(super) async fn send_checkpoint(

@@ -5,7 +5,7 @@
 //! stream is opened when there is something to send. It is replaced when
 //! another member leads, when another connection takes the place of its own, or when it breaks. After a break, the leader's log may
 //! contain the last proposals or not. So their clients continue to wait, as
-//! [`crate::raft::status::forwarded`] describes. Proposals that have not left the queue are proposed again.
+//! [`crate::status::forwarded`] describes. Proposals that have not left the queue are proposed again.
 //! So are those that have reached another member than the leader.
 
 use std::collections::BTreeMap;
@@ -23,11 +23,11 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::raft::grpc::keepalive::with_pulses;
-use crate::raft::status::Shared;
-use crate::raft::transport::connections::{Connection, ConnectionKind};
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::{Peers, is_of_other_member};
+use crate::grpc::keepalive::with_pulses;
+use crate::status::Shared;
+use crate::transport::connections::{Connection, ConnectionKind};
+use crate::transport::link::Link;
+use crate::transport::peers::{Peers, is_of_other_member};
 
 /// Messages that may wait for the connection. When the queue is full, further messages are refused.
 const REQUESTS_MAX: usize = 16_384;

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
 use mutants::Rule;
+use net::dial::progress::Progress;
 use proto::peer as pb;
 use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::task::JoinSet;
@@ -24,12 +25,11 @@ use tonic::{Code, Status, Streaming};
 
 use super::detour;
 use super::probes::connect_ahead;
-use crate::net::dial::progress::Progress;
-use crate::raft::transport::connections::{Connection, ConnectionKind};
-use crate::raft::transport::http::PeerHttp;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::listen::{Grpc, serve_connection};
-use crate::raft::transport::peers::Peers;
+use crate::transport::connections::{Connection, ConnectionKind};
+use crate::transport::http::PeerHttp;
+use crate::transport::link::Link;
+use crate::transport::listen::{Grpc, serve_connection};
+use crate::transport::peers::Peers;
 
 /// The bytes that may wait at each end of a tunnel, and the most bytes in one message.
 const BUFFER_BYTES: usize = 64 << 10;

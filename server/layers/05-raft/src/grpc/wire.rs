@@ -8,8 +8,8 @@ use openraft::raft::{
 use proto::peer as pb;
 use tonic::Status;
 
-use crate::raft::storage::codec;
-use crate::raft::types::{Candidate, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id};
+use crate::storage::codec;
+use crate::types::{Candidate, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id};
 
 pub(crate) fn vote(vote: &Vote) -> pb::Vote {
     let leader = vote.leader_id();

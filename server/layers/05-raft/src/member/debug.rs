@@ -6,7 +6,7 @@ use openraft::async_runtime::WatchReceiver;
 use serde_json::{Map, Value, json};
 
 use super::Raft;
-use crate::raft::types::Indexed;
+use crate::types::Indexed;
 
 impl Raft {
     /// The term and the index of the last entry in the log, committed or not.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::error::Unavailable;
 use numbering::LogIndex;
 use openraft::async_runtime::WatchReceiver;
 use proto::peer::History;
@@ -10,8 +11,7 @@ use raftformat::state_id;
 use state::LogId;
 
 use super::Raft;
-use crate::base::error::Unavailable;
-use crate::raft::types::state_log_id;
+use crate::types::state_log_id;
 
 /// This member's log at one moment.
 #[derive(Debug, Clone, Default)]

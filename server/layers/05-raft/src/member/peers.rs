@@ -12,13 +12,13 @@ use openraft::async_runtime::WatchReceiver;
 use proto::peer::Method;
 
 use super::Raft;
-use crate::raft::consensus::Consensus;
-use crate::raft::grpc::tunnel;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::listen::Grpc;
-use crate::raft::transport::roster::Fact;
-use crate::raft::types::preference::Preference;
-use crate::raft::types::{Indexed, is_quorum};
+use crate::consensus::Consensus;
+use crate::grpc::tunnel;
+use crate::transport::link::Link;
+use crate::transport::listen::Grpc;
+use crate::transport::roster::Fact;
+use crate::types::preference::Preference;
+use crate::types::{Indexed, is_quorum};
 
 /// The connection to another member, and how much of the log that member has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,22 +13,22 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::threads::blocking;
 use datadir::{Cause, Repairs};
 use mutants::Rule;
 use numbering::LogIndex;
+use observe::repeats::Repeats;
 use proto::peer as pb;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
-use crate::base::threads::blocking;
-use crate::observe::repeats::Repeats;
-use crate::raft::consensus::Consensus;
-use crate::raft::grpc::fetch::Fetch;
-use crate::raft::storage::apply::Applier;
-use crate::raft::storage::receive_snapshot::ReceiveState;
-use crate::raft::transport::Feature;
-use crate::raft::transport::link::Link;
+use crate::consensus::Consensus;
+use crate::grpc::fetch::Fetch;
+use crate::storage::apply::Applier;
+use crate::storage::receive_snapshot::ReceiveState;
+use crate::transport::Feature;
+use crate::transport::link::Link;
 
 /// The same obstacle is logged at most once in this time.
 const REPEAT: Duration = Duration::from_secs(60);

@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use base::shutdown::fatal;
+use base::threads;
 use datadir::Format;
 use numbering::ClusterId;
 use parking_lot::Mutex;
@@ -13,32 +15,30 @@ use tokio::sync::oneshot;
 use super::repair::Repair;
 use super::supervise::supervise;
 use super::{Parts, Raft};
-use crate::base::shutdown::fatal;
-use crate::base::threads;
-use crate::raft::consensus::config::RaftConfig;
-use crate::raft::consensus::restored::RestoreCheck;
-use crate::raft::consensus::{Consensus, Current};
-use crate::raft::election::Elections;
-use crate::raft::etcd::{self, Etcd};
-use crate::raft::grpc::service::Service;
-use crate::raft::grpc::{Grpc, probe_all};
-use crate::raft::replication::heartbeats::Heartbeats;
-use crate::raft::requests::{self, Requests, reads};
-use crate::raft::status::{Leader, Shared};
-use crate::raft::storage::apply::{Applier, ApplySink, Record, Surroundings, Thread};
-use crate::raft::storage::apply_timing::Timing;
-use crate::raft::storage::force_new_cluster::force_new_cluster;
-use crate::raft::storage::log_end::Recorder;
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::machine::{Machine, Opened, Persistent};
-use crate::raft::storage::receive_snapshot::ReceiveState;
-use crate::raft::storage::send_snapshot::SendState;
-use crate::raft::storage::state_machine::StateMachine;
-use crate::raft::storage::{codec, open_log};
-use crate::raft::transport::Transports;
-use crate::raft::transport::peers::Peers;
-use crate::raft::transport::roster::Fact;
-use crate::raft::transport::senders::Senders;
+use crate::consensus::config::RaftConfig;
+use crate::consensus::restored::RestoreCheck;
+use crate::consensus::{Consensus, Current};
+use crate::election::Elections;
+use crate::etcd::{self, Etcd};
+use crate::grpc::service::Service;
+use crate::grpc::{Grpc, probe_all};
+use crate::replication::heartbeats::Heartbeats;
+use crate::requests::{self, Requests, reads};
+use crate::status::{Leader, Shared};
+use crate::storage::apply::{Applier, ApplySink, Record, Surroundings, Thread};
+use crate::storage::apply_timing::Timing;
+use crate::storage::force_new_cluster::force_new_cluster;
+use crate::storage::log_end::Recorder;
+use crate::storage::log_store::LogStore;
+use crate::storage::machine::{Machine, Opened, Persistent};
+use crate::storage::receive_snapshot::ReceiveState;
+use crate::storage::send_snapshot::SendState;
+use crate::storage::state_machine::StateMachine;
+use crate::storage::{codec, open_log};
+use crate::transport::Transports;
+use crate::transport::peers::Peers;
+use crate::transport::roster::Fact;
+use crate::transport::senders::Senders;
 
 /// A stop reports its end here.
 type Done = oneshot::Sender<()>;
@@ -61,7 +61,7 @@ impl Raft {
         Self::start_machine(config, etcd, log, machine, sink)
     }
 
-    pub(in crate::raft) fn start_machine(
+    pub(crate) fn start_machine(
         config: RaftConfig,
         etcd: Option<etcd::Settings>,
         log: Inspection,

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use observe::metrics::METRICS;
 use openraft::async_runtime::WatchReceiver;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::observe::metrics::METRICS;
-use crate::raft::consensus::{Consensus, Openraft};
-use crate::raft::grpc::service::Service;
-use crate::raft::requests::membership;
-use crate::raft::transport::Feature;
-use crate::raft::types::{Indexed, StoredMembership};
+use crate::consensus::{Consensus, Openraft};
+use crate::grpc::service::Service;
+use crate::requests::membership;
+use crate::transport::Feature;
+use crate::types::{Indexed, StoredMembership};
 
 /// The longest pause between two checks. With a long heartbeat interval, the log must still be purged in time.
 const PAUSE_MAX: Duration = Duration::from_millis(500);

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 
 /// An overloaded leader is late repeatedly. Each late heartbeat is counted, but for each follower at most one is logged
 /// in this time.

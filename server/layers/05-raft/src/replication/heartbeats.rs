@@ -24,12 +24,12 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::raft::status::Shared;
-use crate::raft::transport::connections::ConnectionKind;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
-use crate::raft::transport::{Append, Heartbeat, Sent, Transport, Transports};
-use crate::raft::types::{Membership, TypeConfig, Vote, is_quorum};
+use crate::status::Shared;
+use crate::transport::connections::ConnectionKind;
+use crate::transport::link::Link;
+use crate::transport::peers::Peers;
+use crate::transport::{Append, Heartbeat, Sent, Transport, Transports};
+use crate::types::{Membership, TypeConfig, Vote, is_quorum};
 
 /// Heartbeats to one peer that may wait for its connection. Further ones are not sent.
 const WAITING_MAX: usize = 1024;

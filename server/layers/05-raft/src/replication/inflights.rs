@@ -9,8 +9,8 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::raft::transport::link::Link;
-use crate::raft::types::TypeConfig;
+use crate::transport::link::Link;
+use crate::types::TypeConfig;
 
 /// Append requests to one peer that may be without an answer. While the peer writes one to disk, the next is on its
 /// way. More would only make the writes smaller.

@@ -23,14 +23,14 @@ use tonic::{Code, Status};
 
 use super::heartbeat_timing::HeartbeatTiming;
 use super::heartbeats::Heartbeats;
-use crate::raft::status::Shared;
-use crate::raft::storage::retention::Retention;
-use crate::raft::storage::state_machine::StateFiles;
-use crate::raft::transport::connections::ConnectionKind;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
-use crate::raft::transport::{Append, Transports};
-use crate::raft::types::{Indexed, Membership, OpenraftNode, Term, TypeConfig, Vote};
+use crate::status::Shared;
+use crate::storage::retention::Retention;
+use crate::storage::state_machine::StateFiles;
+use crate::transport::connections::ConnectionKind;
+use crate::transport::link::Link;
+use crate::transport::peers::Peers;
+use crate::transport::{Append, Transports};
+use crate::types::{Indexed, Membership, OpenraftNode, Term, TypeConfig, Vote};
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type Answers = BoxStream<'static, Rpc<AppendResult<TypeConfig>>>;
@@ -282,12 +282,12 @@ impl NetTransferLeader<TypeConfig> for Client {
 
 #[cfg(test)]
 mod tests {
+    use net::dial::Dialer;
     use numbering::{ClusterId, LogPosition};
 
     use super::*;
-    use crate::net::dial::Dialer;
-    use crate::raft::storage::retention::tests::{ENTRIES, long};
-    use crate::raft::types::new_log_id;
+    use crate::storage::retention::tests::{ENTRIES, long};
+    use crate::types::new_log_id;
 
     /// Whether the stream ends with an error after this many answers. `None`: no answer comes.
     async fn ends(

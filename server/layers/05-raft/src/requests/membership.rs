@@ -16,17 +16,17 @@ mod votes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::error::Unavailable;
 use mutants::Rule;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Precondition};
 use tokio::sync::MutexGuard;
 use tokio::time::{sleep, timeout};
-
-use crate::base::error::Unavailable;
-use crate::raft::consensus::{Consensus, has_caught_up};
-use crate::raft::types::{Change, Indexed, OpenraftNode, StoredMembership, Term, TypeConfig};
 use votes::{Readiness, Votes};
+
+use crate::consensus::{Consensus, has_caught_up};
+use crate::types::{Change, Indexed, OpenraftNode, StoredMembership, Term, TypeConfig};
 
 type Edit = ChangeMembers<u64, OpenraftNode>;
 

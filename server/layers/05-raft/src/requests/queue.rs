@@ -1,10 +1,9 @@
 //! A queue that many threads fill and one task empties. The task says for how many items it waits, and a push wakes it
 //! only when the queue reaches that length.
 
+use base::error::Unavailable;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::base::error::Unavailable;
 
 pub(super) struct Queue<T> {
     state: Mutex<State<T>>,

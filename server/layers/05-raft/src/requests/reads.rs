@@ -2,23 +2,23 @@
 //! is linearizable if it takes its view after the member has applied that index.
 //!
 //! All waiting requests share one round. The leader takes its commit index, and asks a quorum whether it still leads
-//! ([`crate::raft::replication::heartbeats`]). Other members ask the leader.
+//! ([`crate::replication::heartbeats`]). Other members ask the leader.
 //!
 //! A read index is always committed. So every member that stays in the cluster reaches it, also without further writes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::error::Unavailable;
 use mutants::Simulated;
 use numbering::LogPosition;
 use openraft::ServerState;
 use tokio::time::{sleep, timeout};
 
-use crate::base::error::Unavailable;
-use crate::raft::consensus::Consensus;
-use crate::raft::requests::{ReadRequest, Requests};
-use crate::raft::status::Leader;
-use crate::raft::types::{Indexed, Read, new_log_id};
+use crate::consensus::Consensus;
+use crate::requests::{ReadRequest, Requests};
+use crate::status::Leader;
+use crate::types::{Indexed, Read, new_log_id};
 
 /// The number of reads in a round from which the member may count as busy: see `BUSY_ROUND`.
 const BUSY_READS: usize = 3;

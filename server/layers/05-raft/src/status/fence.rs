@@ -14,14 +14,13 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use base::shutdown::{fatal, if_damaged};
 use datadir::{Cause, Format, IF_MAJORITY_LOST};
 use diagnosis::GUIDES;
 use numbering::LogIndex;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
-
-use crate::base::shutdown::{fatal, if_damaged};
 
 /// The fence of this member. Clones share it.
 #[derive(Debug, Clone, Default)]

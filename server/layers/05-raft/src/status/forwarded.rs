@@ -18,7 +18,7 @@ use proto::peer as pb;
 use state::Reply;
 use tokio::sync::oneshot;
 
-use crate::raft::types::{Written, openraft_log_id};
+use crate::types::{Written, openraft_log_id};
 
 /// The smallest value of `sweep_at`.
 const SWEEP_MIN: usize = 1024;
@@ -133,14 +133,14 @@ mod tests {
     use std::task::Poll;
     use std::time::Duration;
 
+    use base::error::Unavailable;
     use futures::poll;
-    use proto::command::command::Op;
+    use prost::Message as _;
+    use proto::command::{Command, command::Op};
     use proto::etcdserverpb::PutRequest;
 
     use super::*;
-    use crate::base::error::Unavailable;
-    use crate::node::Encoded;
-    use crate::node::test_member::{MEMBER, TestMember};
+    use crate::test_raft::{self, MEMBER};
 
     /// Lost proposals are proposed again. If one was not really lost, its command is applied twice.
     #[test]
@@ -160,29 +160,29 @@ mod tests {
     /// again, the command could be applied twice.
     #[tokio::test]
     async fn a_skipped_proposal_is_not_proposed_again() {
-        let member = TestMember::without_leader();
-        let raft = member.node.raft().consensus();
+        let (member, _dir) = test_raft::without_leader();
+        let raft = member.consensus();
         // This leader takes the connection, and never answers. After a refused connection, no log could have the proposal.
         let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let leader = MEMBER + 3;
         raft.peers.add(leader, &format!("http://{}", port.local_addr().expect("an address")));
-        let put = Encoded::new(Op::Put(PutRequest { key: "k".into(), ..Default::default() }));
-        let mut proposal = Box::pin(member.node.propose(put));
+        let put = Command::from(Op::Put(PutRequest { key: "k".into(), ..Default::default() }));
+        let mut proposal = Box::pin(member.propose(put.encode_to_vec().into()));
         let next = || raft.status.forwarded.0.lock().next;
         let number = next();
         let failure = loop {
             // The member notices repeatedly that this leader does not exist.
-            raft.status.set_leader(crate::raft::status::Leader { id: leader, term: 1 });
+            raft.status.set_leader(crate::status::Leader { id: leader, term: 1 });
             raft.status.forwarded.entries_skipped();
             if let Poll::Ready(applied) = poll!(&mut proposal) {
                 break applied.expect_err("no member applies it");
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         };
-        assert_eq!(failure, Unavailable::LeaderChanged.into());
+        assert_eq!(failure, Unavailable::LeaderChanged);
         assert_eq!(next(), number.wrapping_add(1), "it was sent once");
         drop(proposal);
-        member.end().await;
+        member.shutdown().await;
     }
 
     /// The log still contains proposals of the previous process. If a number were used again, a new proposal would get

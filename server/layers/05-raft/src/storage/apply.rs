@@ -15,27 +15,27 @@ use std::sync::Arc;
 use std::time::Instant;
 use std::vec;
 
+use base::shutdown::fatal;
+use base::threads::{self, Running};
 use bytes::Bytes;
+pub(crate) use covered::Record;
 use datadir::{Cause, Repairs};
 use mutants::Mutant;
 use numbering::LogIndex;
+use observe::metrics::METRICS;
 use openraft::storage::ApplyResponder;
 use raftlog::Log;
 use state::auth::TokenChange;
 use state::{Block, Fault, LeaseChange, LogId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::base::shutdown::fatal;
-use crate::base::threads::{self, Running};
-use crate::observe::metrics::METRICS;
-use crate::raft::status::Shared;
-use crate::raft::storage::apply_timing::Timing;
-use crate::raft::storage::codec;
-use crate::raft::storage::machine::Machine;
-use crate::raft::transport::peers::Peers;
-use crate::raft::transport::roster::Fact;
-use crate::raft::types::{Indexed, TypeConfig, peer_urls};
-pub(crate) use covered::Record;
+use crate::status::Shared;
+use crate::storage::apply_timing::Timing;
+use crate::storage::codec;
+use crate::storage::machine::Machine;
+use crate::transport::peers::Peers;
+use crate::transport::roster::Fact;
+use crate::types::{Indexed, TypeConfig, peer_urls};
 
 /// A group of this many entries takes no more from the queue. This limits its memory.
 const GROUP_ENTRIES_MAX: usize = 4096;

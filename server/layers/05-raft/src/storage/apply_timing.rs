@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use observe::metrics::METRICS;
 use prometheus::Histogram;
 use state::{Reply, Response};
-
-use crate::observe::metrics::METRICS;
 
 /// The histograms, looked up once.
 pub(crate) struct Timing {

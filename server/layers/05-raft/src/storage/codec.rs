@@ -8,7 +8,7 @@ use openraft::EntryPayload;
 use prost::Message;
 use raftformat::{BLANK, COMMAND, FORWARDED, MEMBERSHIP, MembershipRecord, ORIGIN_LEN, VoteRecord};
 
-use crate::raft::types::{Command, Membership, OpenraftEntry, OpenraftNode, Vote, new_log_id, position_of};
+use crate::types::{Command, Membership, OpenraftEntry, OpenraftNode, Vote, new_log_id, position_of};
 
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     let leader = vote.leader_id();
@@ -68,7 +68,7 @@ pub(crate) fn decode_entry(entry: raftlog::Entry) -> io::Result<OpenraftEntry> {
 
 /// Converts a committed entry for the state machine.
 pub(crate) fn state_entry(entry: OpenraftEntry) -> state::Entry {
-    let log_id = crate::raft::types::state_log_id(&entry.log_id);
+    let log_id = crate::types::state_log_id(&entry.log_id);
     let body = match entry.payload {
         EntryPayload::Blank => state::EntryBody::Blank,
         EntryPayload::Normal(command) => state::EntryBody::Command(command.into_bytes()),
@@ -99,7 +99,7 @@ mod tests {
     use numbering::LogPosition;
 
     use super::*;
-    use crate::raft::types::Origin;
+    use crate::types::Origin;
 
     #[test]
     fn votes_and_memberships_read_back() {

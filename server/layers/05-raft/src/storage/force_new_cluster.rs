@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 use raftlog::Log;
 
 use super::codec;
-use crate::raft::types::{Indexed, Membership, OpenraftEntry, Vote, new_log_id};
+use crate::types::{Indexed, Membership, OpenraftEntry, Vote, new_log_id};
 
 /// Appends a membership to the log in which this member is alone, and marks all earlier entries as committed. No other
 /// member is left that could have a different log.

@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::threads;
+use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use raftlog::Log;
 use recovery::LogEnd;
 use tokio::sync::Notify;
-
-use crate::base::threads;
-use crate::observe::repeats::Repeats;
 
 /// The delay between a sync of the log and the update of the record. After a crash, the record may lack the entries of this
 /// last period, plus the time of its own write. A loss of those entries goes unnoticed.

@@ -5,6 +5,8 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
+use base::shutdown::fatal;
+use base::threads;
 use bytes::Bytes;
 use futures::stream::{self, Stream, TryStreamExt};
 use numbering::{LogIndex, LogPosition};
@@ -13,14 +15,12 @@ use openraft::{EntryPayload, OptionalSend};
 use raftlog::{Callback, Log};
 use tokio::sync::oneshot;
 
-use crate::base::shutdown::fatal;
-use crate::base::threads;
-use crate::raft::status::Shared;
-use crate::raft::storage::Feed;
-use crate::raft::storage::codec;
-use crate::raft::transport::peers::Peers;
-use crate::raft::transport::roster::Fact;
-use crate::raft::types::{
+use crate::status::Shared;
+use crate::storage::Feed;
+use crate::storage::codec;
+use crate::transport::peers::Peers;
+use crate::transport::roster::Fact;
+use crate::types::{
     Command, Indexed, NOBODY, OpenraftEntry, OpenraftLogId, TypeConfig, Vote, new_log_id, peer_urls,
     position_of,
 };

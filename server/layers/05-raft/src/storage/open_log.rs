@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use observe::metrics::METRICS;
 use raftlog::{Inspection, Log, Observer, Options, RealDisk};
 
-use crate::observe::metrics::METRICS;
-use crate::raft::status::Shared;
+use crate::status::Shared;
 
 /// If the disk has less free space than this …
 const FREE_SPACE_LOW: u64 = 256 << 20;
@@ -67,7 +67,7 @@ async fn flush_all(log: Log, status: Arc<Shared>, wake: Arc<tokio::sync::Notify>
     loop {
         wake.notified().await;
         status.set_flushing(true);
-        crate::base::simulation::wait(crate::base::simulation::Work::Disk).await;
+        base::simulation::wait(base::simulation::Work::Disk).await;
         log.run_pending();
         status.set_flushing(false);
     }

@@ -14,14 +14,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::threads;
+use observe::metrics::METRICS;
 use parking_lot::Mutex;
 use proto::peer as pb;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::base::threads;
-use crate::observe::metrics::METRICS;
-use crate::raft::storage::machine::Verifier;
+use crate::storage::machine::Verifier;
 
 const PART: &str = "part";
 /// A file is synced after this many bytes. A single large sync at its end would delay other writes to the same disk.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use numbering::LogIndex;
 use raftlog::Log;
 
-use crate::raft::storage::send_snapshot::SendState;
+use crate::storage::send_snapshot::SendState;
 
 /// Decides which entries may be purged.
 pub(crate) struct Retention {

@@ -16,10 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use base::threads;
 use bytes::Bytes;
 use datadir::Cause;
 use futures::Stream;
 use numbering::LogIndex;
+use observe::metrics::METRICS;
 use openraft::raft::SnapshotResponse;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
@@ -29,11 +31,9 @@ use state::{Checkpoint, Fault};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
-use crate::base::threads;
-use crate::observe::metrics::METRICS;
-use crate::raft::status::fence::Fence;
-use crate::raft::storage::machine::{Checkpointer, Verifier};
-use crate::raft::types::TypeConfig;
+use crate::status::fence::Fence;
+use crate::storage::machine::{Checkpointer, Verifier};
+use crate::types::TypeConfig;
 
 /// Bytes of a file in one message.
 const CHUNK: usize = 1 << 20;

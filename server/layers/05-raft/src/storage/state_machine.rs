@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 
+use base::threads;
 use datadir::mixed::Waiting;
 use futures::{Stream, StreamExt, TryStreamExt};
 use numbering::LogIndex;
@@ -18,13 +19,12 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
-use crate::base::threads;
-use crate::raft::storage::Feed;
-use crate::raft::storage::apply::{Applier, Position, Waiter};
-use crate::raft::storage::codec;
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::retention::Retention;
-use crate::raft::types::{
+use crate::storage::Feed;
+use crate::storage::apply::{Applier, Position, Waiter};
+use crate::storage::codec;
+use crate::storage::log_store::LogStore;
+use crate::storage::retention::Retention;
+use crate::types::{
     Indexed, Membership, OpenraftLogId, SnapshotMeta, StoredMembership, Term, TypeConfig, openraft_log_id,
 };
 

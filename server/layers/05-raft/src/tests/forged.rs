@@ -3,9 +3,9 @@
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
 use super::*;
-use crate::raft::consensus::{Openraft, forged};
-use crate::raft::storage::log_store::last_log_id;
-use crate::raft::types::{NOBODY, Vote};
+use crate::consensus::{Openraft, forged};
+use crate::storage::log_store::last_log_id;
+use crate::types::{NOBODY, Vote};
 
 /// Runs a test on the only voter, which leads. Our own timer starts no election meanwhile.
 fn with_leader(test: impl AsyncFnOnce(&Raft, Openraft)) {

@@ -23,14 +23,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use state::{compressed, validate};
 
-use crate::node::{Encoded, Field};
-use crate::raft::grpc::wire;
-use crate::raft::storage::codec;
-use crate::raft::storage::codec::{
+use crate::grpc::wire;
+use crate::storage::codec;
+use crate::storage::codec::{
     decode_entry, decode_membership, decode_vote, encode_entry, encode_membership, encode_vote,
 };
-use crate::raft::storage::receive_snapshot::ReceiveState;
-use crate::raft::types::{Membership, OpenraftNode, Vote};
+use crate::storage::receive_snapshot::ReceiveState;
+use crate::types::{Membership, OpenraftNode, Vote};
 
 const SEEDS: u64 = 6000;
 /// The number of inputs that are applied, or written to files.
@@ -286,33 +285,6 @@ fn damaged_votes_cause_no_panic() {
         damage(random, &mut bytes);
         let Ok(read) = decode_vote(&bytes) else { return false };
         assert_eq!(decode_vote(&encode_vote(&read)).expect("just encoded"), read);
-        true
-    });
-}
-
-/// The bytes of a client's request become a command unchanged. They must never become a command of another kind.
-#[test]
-fn damaged_requests_keep_their_kind() {
-    run("requests", SEEDS, |random| {
-        let fields = [(Field::Put, 1), (Field::DeleteRange, 2), (Field::Txn, 3)];
-        let (field, number) = fields[random.random_range(0..3)];
-        let mut bytes = match random.random_range(0..3) {
-            0 => txn(random, 3).encode_to_vec(),
-            _ => command(random).split_off(2),
-        };
-        damage(random, &mut bytes);
-        let Ok((encoded, op)) = Encoded::wrap(field, &bytes) else { return false };
-        let kind = match &op {
-            Op::Put(_) => 1,
-            Op::DeleteRange(_) => 2,
-            Op::Txn(_) => 3,
-            _ => 0,
-        };
-        assert_eq!(kind, number, "{op:?}");
-        assert_eq!(
-            decoded::<command::Command>(&encoded.into_bytes()).and_then(|command| command.op),
-            Some(op)
-        );
         true
     });
 }

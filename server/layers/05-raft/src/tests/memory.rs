@@ -8,7 +8,7 @@ use numbering::LogIndex;
 use parking_lot::Mutex;
 use state::{Applied, Awaited, Checkpoint, Entry, EntryBody, Fault, LogId, Reply, Response};
 
-use crate::raft::storage::machine::{Checkpointer, Machine};
+use crate::storage::machine::{Checkpointer, Machine};
 
 /// The machine applies at most this many entries in one call. The real one stops when replies are long.
 const ENTRIES_A_CALL: usize = 100;
@@ -30,7 +30,7 @@ pub(super) struct Content {
 }
 
 #[derive(Clone, Default)]
-pub(in crate::raft) struct Memory {
+pub(crate) struct Memory {
     pub(super) disk: Arc<Mutex<Disk>>,
 }
 

@@ -10,11 +10,11 @@ use openraft::{OptionalSend, StorageError};
 use tempfile::TempDir;
 
 use super::*;
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::retention::Retention;
-use crate::raft::storage::send_snapshot::SendState;
-use crate::raft::storage::state_machine::{SnapshotBuilder, StateFiles, StateMachine};
-use crate::raft::types::TypeConfig;
+use crate::storage::log_store::LogStore;
+use crate::storage::retention::Retention;
+use crate::storage::send_snapshot::SendState;
+use crate::storage::state_machine::{SnapshotBuilder, StateFiles, StateMachine};
+use crate::types::TypeConfig;
 
 struct Builder;
 

@@ -15,14 +15,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use net::dial::progress::{Phase, Progress, State};
 use parking_lot::Mutex;
 use proto::peer::MESSAGE_BYTES_MAX;
 use proto::peer::peer_client::PeerClient;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
-
-use crate::net::dial::progress::{Phase, Progress, State};
 
 /// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,19 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use base::clock;
 use bytes::Bytes;
+use config::help::QUORATE_VERSION;
 use datadir::Member;
 use http::header::{HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use net::http::{plain_error, respond, version_body};
 use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
 use tonic::body::Body;
-
-use crate::base::clock;
-use crate::config::help::QUORATE_VERSION;
-use crate::net::http::{plain_error, respond, version_body};
 
 /// The header that names the cluster in hexadecimal.
 pub const CLUSTER_ID: &str = "x-etcd-cluster-id";
@@ -101,7 +100,7 @@ pub trait EtcdRoutes: Sync {
 }
 
 /// Converts a member to the format of [`MEMBERS`].
-pub(crate) fn listed(member: pb::Member) -> Member {
+pub fn listed(member: pb::Member) -> Member {
     Member {
         id: member.id,
         peer_urls: member.peer_ur_ls,

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use datadir::url::Url;
 use numbering::{ClusterId, LogIndex};
+use observe::metrics::METRICS;
 use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
@@ -13,8 +14,7 @@ use tonic::{Request, Status};
 
 use super::connections::Connections;
 use super::probes::Probed;
-use crate::observe::metrics::METRICS;
-use crate::raft::types::{Indexed, TypeConfig};
+use crate::types::{Indexed, TypeConfig};
 
 /// The header with the cluster's id. Every call has all three headers.
 pub const CLUSTER_HEADER: &str = "quorate-cluster";

@@ -18,6 +18,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use base::shutdown::stopped;
+use base::threads;
 use datadir::url::Url;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
@@ -25,6 +27,10 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use net::descriptors::Caller;
+use net::listen::{Accepted, AsyncListener, FirstRequest, HEAD_BYTES_MAX, Listener, OpeningTimeout, Stream};
+use net::timed::{Limits, PING_TIMEOUT, Timed};
+use net::tls::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -35,14 +41,6 @@ use tower_service::Service;
 use tracing::{debug, error, info};
 
 use super::http::PeerHttp;
-use crate::base::shutdown::stopped;
-use crate::base::threads;
-use crate::net::descriptors::Caller;
-use crate::net::listen::{
-    Accepted, AsyncListener, FirstRequest, HEAD_BYTES_MAX, Listener, OpeningTimeout, Stream,
-};
-use crate::net::timed::{Limits, PING_TIMEOUT, Timed};
-use crate::net::tls::Acceptor;
 
 /// The bytes that a peer may send on a connection, or on one stream, before this member reads them.
 const WINDOW: u32 = 8 << 20;
@@ -326,7 +324,7 @@ async fn route<G: Grpc>(
         drop(grpc);
         return answer.await;
     }
-    if let Some(redirect) = crate::net::http::paths::to_clean(&request) {
+    if let Some(redirect) = net::http::paths::to_clean(&request) {
         return Ok(redirect.map(Body::new));
     }
     if let Some(etcd) = http.etcd_for(request.uri().path()) {

@@ -9,7 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use net::dial::Dialer;
+use net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
+use net::dial::progress::{Progress, REPLACED};
 use numbering::ClusterId;
+use observe::metrics::METRICS;
 use parking_lot::Mutex;
 use proto::peer as pb;
 use proto::peer::peer_client::PeerClient;
@@ -22,11 +26,7 @@ use super::connections::{Connection, ConnectionKind};
 use super::link::Link;
 use super::roster::{Fact, Roster};
 use super::senders::Senders;
-use crate::net::dial::Dialer;
-use crate::net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
-use crate::net::dial::progress::{Progress, REPLACED};
-use crate::observe::metrics::METRICS;
-use crate::raft::types::timeouts::Timeouts;
+use crate::types::timeouts::Timeouts;
 
 /// The header of a stream that has only heartbeats.
 pub const HEARTBEATS_HEADER: &str = "quorate-heartbeats";

@@ -7,15 +7,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use net::dial::connection_errors::OTHER_CLUSTER;
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::net::dial::connection_errors::OTHER_CLUSTER;
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::Peers;
-use crate::raft::types::preference::Preference;
+use crate::transport::link::Link;
+use crate::transport::peers::Peers;
+use crate::types::preference::Preference;
 
 /// The results of the probes of one peer.
 #[derive(Debug, Clone, Copy)]
@@ -224,11 +224,11 @@ fn log_other_cluster(link: &Link, status: &Status) {
 
 #[cfg(test)]
 mod tests {
+    use net::dial::Dialer;
     use numbering::ClusterId;
 
     use super::*;
-    use crate::net::dial::Dialer;
-    use crate::raft::transport::connections::ConnectionKind;
+    use crate::transport::connections::ConnectionKind;
 
     /// A change of the members needs peers that have answered for five seconds. As in etcd, that time must begin before a
     /// new member serves its clients.

@@ -5,12 +5,11 @@
 use std::io;
 use std::pin::pin;
 
+use base::threads;
 use futures::{Stream, StreamExt};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-
-use crate::base::threads;
 
 /// The threads, which end with this value. By default there are none.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! `--leadership`: the members that should lead, and those that should not.
 
-use crate::config::value::Leadership;
+use config::value::Leadership;
 
 /// A member with a higher preference leads first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

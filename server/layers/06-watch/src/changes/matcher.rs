@@ -12,7 +12,7 @@ use super::Changes;
 use super::budget::Budget;
 use super::index::{Index, Slot};
 use super::store::View;
-use crate::watch::settings::RESPONSE_BYTES_MAX;
+use crate::settings::RESPONSE_BYTES_MAX;
 
 slotmap::new_key_type! {
     /// Names a watcher. The key of a removed watcher never finds a later one.

@@ -6,12 +6,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use base::threads;
 use parking_lot::Mutex;
 use state::Fault;
 
 use super::Change;
 use super::store::View;
-use crate::base::threads;
 
 /// The most changes whose previous records are read together.
 pub const CHANGES_MAX: usize = 2048;

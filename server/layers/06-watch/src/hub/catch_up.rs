@@ -11,14 +11,14 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use base::shutdown::fatal;
+use base::threads;
 use state::Fault;
 
 use super::shared::Shared;
-use crate::base::shutdown::fatal;
-use crate::base::threads;
-use crate::watch::changes::store::View;
-use crate::watch::table::Table;
-use crate::watch::table::sweep::{Gap, REVISIONS_PER_STEP, Step, Sweep};
+use crate::changes::store::View;
+use crate::table::Table;
+use crate::table::sweep::{Gap, REVISIONS_PER_STEP, Step, Sweep};
 
 /// About how many watchers become synced in one step, because the mutex is held meanwhile.
 const JOINS_PER_STEP: usize = if cfg!(test) { 2 } else { 4096 };

@@ -4,12 +4,12 @@
 //! thread must not wait. So it leaves the changes to the dispatcher if the table is locked, if requests are deferred, if
 //! many watchers match, or if a watcher needs a previous record that may be on disk.
 
+use base::shutdown::fatal;
 use state::{Block, Event, Fault};
 
 use super::shared::Shared;
-use crate::base::shutdown::fatal;
-use crate::watch::changes::Changes;
-use crate::watch::table::Table;
+use crate::changes::Changes;
+use crate::table::Table;
 
 /// The most bytes in the records of the changes that are sent directly.
 const BYTES_MAX: usize = 64 << 10;

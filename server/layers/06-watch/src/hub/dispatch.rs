@@ -5,14 +5,14 @@ use std::mem;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use base::shutdown::fatal;
+use base::threads;
 use state::{Block, Fault};
 
 use super::inbox::Taken;
 use super::shared::Shared;
-use crate::base::shutdown::fatal;
-use crate::base::threads;
-use crate::watch::changes::{Change, Changes, previous};
-use crate::watch::table::Table;
+use crate::changes::{Change, Changes, previous};
+use crate::table::Table;
 
 /// How many bytes and revisions are delivered at once. Small enough to keep responses small and the mutex free, large
 /// enough that a burst of changes wakes a stream once and not for every revision.

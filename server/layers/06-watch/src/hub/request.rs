@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use crate::watch::changes::matcher::WatcherKey;
-use crate::watch::table::listeners::Origin;
-use crate::watch::table::watcher::Create;
+use crate::changes::matcher::WatcherKey;
+use crate::table::listeners::Origin;
+use crate::table::watcher::Create;
 
-/// A call of a [`Stream`](crate::watch::Stream) that needs the table.
+/// A call of a [`Stream`](crate::Stream) that needs the table.
 pub enum Request {
     Open,
     /// `asked_at` is the store's revision at the time of the call.

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::inbox::Inbox;
 use super::request::{Deferred, Request};
-use crate::watch::changes::budget::Budget;
-use crate::watch::changes::matcher::WatcherKey;
-use crate::watch::changes::store::Store;
-use crate::watch::queue;
-use crate::watch::queue::item::Item;
-use crate::watch::settings::Options;
-use crate::watch::table::listeners::Origin;
-use crate::watch::table::{Counts, Table};
+use crate::changes::budget::Budget;
+use crate::changes::matcher::WatcherKey;
+use crate::changes::store::Store;
+use crate::queue;
+use crate::queue::item::Item;
+use crate::settings::Options;
+use crate::table::listeners::Origin;
+use crate::table::{Counts, Table};
 
 /// The shortest time between two checks for clients that read nothing.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,12 +6,12 @@ use std::task::{Context, Poll};
 
 use super::request::Request;
 use super::shared::Shared;
-use crate::watch::changes::store::Store;
-use crate::watch::queue::item::Item;
-use crate::watch::queue::postponed::Postponed;
-use crate::watch::queue::{Popped, Queue};
-use crate::watch::table::listeners::{Listeners, Origin};
-use crate::watch::table::watcher::Create;
+use crate::changes::store::Store;
+use crate::queue::item::Item;
+use crate::queue::postponed::Postponed;
+use crate::queue::{Popped, Queue};
+use crate::table::listeners::{Listeners, Origin};
+use crate::table::watcher::Create;
 
 /// An open watch stream. Dropping it ends its watches.
 pub struct Stream {
@@ -20,7 +20,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub(in crate::watch) fn new(shared: Arc<Shared>, listeners: Arc<Listeners>) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, listeners: Arc<Listeners>) -> Self {
         let origin =
             Origin::new(Queue::new(shared.options.queue_bytes_max, shared.budget.clone()), listeners);
         let stream = Self { shared, origin };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mutants::Mutant;
 
 use super::postponed::Postponed;
-use crate::watch::changes::encoding::first_event;
+use crate::changes::encoding::first_event;
 
 /// An entry of a queue. The sender adds the header, and may divide the entry into a response for each revision, or into fragments.
 ///
@@ -76,7 +76,7 @@ pub enum Item {
         parts: Vec<Bytes>,
     },
     /// Changes that are read when the client takes the response. The watch continues after
-    /// [`Stream::sent`](crate::watch::Stream::sent).
+    /// [`Stream::sent`](crate::Stream::sent).
     Postponed {
         /// The id of the watch.
         id: i64,

@@ -9,11 +9,11 @@ use std::ops::ControlFlow;
 use bytes::BytesMut;
 use state::{Fault, KeyRange, Revision};
 
-use crate::watch::changes::Changes;
-use crate::watch::changes::encoding::key_of;
-use crate::watch::changes::matcher::{Form, WatcherKey};
-use crate::watch::changes::store::{Record, Store, View};
-use crate::watch::settings::RESPONSE_REVISIONS_MAX;
+use crate::changes::Changes;
+use crate::changes::encoding::key_of;
+use crate::changes::matcher::{Form, WatcherKey};
+use crate::changes::store::{Record, Store, View};
+use crate::settings::RESPONSE_REVISIONS_MAX;
 
 /// The usual size of the events of one read, in bytes.
 const READ_BYTES: usize = if cfg!(test) { 300 } else { 256 << 10 };
@@ -62,7 +62,7 @@ impl Span {
 }
 
 impl Postponed {
-    pub(in crate::watch) fn new(
+    pub(crate) fn new(
         watcher: WatcherKey,
         range: KeyRange,
         form: Form,
@@ -73,7 +73,7 @@ impl Postponed {
         Self { watcher, range, form, division, spans, last_read: 0, revisions, events, event_bytes }
     }
 
-    pub(in crate::watch) fn watcher(&self) -> WatcherKey {
+    pub(crate) fn watcher(&self) -> WatcherKey {
         self.watcher
     }
 

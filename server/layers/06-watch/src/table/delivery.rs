@@ -8,11 +8,11 @@ use super::Table;
 use super::draft::Draft;
 use super::sweep::Cursor;
 use super::watcher::State;
-use crate::watch::changes::Changes;
-use crate::watch::changes::matcher::{Body, Matcher, WatcherKey};
-use crate::watch::changes::store::View;
-use crate::watch::queue::item::Item;
-use crate::watch::queue::postponed::{Positions, Postponed};
+use crate::changes::Changes;
+use crate::changes::matcher::{Body, Matcher, WatcherKey};
+use crate::changes::store::View;
+use crate::queue::item::Item;
+use crate::queue::postponed::{Positions, Postponed};
 
 /// While the budget is overdrawn, a response is made at once only if it needs at most this many bytes for each watcher.
 const EAGER_BYTES_MAX: usize = if cfg!(test) { 150 } else { 16 << 10 };

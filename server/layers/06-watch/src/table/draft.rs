@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::watcher::Watcher;
-use crate::watch::changes::budget::Reserved;
-use crate::watch::changes::encoding::{Prefix, first_revision, whole_revisions};
-use crate::watch::changes::matcher::Body;
-use crate::watch::queue::postponed::Positions;
-use crate::watch::settings::{RESPONSE_BYTES_MAX, RESPONSE_REVISIONS_MAX};
+use crate::changes::budget::Reserved;
+use crate::changes::encoding::{Prefix, first_revision, whole_revisions};
+use crate::changes::matcher::Body;
+use crate::queue::postponed::Positions;
+use crate::settings::{RESPONSE_BYTES_MAX, RESPONSE_REVISIONS_MAX};
 
 /// An unfinished response.
 pub struct Draft {

@@ -11,9 +11,9 @@ use super::Table;
 use super::delivery::{Delivery, Outcome};
 use super::draft::{Content, Draft, Events};
 use super::watcher::State;
-use crate::watch::changes::matcher::WatcherKey;
-use crate::watch::queue::item::Item;
-use crate::watch::queue::postponed::Positions;
+use crate::changes::matcher::WatcherKey;
+use crate::queue::item::Item;
+use crate::queue::postponed::Positions;
 
 impl Table {
     /// Delivers the changes of a sweep to a watcher that is not live.

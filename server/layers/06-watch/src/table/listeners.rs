@@ -10,9 +10,9 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use state::KeyRange;
 
-use crate::watch::changes::index::{Index, Slot};
-use crate::watch::changes::matcher::WatcherKey;
-use crate::watch::queue::Queue;
+use crate::changes::index::{Index, Slot};
+use crate::changes::matcher::WatcherKey;
+use crate::queue::Queue;
 
 slotmap::new_key_type! {
     /// Names a stream. The key of a removed stream never finds a later one.
@@ -71,7 +71,7 @@ impl Listeners {
 
     /// The watches of a key, and those of the folder with its name: kube-apiserver reads `/registry/pods` and watches
     /// `/registry/pods/`.
-    pub(in crate::watch) fn of(&self, key: &[u8]) -> Vec<(WatcherKey, Arc<Origin>)> {
+    pub(crate) fn of(&self, key: &[u8]) -> Vec<(WatcherKey, Arc<Origin>)> {
         let index = self.0.lock();
         let mut slots = Vec::new();
         if index.any().is_some() {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::sweep::OwnSweep;
 use super::watcher::Watcher;
-use crate::watch::changes::matcher::WatcherKey;
-use crate::watch::queue::Queue;
+use crate::changes::matcher::WatcherKey;
+use crate::queue::Queue;
 
 /// One gRPC stream.
 pub struct OpenStream {

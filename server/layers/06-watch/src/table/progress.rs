@@ -3,9 +3,9 @@
 use super::listeners::StreamKey;
 use super::watcher::{State, Watcher};
 use super::{NO_WATCH, Table};
-use crate::watch::changes::matcher::WatcherKey;
-use crate::watch::queue::Queue;
-use crate::watch::queue::item::Item;
+use crate::changes::matcher::WatcherKey;
+use crate::queue::Queue;
+use crate::queue::item::Item;
 
 impl Table {
     /// Reports the progress of all watches of a stream together. There is no response unless all of them are synced and

@@ -14,12 +14,12 @@ use state::{Fault, Revision};
 use super::draft::Draft;
 use super::listeners::StreamKey;
 use super::watcher::Watcher;
-use crate::watch::changes::budget::Reserved;
-use crate::watch::changes::encoding::key_of;
-use crate::watch::changes::matcher::{Matcher, WatcherKey};
-use crate::watch::changes::store::{Record, View};
-use crate::watch::changes::{Changes, previous};
-use crate::watch::settings::{Options, RESPONSE_REVISIONS_MAX};
+use crate::changes::budget::Reserved;
+use crate::changes::encoding::key_of;
+use crate::changes::matcher::{Matcher, WatcherKey};
+use crate::changes::store::{Record, View};
+use crate::changes::{Changes, previous};
+use crate::settings::{Options, RESPONSE_REVISIONS_MAX};
 
 // These limits are small in tests, so that short histories take many steps.
 

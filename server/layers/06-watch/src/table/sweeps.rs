@@ -10,9 +10,9 @@ use super::listeners::StreamKey;
 use super::open_stream::Sweeping;
 use super::sweep::{Gap, OwnSweep, Step, Sweep};
 use super::watcher::State;
-use crate::watch::changes::matcher::WatcherKey;
-use crate::watch::changes::store::View;
-use crate::watch::queue::item::Item;
+use crate::changes::matcher::WatcherKey;
+use crate::changes::store::View;
+use crate::queue::item::Item;
 
 /// A stream with more lagging watchers than this gets a sweep of its own. In shared sweeps, each of them may read the
 /// history separately.

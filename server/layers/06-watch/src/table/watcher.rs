@@ -3,8 +3,8 @@
 use state::KeyRange;
 
 use super::listeners::{Listening, StreamKey};
-use crate::watch::changes::matcher::{Form, Seat, Wanted};
-use crate::watch::queue::postponed::Division;
+use crate::changes::matcher::{Form, Seat, Wanted};
+use crate::queue::postponed::Division;
 
 /// If a sweep delivers at most this many events at once to a live watcher, each revision is still a response of its own. etcd
 /// queues as many responses before it joins revisions (etcd 3.7: `chanBufLen`).

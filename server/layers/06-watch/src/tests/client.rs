@@ -6,7 +6,7 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
 use super::*;
-use crate::watch::test_store::{History, PastEvent};
+use crate::test_store::{History, PastEvent};
 
 /// The request for one watch, and all its responses.
 pub struct Watched {

@@ -216,7 +216,7 @@ fn a_stream_is_woken_when_it_may_read_requests_again() {
         let mut bench = Bench::new(Options::default());
         let mut client = Client::new(&bench.shared);
         let locked = bench.shared.table.lock();
-        (0..crate::watch::queue::DEFERRED_MAX).for_each(|_| client.stream.cancel(7));
+        (0..crate::queue::DEFERRED_MAX).for_each(|_| client.stream.cancel(7));
         drop(locked);
         assert!(!client.stream.has_space());
         let woken = Arc::new(Woken(AtomicBool::new(false)));

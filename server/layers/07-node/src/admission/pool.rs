@@ -16,12 +16,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use observe::stages::{self, Stage};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-
-use crate::observe::stages::{self, Stage};
 
 /// A request is small up to this many times the amount that each connection may always have.
 const SMALL_PER_MODEST: usize = 4;

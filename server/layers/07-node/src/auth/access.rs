@@ -5,7 +5,7 @@
 //! decided here, for the same users and roles that belong to the view.
 //!
 //! A [`Node`] has the credentials of one client. A node without credentials may do nothing that needs a right. The
-//! member's own commands say so explicitly ([`Encoded::of_member`](crate::node::Encoded::of_member)).
+//! member's own commands say so explicitly ([`Encoded::of_member`](crate::Encoded::of_member)).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use state::KeyRange;
 use state::auth::{Access, AuthError, Users};
 use state::mvcc::View;
 
-use crate::node::auth::User;
-use crate::node::reads::long_read::blocking;
-use crate::node::{Applied, Encoded, Failure, Invalid, Node, read_failure};
+use crate::auth::User;
+use crate::reads::long_read::blocking;
+use crate::{Applied, Encoded, Failure, Invalid, Node, read_failure};
 
 /// How the client of a request identifies itself.
 #[derive(Clone, Default)]
@@ -338,7 +338,7 @@ mod tests {
     use proto::etcdserverpb as pb;
 
     use super::*;
-    use crate::node::test_member::TestMember;
+    use crate::test_member::TestMember;
 
     fn role(name: String) -> Encoded {
         let change = Some(Change::RoleAdd(pb::AuthRoleAddRequest { name }));

@@ -1,10 +1,10 @@
 //! One change of the members, from its checks to its commit. No other change comes between them.
 
 use proto::etcdserverpb as pb;
+use raft::{Change, Feature, MembershipTurn};
 use tokio::sync::MutexGuard;
 
-use crate::node::{Failure, Node, Reconfiguration};
-use crate::raft::{Change, Feature, MembershipTurn};
+use crate::{Failure, Node, Reconfiguration};
 
 /// The right to check and make the next change.
 pub(super) struct ChangeLock<'a> {

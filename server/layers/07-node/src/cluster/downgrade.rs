@@ -6,13 +6,13 @@
 //!
 //! The order of the checks is etcd 3.7's: `version.Manager` and `EtcdServer.Downgrade`.
 
+use config::version::Version;
 use proto::command::Downgrade;
 use proto::command::command::Op;
 use proto::etcdserverpb::downgrade_request::DowngradeAction as Action;
 use tracing::warn;
 
-use crate::config::version::Version;
-use crate::node::{Encoded, Failure, Node};
+use crate::{Encoded, Failure, Node};
 
 /// The reason why a downgrade is not prepared or cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

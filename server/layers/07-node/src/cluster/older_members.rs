@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use observe::repeats::Repeats;
+use raft::Feature;
 use state::log_version::{WITH_AUTH, WITH_COMPRESSION};
 use tracing::warn;
 
-use crate::node::mixed::Unsupported;
-use crate::node::{Failure, Node};
-use crate::observe::repeats::Repeats;
-use crate::raft::Feature;
+use crate::mixed::Unsupported;
+use crate::{Failure, Node};
 
 /// The name of a member that does not know a command, because it runs an older build.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

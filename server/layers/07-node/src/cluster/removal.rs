@@ -6,11 +6,11 @@ use numbering::LogIndex;
 use proto::peer as pb;
 use tracing::error;
 
-use crate::node::insight::INSIGHT;
-use crate::node::{Failure, Node, Reconfiguration};
+use crate::insight::INSIGHT;
+use crate::{Failure, Node, Reconfiguration};
 
 /// Compares the member's history with this one's, and names the entry.
-pub(in crate::node) async fn describe(
+pub(crate) async fn describe(
     node: &Node,
     request: pb::RemovalRequest,
 ) -> Result<pb::RemovalResponse, Failure> {

@@ -3,16 +3,16 @@
 use datadir::ids::hex;
 use proto::etcdserverpb::MemberRemoveRequest;
 use proto::peer::RetireRequest;
+use raft::Feature;
 use tonic::Status;
 use tracing::warn;
 
 use super::change_lock::ChangeLock;
 use super::{quorum, remove_in_turn};
-use crate::node::Node;
-use crate::raft::Feature;
+use crate::Node;
 
 /// Removes the member, unless the cluster may still need its files.
-pub(in crate::node) async fn retire_here(node: &Node, request: RetireRequest) -> Result<(), Status> {
+pub(crate) async fn retire_here(node: &Node, request: RetireRequest) -> Result<(), Status> {
     let raft = node.raft();
     let id = request.member_id;
     if !raft.supports(Feature::Repairs) {

@@ -6,13 +6,12 @@ use std::collections::VecDeque;
 
 pub use diagnosis::INTERVAL_SECONDS;
 use diagnosis::histogram::quantile;
+use observe::metrics::METRICS;
 use parking_lot::Mutex;
 use prometheus::Histogram;
 use prometheus::core::Metric;
 use proto::insight::{Interval, Latency};
-
-use crate::observe::metrics::METRICS;
-use crate::raft::Status;
+use raft::Status;
 
 /// The number of recorded intervals.
 const INTERVALS_MAX: usize = 120;

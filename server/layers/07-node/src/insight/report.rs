@@ -1,12 +1,12 @@
 //! What a member reports about itself, to clients and to other members.
 
+use base::clock::unix_time;
+use config::help::{ETCD_VERSION, QUORATE_VERSION};
+use observe::metrics::METRICS;
 use proto::{etcdserverpb as pb, insight};
 
-use crate::base::clock::unix_time;
-use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
-use crate::node::Node;
-use crate::node::insight::INSIGHT;
-use crate::observe::metrics::METRICS;
+use crate::Node;
+use crate::insight::INSIGHT;
 
 impl Node {
     /// The response to `Status`. Needs neither leader nor quorum.

@@ -7,8 +7,8 @@ use numbering::{EtcdTerm, LeaseId};
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 
-use crate::node::lessor::Renewed;
-use crate::node::{Encoded, Failure, Invalid, Node};
+use crate::lessor::Renewed;
+use crate::{Encoded, Failure, Invalid, Node};
 
 /// Keeps a lease alive. Returns the granted seconds, or 0 if the lease does not exist.
 ///
@@ -78,8 +78,8 @@ mod tests {
     use state::{Lease, LeaseChange};
 
     use super::*;
-    use crate::node::peers::calls;
-    use crate::node::test_member::TestMember;
+    use crate::peers::calls;
+    use crate::test_member::TestMember;
 
     fn grant(id: LeaseId) -> Encoded {
         Encoded::new(Op::LeaseGrant(pb::LeaseGrantRequest { id: id.get(), ttl: 60 }))

@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 use tracing::info;
 
 use super::comparison::{self, Compared};
-use crate::node::peers::calls::at_leader;
-use crate::node::{Failure, Node};
+use crate::peers::calls::at_leader;
+use crate::{Failure, Node};
 
 const REFUSAL: &str = "etcdserver: cannot finish the adoption: ";
 const IS_CLOSED: &str = "the way back to etcd is closed, but the step is not finished: repeat the command";

@@ -26,8 +26,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::adoption::{name, not_ready, refusal, wait_applied};
-use crate::node::reads::long_read::blocking;
-use crate::node::{Encoded, Failure, Node};
+use crate::reads::long_read::blocking;
+use crate::{Encoded, Failure, Node};
 
 /// How long one call waits for a digest. It is far below the timeouts that clients choose.
 const WAIT: Duration = Duration::from_millis(500);

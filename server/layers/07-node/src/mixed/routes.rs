@@ -7,12 +7,12 @@ use http::header::AUTHORIZATION;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use proto::peer::Method;
+use raft::etcd::Etcd;
+use raft::transport::http::EtcdRoutes;
 use tonic::body::Body;
 
-use crate::node::peers::calls;
-use crate::node::{Credentials, Needs, Node};
-use crate::raft::etcd::Etcd;
-use crate::raft::transport::http::EtcdRoutes;
+use crate::peers::calls;
+use crate::{Credentials, Needs, Node};
 
 impl Node {
     /// The paths that the peer port serves beside those of Quorate's protocol.

@@ -10,9 +10,11 @@
 
 use std::future::Future;
 
+use base::error::Unavailable;
 use bytes::Bytes;
 use datadir::Cause;
 use numbering::LeaseId;
+use observe::metrics::METRICS;
 use prost::Message;
 use proto::data_check::{self, request::Task};
 use proto::etcdserverpb as pb;
@@ -21,12 +23,10 @@ use proto::refusal::NOT_LEADER;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use crate::base::error::Unavailable;
-use crate::node::lessor::keep_alive;
-use crate::node::mixed::{adoption, comparison};
-use crate::node::reads::long_read::blocking;
-use crate::node::{Failure, Invalid, Node, cluster, read_failure};
-use crate::observe::metrics::METRICS;
+use crate::lessor::keep_alive;
+use crate::mixed::{adoption, comparison};
+use crate::reads::long_read::blocking;
+use crate::{Failure, Invalid, Node, cluster, read_failure};
 
 /// Answers a call of another member.
 ///

@@ -14,7 +14,7 @@ use state::LogId;
 use tonic::Status;
 use tracing::error;
 
-use crate::node::Node;
+use crate::Node;
 
 /// Checks the requests of leaders. Clones share the result.
 #[derive(Clone)]
@@ -84,7 +84,7 @@ fn refusal() -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::test_member::TestMember;
+    use crate::test_member::TestMember;
 
     #[tokio::test]
     async fn only_a_current_leader_with_a_later_term_at_an_applied_index_is_refused() {

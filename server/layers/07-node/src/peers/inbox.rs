@@ -2,11 +2,11 @@
 
 use std::sync::OnceLock;
 
+use base::error::Unavailable;
 use proto::data_check::{Piece, Request};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::base::error::Unavailable;
-use crate::node::{Failure, Invalid, Node};
+use crate::{Failure, Invalid, Node};
 
 /// A request, and the channel for its response.
 pub type Call = (Request, oneshot::Sender<Result<Piece, Failure>>);

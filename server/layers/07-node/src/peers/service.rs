@@ -5,24 +5,24 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
+use net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{self as pb, MESSAGE_BYTES_MAX};
+use raft::transport::listen::Connection;
+use raft::{
+    CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER, refusal_of_removed,
+};
 use tokio::runtime::Handle;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
-use crate::net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
-use crate::node::Node;
-use crate::node::peers::calls;
-use crate::node::peers::history::History;
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
-use crate::raft::transport::listen::Connection;
-use crate::raft::{
-    CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER, refusal_of_removed,
-};
+use crate::Node;
+use crate::peers::calls;
+use crate::peers::history::History;
 
 /// The maximum number of unknown callers with their own metrics. Any caller can invent ids.
 const STRANGERS_MAX: usize = 32;
@@ -255,7 +255,7 @@ impl Peer for PeerService {
 
     async fn pulses(&self, request: Request<pb::PulseRequest>) -> Answer<Self::PulsesStream> {
         self.accept(request).await?;
-        Ok(Response::new(Box::pin(crate::raft::pulses())))
+        Ok(Response::new(Box::pin(raft::pulses())))
     }
 
     async fn offer_state(&self, request: Request<pb::StateManifest>) -> Answer<pb::StateProgress> {

@@ -9,8 +9,8 @@ use proto::command::command::Op;
 use proto::command::{PrefixLimit, PrefixQuotas};
 use proto::etcdserverpb::{PutRequest, TxnRequest, request_op::Request};
 
-use crate::node::quota::prefixes::prefix_of;
-use crate::node::{Encoded, Failure, Node};
+use crate::quota::prefixes::prefix_of;
+use crate::{Encoded, Failure, Node};
 
 impl Node {
     /// Adds the limits of the prefixes into which a command puts keys. `op` is the decoded command.

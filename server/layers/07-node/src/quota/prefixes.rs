@@ -15,14 +15,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use observe::metrics::METRICS;
 use parking_lot::RwLock;
 use prometheus::{IntCounter, IntGauge};
 use proto::command::PrefixLimit;
 use state::mvcc::View;
 use state::{Block, Fault, Reader};
 
-use crate::node::insight::{end_of, keys_from};
-use crate::observe::metrics::METRICS;
+use crate::insight::{end_of, keys_from};
 
 /// The number of prefixes that are measured at most. Each one has its own series in the metrics.
 const PREFIXES_MAX: usize = 1000;
@@ -176,7 +176,7 @@ impl Inner {
 
 impl Prefixes {
     /// True if `--prefix-quotas` names no prefix.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.patterns.is_empty()
     }
 
@@ -226,7 +226,8 @@ impl Prefixes {
         usage
     }
 
-    pub(crate) fn measure(&self, reader: &Reader) -> Result<(), Fault> {
+    /// Measures the prefixes that match the patterns.
+    pub fn measure(&self, reader: &Reader) -> Result<(), Fault> {
         let view = reader.view();
         for pattern in &self.0.patterns {
             self.0.find(pattern, &view)?;
@@ -256,8 +257,8 @@ mod tests {
     use proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
     use super::*;
-    use crate::node::Encoded;
-    use crate::node::test_member::TestMember;
+    use crate::Encoded;
+    use crate::test_member::TestMember;
 
     fn put(key: &'static str, len: usize) -> PutRequest {
         PutRequest { key: key.into(), value: vec![b'v'; len].into(), ..PutRequest::default() }

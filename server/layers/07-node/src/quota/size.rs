@@ -2,10 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
+use base::shutdown::fatal;
+use observe::metrics::METRICS;
 use state::{Reader, Sizes};
-
-use crate::base::shutdown::fatal;
-use crate::observe::metrics::METRICS;
 
 /// The cost of a lease in bytes. The state machine computes the cost of puts and transactions.
 pub const LEASE_COST: usize = 64;

@@ -6,18 +6,18 @@
 //!  2. Reads of the whole state take turns, and do not occupy a thread while they wait. So do lists ([`Connection`]).
 //!  3. These threads wait only for the disk.
 //!
-//! [`Connection`]: crate::node::admission::Connection
+//! [`Connection`]: crate::admission::Connection
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use observe::metrics::METRICS;
 use state::cancel::read_while;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
-use crate::node::Failure;
-use crate::observe::metrics::METRICS;
+use crate::Failure;
 
 /// If a client reads nothing of a long response for this time, it does not get the rest. Until then the data in the
 /// response keeps its disk space, even if it is deleted meanwhile.
@@ -143,7 +143,7 @@ mod tests {
     /// Ten calls whose clients had gone kept all threads, and lists of more than 128 keys hung.
     #[test]
     fn abandoned_reads_free_their_threads() {
-        crate::base::threads::runtime("read", 2).expect("a runtime").block_on(async {
+        base::threads::runtime("read", 2).expect("a runtime").block_on(async {
             let endless = || {
                 while is_wanted() {
                     std::thread::sleep(Duration::from_millis(1));

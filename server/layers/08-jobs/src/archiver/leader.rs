@@ -3,7 +3,10 @@
 use anyhow::{Context, Result, anyhow};
 use archive::plan::{Entries, Place, Step};
 use archive::{Base, Moment, Part, Suffix, save, time};
+use node::Node;
 use numbering::{EtcdTerm, LogIndex};
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 use state::log_version::WITH_ARCHIVE_MARKS;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -15,9 +18,6 @@ use super::marks::{Marks, Writer};
 use super::resume::Resumed;
 use super::upkeep::{CHECK_INTERVALS, Damage, Upkeep};
 use super::{Findings, REPEATED_AFTER, RevisionTimes, Settings, changes_nothing, ledger, report_gap, resume};
-use crate::node::Node;
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
 
 /// The bytes of commands in one object, before the compression.
 const PART_BYTES: usize = 16 << 20;

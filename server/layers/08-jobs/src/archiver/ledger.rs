@@ -7,14 +7,13 @@ use anyhow::{Context, Result};
 use archive::Branch;
 use archive::marks::Origin;
 use archive::plan::Record;
+use base::shutdown::fatal;
+use base::threads;
 use datadir::mixed::ARCHIVED;
+use node::{Encoded, Node};
 use numbering::{EtcdTerm, LogIndex};
 use proto::command::{Archived, command::Op};
-
-use crate::base::shutdown::fatal;
-use crate::base::threads;
-use crate::node::{Encoded, Node};
-use crate::raft::Feature;
+use raft::Feature;
 
 /// The term in which this member uploads; always 0 if the log cannot record the progress. `None`: it does not upload.
 pub(super) fn turn(node: &Node) -> Option<EtcdTerm> {

@@ -7,11 +7,10 @@ use archive::marks::{self, End, Fact, Mark, Members, Origin, Start};
 use archive::plan::Place;
 use archive::{Branch, Error, time};
 use datadir::url::same_but_for_scheme;
+use node::Node;
 use objects::Store;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-use crate::node::Node;
 
 /// The marks of the branch that this member writes.
 pub(super) struct Marks {

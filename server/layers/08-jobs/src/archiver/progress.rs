@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 
 use archive::plan::{Age, Record, Suspect};
 use archive::time;
+use node::Node;
+use node::insight::INSIGHT;
 use numbering::{EtcdTerm, LogIndex};
 use objects::Keys;
+use observe::metrics::METRICS;
+use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use proto::insight;
+use raft::Feature;
 use tokio::time::MissedTickBehavior;
 use tracing::warn;
 
 use super::duties::{self, Duties};
 use super::{REPEATED_AFTER, RevisionTimes, Settings, changes_nothing, ledger};
-use crate::node::Node;
-use crate::node::insight::INSIGHT;
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::Repeats;
-use crate::raft::Feature;
 
 /// The interval at which a member looks.
 const SECOND: Duration = Duration::from_secs(1);

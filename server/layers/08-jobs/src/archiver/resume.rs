@@ -4,16 +4,16 @@ use anyhow::{Result, bail, ensure};
 use archive::marks::Origin;
 use archive::plan::{Access, Break, Gap, Place, Record, Survey};
 use archive::{Base, Branch, Log, Suffix, catalog, inspect, restore};
+use node::Node;
 use numbering::{EtcdTerm, LogIndex};
 use objects::Store;
 use proto::command::Archived;
+use raft::Feature;
 use state::log_version::WITH_ARCHIVE;
 use tracing::{info, warn};
 
 use super::marks::{Marks, Writer};
 use super::{RevisionTimes, ledger, report_gap};
-use crate::node::Node;
-use crate::raft::Feature;
 
 /// The branch of a new leader.
 pub(super) struct Resumed {

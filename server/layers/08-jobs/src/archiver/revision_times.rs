@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archive::{Moment, time};
+use node::Node;
 use parking_lot::Mutex;
 use state::View;
 use tokio::time::{MissedTickBehavior, timeout};
-
-use crate::node::Node;
 
 /// The time between two notes. A restore needs one in each second, also if a busy host delays one.
 const INTERVAL: Duration = Duration::from_millis(400);

@@ -6,7 +6,9 @@ use archive::checksum::Checksum;
 use archive::expire::Checked;
 use archive::plan::Place;
 use archive::{Base, Branch, Error, Moment, catalog, inspect, time};
+use node::reads::long_read;
 use objects::{Object, Store};
+use observe::repeats::Repeats;
 use state::Reader;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -14,8 +16,6 @@ use tracing::{info, warn};
 
 use super::duties::Task;
 use super::{Findings, REPEATED_AFTER, Settings};
-use crate::node::reads::long_read;
-use crate::observe::repeats::Repeats;
 
 /// The names of the newest entries are checked once in this number of intervals. So are failed checks and removals
 /// repeated.

@@ -15,9 +15,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use base::shutdown::stopped;
 use bytes::Bytes;
 use datadir::ids::hex;
 use futures::future::join_all;
+use node::peers::calls;
+use node::{Failure, Node};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
@@ -27,9 +30,6 @@ use tracing::{error, info, warn};
 
 use super::majority::{self, Ruling};
 use super::raise_alarm;
-use crate::base::shutdown::stopped;
-use crate::node::peers::calls;
-use crate::node::{Failure, Node};
 
 /// The intervals of the checks that a leader makes.
 #[derive(Clone, Copy, Debug, Default)]

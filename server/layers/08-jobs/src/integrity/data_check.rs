@@ -22,23 +22,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use base::clock::unix_time;
+use base::shutdown::stopped;
+use config::flags::Flags;
 use datadir::ids::hex;
+use node::reads::long_read::blocking;
+use node::{Encoded, Failure, Invalid, Node};
 use numbering::LogIndex;
+use observe::metrics::METRICS;
 use proto::data_check::request::Task;
 use proto::data_check::{Piece, Progress, Read, Request, Round, Span, Table, Verdict};
 use proto::peer::Method;
+use round::{Difference, Step};
 use state::PinnedRows;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 use tracing::{debug, info, warn};
-
-use crate::base::clock::unix_time;
-use crate::base::shutdown::stopped;
-use crate::config::flags::Flags;
-use crate::node::reads::long_read::blocking;
-use crate::node::{Encoded, Failure, Invalid, Node};
-use crate::observe::metrics::METRICS;
-use round::{Difference, Step};
 
 /// The cost of a piece: that of one second, but no more than this.
 const PIECE_COST_MAX: u64 = 1 << 20;

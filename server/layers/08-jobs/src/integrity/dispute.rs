@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
+use base::shutdown::stopped;
+use node::Node;
 use numbering::LogIndex;
 use proto::data_check::Verdict;
 use proto::peer::{Fingerprint, Fingerprints, Method};
+use raft::Divergence;
 use tokio::sync::watch;
 
 use super::majority::{self, Ruling};
-use crate::base::shutdown::stopped;
-use crate::node::Node;
-use crate::raft::Divergence;
 
 /// Settles each divergence of this member, until `stop` is true.
 pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {

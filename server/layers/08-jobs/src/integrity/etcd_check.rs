@@ -14,23 +14,23 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use base::clock::unix_time;
+use base::shutdown::stopped;
+use node::Node;
+use node::insight::INSIGHT;
+use node::peers::calls;
 use numbering::LogIndex;
+use observe::repeats::Repeats;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
+use raft::etcd::Etcd;
 use state::HashKv;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
 use super::data_check::Settings;
-use crate::base::clock::unix_time;
-use crate::base::shutdown::stopped;
-use crate::node::Node;
-use crate::node::insight::INSIGHT;
-use crate::node::peers::calls;
-use crate::observe::repeats::Repeats;
-use crate::raft::etcd::Etcd;
 
 /// The shortest pause between two comparisons.
 const PAUSE_MIN: Duration = Duration::from_secs(2);

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use base::shutdown::stopped;
+use node::Node;
+use node::reads::long_read::blocking;
 use tokio::sync::watch;
 use tracing::warn;
-
-use crate::base::shutdown::stopped;
-use crate::node::Node;
-use crate::node::reads::long_read::blocking;
 
 /// Checks at once, and then after each interval of the data check. A finding raises the fence. Runs until `stop` is true.
 pub async fn run(node: Node, interval: Duration, mut stop: watch::Receiver<bool>) {

@@ -1,5 +1,7 @@
 //! Calls the services of a whole member over a connection.
 
+use node::test_member::{CLUSTER, MEMBER, TestMember};
+use node::{Node, Settings};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -11,9 +13,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::client::serve::{self, Listener, Transport};
-use crate::node::test_member::{CLUSTER, MEMBER, TestMember};
-use crate::node::{Node, Settings};
+use crate::serve::{self, Listener, Transport};
 
 /// A cluster with one member, on a free port.
 struct Member {
@@ -32,15 +32,11 @@ impl Member {
         let alone = TestMember::leading(change).await;
         let node = alone.node.clone();
         let (stop, stopping) = watch::channel(false);
-        crate::process::tasks::start_essential(&node, &stopping);
+        jobs::start_essential(&node, &stopping);
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
-        let listener = Listener {
-            socket: crate::net::listen::Listener::Tcp(listener),
-            tls: None,
-            http: None,
-            grpc: true,
-        };
+        let listener =
+            Listener { socket: net::listen::Listener::Tcp(listener), tls: None, http: None, grpc: true };
         let transport = Transport { threads: 1, ..Transport::default() };
         tokio::spawn(serve::run(vec![listener], transport, node.clone(), stopping));
         let channel = Channel::from_shared(format!("http://{address}")).expect("a URL");
@@ -290,10 +286,9 @@ async fn membership_changes_are_refused_with_the_same_errors_as_in_etcd() {
 #[tokio::test]
 async fn members_answer_calls_of_each_other() {
     use bytes::Bytes;
+    use node::peers::calls;
     use prost::Message;
     use proto::peer::Method;
-
-    use crate::node::peers::calls;
 
     let member = Member::start().await;
     member.put("a", "1").await;

@@ -1,4 +1,4 @@
-//! The bytes of a call: messages, bodies, statuses, frames and trailers.
+//! The bytes of a call: messages, bodies, frames and trailers.
 
 pub mod body;
 pub mod deadline;
@@ -6,4 +6,3 @@ pub mod dialect;
 pub mod frames;
 pub mod message;
 pub mod request_body;
-pub mod status;

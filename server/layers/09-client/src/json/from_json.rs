@@ -84,7 +84,7 @@ struct Quoted<'a>(&'a str);
 
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = crate::observe::audit::shortened(self.0);
+        let shown = observe::audit::shortened(self.0);
         write!(f, "{shown:?}{}", if shown.len() < self.0.len() { "…" } else { "" })
     }
 }

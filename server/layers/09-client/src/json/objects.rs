@@ -1,10 +1,10 @@
 //! Splits the body of a request into JSON objects. They may follow each other with or without spaces.
 
 use bytes::{Buf, Bytes, BytesMut};
+use node::{Invalid, Permit};
 use tonic::Status;
 
-use crate::client::api::BodyReader;
-use crate::node::{Invalid, Permit};
+use crate::api::BodyReader;
 
 /// Reads objects from a body.
 pub struct Objects {
@@ -126,7 +126,7 @@ fn broken(invalid: Invalid) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::api::{BoxError, RequestBody};
+    use crate::api::{BoxError, RequestBody};
 
     fn objects(pieces: Vec<Result<Bytes, BoxError>>, limit: usize) -> Objects {
         Objects::new(

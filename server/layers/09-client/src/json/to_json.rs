@@ -15,7 +15,7 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use proto::schema::{Field, Kind, Message};
 use tonic::Status;
 
-use crate::client::api::PREFIX_LEN;
+use crate::api::PREFIX_LEN;
 
 /// The longest key and length of a field, in bytes.
 const HEAD_MAX: usize = 20;
@@ -184,7 +184,7 @@ mod tests {
     use proto::schema::METHODS;
 
     use super::*;
-    use crate::client::api::framed;
+    use crate::api::framed;
 
     fn response_of(path: &str) -> &'static Message {
         METHODS.iter().find(|method| method.path == path).expect("a method").response

@@ -21,6 +21,7 @@ use http::header::{
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
+use net::http::plain_error;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -33,8 +34,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tracing::debug;
 
 use super::{find, json_bytes_max, respond};
-use crate::client::api::{self, Body, RequestBody};
-use crate::net::http::plain_error;
+use crate::api::{self, Body, RequestBody};
 
 /// The text that a server adds to the client's key (RFC 6455, section 1.3).
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";

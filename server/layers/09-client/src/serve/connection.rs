@@ -8,12 +8,18 @@ use std::time::Duration;
 
 use ::http::header::CONTENT_TYPE;
 use ::http::{Method, Request, Response, StatusCode, Version};
+use base::shutdown::stopped;
 use futures::FutureExt;
 use http2::Memory;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use net::http::Visitor;
+use net::http::{self, HttpContext};
+use net::listen::{Accepted, FirstRequest, HEAD_BYTES_MAX, OpeningTimeout, Stream};
+use net::tls;
+use observe::spans;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tonic::Status;
@@ -21,14 +27,8 @@ use tracing::{debug, warn};
 
 use super::Transport;
 use super::stalling::Stalling;
-use crate::base::shutdown::stopped;
-use crate::client::api::{self, Body, Client, Dialect, RequestBody, Wire};
-use crate::client::json;
-use crate::net::http::Visitor;
-use crate::net::http::{self, HttpContext};
-use crate::net::listen::{Accepted, FirstRequest, HEAD_BYTES_MAX, OpeningTimeout, Stream};
-use crate::net::tls;
-use crate::observe::spans;
+use crate::api::{self, Body, Client, Dialect, RequestBody, Wire};
+use crate::json;
 
 /// The headers of an HTTP/1 request must arrive within this time. For the first one, [`OpeningTimeout`] is stricter.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(300);

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http2::{Memory, STALL_CHECK, STALL_MAX};
+use net::forwarding::{WriteHooks, forward_writes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
-
-use crate::net::forwarding::{WriteHooks, forward_writes};
 
 /// A stream whose writes fail after [`STALL_MAX`], if its memory is needed.
 pub struct Stalling<S> {

@@ -7,16 +7,16 @@ use std::task::{Context, Poll, ready};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use base::shutdown::fatal;
+use base::threads;
+use net::listen::Accepted;
+use node::reads::long_read;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, error};
 
 use super::Transport;
 use super::connection::{self, Port};
-use crate::base::shutdown::fatal;
-use crate::base::threads;
-use crate::client::api;
-use crate::net::listen::Accepted;
-use crate::node::reads::long_read;
+use crate::api;
 
 /// The period of `tick`. It is below the usual time limits of requests, which are five seconds or more. A request with a
 /// shorter limit costs one more system call.

@@ -10,8 +10,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use config::Config;
 use datadir::url::Url;
 use http::{HeaderMap, HeaderValue};
+use net::http::Visitor;
+use node::Node;
+use node::auth::Password;
+use observe::audit::shortened;
+use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use proto::command::Caller;
 use sha2::{Digest as _, Sha256};
@@ -21,13 +27,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tracing::warn;
 
-use crate::client::api::Draft;
-use crate::config::Config;
-use crate::net::http::Visitor;
-use crate::node::Node;
-use crate::node::auth::Password;
-use crate::observe::audit::shortened;
-use crate::observe::repeats::Repeats;
+use crate::api::Draft;
 
 /// The number of remembered logins.
 const LOGINS_MAX: usize = 16;

@@ -4,9 +4,16 @@
 
 use std::time::{Duration, Instant};
 
+use base::clock::unix_time;
+use base::error::Unavailable;
 use bytes::Bytes;
 use diagnosis::{Cluster, Finding, Member, diagnose};
 use futures::future::join_all;
+use node::Node;
+use node::insight::history::INTERVAL_SECONDS;
+use node::insight::{INSIGHT, Split};
+use node::reads::long_read::blocking;
+use observe::hidden;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::insight::{Health, Interval};
@@ -16,13 +23,6 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::events::{Event, Events, with_repairs};
-use crate::base::clock::unix_time;
-use crate::base::error::Unavailable;
-use crate::node::Node;
-use crate::node::insight::history::INTERVAL_SECONDS;
-use crate::node::insight::{INSIGHT, Split};
-use crate::node::reads::long_read::blocking;
-use crate::observe::hidden;
 
 /// How long an answer is used again.
 const AGE_MAX: Duration = Duration::from_secs(1);
@@ -142,11 +142,11 @@ async fn prefixes(node: &Node) -> Vec<Prefix> {
     let sizes = match blocking(move || INSIGHT.measure(&view, &split)).await {
         Ok(sizes) => sizes.largest.by_bytes,
         Err(fault) => {
-            crate::node::read_failure(fault);
+            node::read_failure(fault);
             Vec::new()
         }
     };
-    let prefix = |size: crate::node::insight::Size| Prefix {
+    let prefix = |size: node::insight::Size| Prefix {
         prefix: text(&size.prefix),
         keys: size.keys,
         bytes: size.bytes_estimate,

@@ -7,13 +7,12 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use base::clock::unix_time;
+use node::Node;
 use numbering::EtcdTerm;
 use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use serde::Serialize;
-
-use crate::base::clock::unix_time;
-use crate::node::Node;
 
 /// The pause between two comparisons.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -2,19 +2,19 @@ use std::collections::BTreeMap;
 
 use http::HeaderMap;
 use http_body_util::BodyExt as _;
+use net::http::Visitor;
+use node::Encoded;
+use node::test_member::TestMember;
 use proto::command::auth_change::Change;
 use proto::command::{AuthChange, command::Op};
 use proto::{authpb, etcdserverpb as pb};
 use serde_json::Value;
 
 use super::*;
-use crate::net::http::Visitor;
-use crate::node::Encoded;
-use crate::node::test_member::TestMember;
 
 fn ui(flags: &[&str]) -> Ui {
     let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    Ui::new(&crate::config::load(&flags, &BTreeMap::new()).expect("valid flags"))
+    Ui::new(&config::load(&flags, &BTreeMap::new()).expect("valid flags"))
 }
 
 async fn get(ui: &Ui, path: &str, login: Option<&str>) -> (StatusCode, HeaderMap, String) {

@@ -30,6 +30,9 @@ use anyhow::{Context, ensure};
 use datadir::Identity;
 use futures::future::join_all;
 use http::StatusCode;
+use net::dial::Dialer;
+use observe::repeats::{Repeats, without_current_time};
+use raft::transport::http::{ADOPTION, PeerHttp};
 use serde::{Deserialize, Serialize};
 use snapshot::directory::{LogEnd, Position, Restored};
 use snapshot::schema::Member;
@@ -38,11 +41,8 @@ use tracing::warn;
 
 use self::choice::Step;
 use super::trust::Evidence;
-use crate::net::dial::Dialer;
-use crate::observe::repeats::{Repeats, without_current_time};
-use crate::process::bootstrap::fetch_members_from;
-use crate::process::systemd;
-use crate::raft::transport::http::{ADOPTION, PeerHttp};
+use crate::bootstrap::fetch_members_from;
+use crate::systemd;
 
 /// The pause between two rounds in which all other members are asked.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
@@ -87,7 +87,7 @@ struct Stopped {
 }
 
 /// The answer to [`ADOPTION`] of a running member whose cluster continued with etcd's log up to `adopted`.
-pub(in crate::process) fn running_report(identity: Identity, adopted: Position, voters: Vec<u64>) -> String {
+pub(crate) fn running_report(identity: Identity, adopted: Position, voters: Vec<u64>) -> String {
     let Identity { cluster_id, member_id } = identity;
     to_json(&Report { cluster_id, member_id, state: MemberState::Running { adopted, voters } })
 }

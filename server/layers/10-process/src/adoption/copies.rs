@@ -5,18 +5,18 @@
 use std::time::Duration;
 
 use datadir::Founding;
+use node::Node;
+use observe::repeats::Repeats;
 use tracing::info;
 
 use super::cluster::PAUSE;
-use crate::node::Node;
-use crate::observe::repeats::Repeats;
-use crate::process::systemd;
+use crate::systemd;
 
 /// The same line is logged at most once in this time.
 const REPEAT: Duration = Duration::from_secs(60);
 
 /// The ids of the members that have moved in place. Empty if the cluster began in another way.
-pub(in crate::process) fn moved_members(founding: &Founding) -> Vec<u64> {
+pub(crate) fn moved_members(founding: &Founding) -> Vec<u64> {
     if founding.adopted.is_none() || founding.follows_etcd {
         return Vec::new();
     }
@@ -25,7 +25,7 @@ pub(in crate::process) fn moved_members(founding: &Founding) -> Vec<u64> {
 }
 
 /// Returns when most of these members vote. Until then, only a member with the data gets a vote. Learners and removed members do not count.
-pub(in crate::process) async fn until_majority_votes(node: &Node, moved: &[u64]) {
+pub(crate) async fn until_majority_votes(node: &Node, moved: &[u64]) {
     let logged = Repeats::every(REPEAT);
     loop {
         let members = node.reader().members();

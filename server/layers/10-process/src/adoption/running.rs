@@ -2,20 +2,20 @@
 
 use adoption::{has_users_enabled, replace};
 use anyhow::{Context, ensure};
+use config::Config;
 use datadir::{DataDir, RestoredDir};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use net::dial::Dialer;
 use proto::command::EtcdEntry;
+use raft::etcd::{Release, releases};
 use snapshot::bbolt::Database;
 use snapshot::directory::Roster;
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::blocking;
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::process::bootstrap::{RunningCluster, fetch_members_from};
-use crate::process::parts::etcd_rules;
-use crate::raft::etcd::{Release, releases};
+use crate::bootstrap::{RunningCluster, fetch_members_from};
+use crate::parts::etcd_rules;
 
 /// The release whose rules this member takes. `None`: the cluster has stopped as a whole.
 ///

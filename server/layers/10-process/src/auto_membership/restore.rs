@@ -7,14 +7,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
+use config::Config;
 use datadir::DataDir;
+use node::Node;
+use observe::repeats::Repeats;
 use tracing::info;
 
 use super::{PAUSE, REPEAT, restores};
-use crate::config::Config;
-use crate::node::Node;
-use crate::observe::repeats::Repeats;
-use crate::process::systemd;
+use crate::systemd;
 
 /// Fills the directory with the `etcdutl` beside this program. The caller opens the directory again.
 ///

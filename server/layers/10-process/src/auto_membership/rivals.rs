@@ -3,18 +3,18 @@
 //! That happens when volumes of two clusters meet. Both would be behind one address, and nobody can tell which data is right.
 //! A member announces itself before it asks the others. So of two that start together and reach each other, one sees the other.
 
+use config::Config;
 use diagnosis::GUIDES;
 use futures::future::join_all;
+use net::dial::Dialer;
+use node::Node;
+use observe::repeats::Repeats;
+use raft::transport::http::PeerHttp;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::{PAUSE, REPEAT, is_empty};
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::node::Node;
-use crate::observe::repeats::Repeats;
-use crate::process::bootstrap::{RunningCluster, fetch_members_from};
-use crate::raft::transport::http::PeerHttp;
+use crate::bootstrap::{RunningCluster, fetch_members_from};
 
 /// Returns when no configured member that answers serves another cluster.
 pub async fn until_none(config: &Config, node: &Node, dialer: &Dialer, http: &PeerHttp) {

@@ -1,14 +1,14 @@
 //! Stores the scheme of this member's peer URLs, after TLS between the members was turned on or off.
 
+use config::Config;
 use datadir::url::same_but_for_scheme;
+use node::{Node, cluster};
+use observe::repeats::Repeats;
 use proto::etcdserverpb as pb;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::{PAUSE, REPEAT};
-use crate::config::Config;
-use crate::node::{Node, cluster};
-use crate::observe::repeats::Repeats;
 
 /// Returns when the stored URLs have the configured scheme. Other differences stay: they may mean a wrong data directory.
 pub async fn update(config: &Config, node: &Node) {

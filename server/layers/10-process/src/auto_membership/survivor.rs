@@ -7,20 +7,20 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::Context;
+use config::Config;
 use datadir::DataDir;
 use diagnosis::GUIDES;
 use futures::future::join_all;
+use net::dial::Dialer;
+use observe::repeats::Repeats;
 use proto::etcdserverpb as pb;
+use raft::transport::http::Cluster;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::rivals::ask;
 use super::{PAUSE, REPEAT, is_empty};
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::observe::repeats::Repeats;
-use crate::process::PeerView;
-use crate::raft::transport::http::Cluster;
+use crate::PeerView;
 
 /// The variable that [`start_again`] sets. The answers of the voters hold only for a moment, so no file records them.
 const IS_DUE: &str = "QUORATE_SURVIVOR_IS_DUE";

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::Config;
+use net::dial::client_ports::{Cluster, Settings};
 use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -23,9 +25,6 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::debug;
-
-use crate::config::Config;
-use crate::net::dial::client_ports::{Cluster, Settings};
 
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(25);

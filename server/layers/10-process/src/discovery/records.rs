@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::{Context, bail, ensure};
+use config::Config;
 use datadir::url::Url;
 use dns::Service;
 use tracing::{info, warn};
-
-use crate::config::Config;
 
 /// Names and peer URLs of the members, from the records of the domain.
 ///

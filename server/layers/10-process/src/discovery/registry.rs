@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use config::Config;
 use datadir::ids;
 use datadir::parse_initial_cluster;
 use datadir::url::Url;
@@ -19,7 +20,6 @@ use tonic::Status;
 use tracing::{error, info, warn};
 
 use super::client::Client;
-use crate::config::Config;
 
 const REGISTRY: &str = "/_etcd/registry";
 /// After n failures in a row, the pause is 2^n seconds. From this n on it stays the same.

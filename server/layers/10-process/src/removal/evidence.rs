@@ -10,9 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use numbering::LogIndex;
+use raft::LogSummary;
 use state::{LogId, Removal};
-
-use crate::raft::LogSummary;
 
 /// The answer at the URL of another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +27,7 @@ pub(super) enum Answer {
 
 /// The result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::process) enum Verdict {
+pub(crate) enum Verdict {
     /// This member was removed, and the others have all its committed entries.
     Proven,
     /// The peer with this id has removed it, but lacks some of its entries.

@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
-use server::client::serve::Transport;
-use server::config::TlsVersion;
-use server::config::value::{Strings, Value};
-use server::net::dial::client_ports::Settings;
-use server::net::tls::{self, Ciphers, ClientTls, ProxyTls};
+use client::serve::Transport;
+use config::TlsVersion;
+use config::value::{Strings, Value};
+use net::dial::client_ports::Settings;
+use net::tls::{self, Ciphers, ClientTls, ProxyTls};
 use tracing::warn;
 
 use super::super::discovery::DiscoveryFlags;

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::header::{ALLOW, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use net::dial::client_ports::Settings;
+use net::http::{plain_error, respond};
+use observe::metrics::METRICS;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use server::net::dial::client_ports::Settings;
-use server::net::http::{plain_error, respond};
-use server::observe::metrics::METRICS;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -69,7 +69,7 @@ pub async fn serve<B>(
     namespace: &Namespace,
     own_client: &OwnClient,
 ) -> Response<Full<Bytes>> {
-    if let Some(redirect) = server::net::http::paths::to_clean(request) {
+    if let Some(redirect) = net::http::paths::to_clean(request) {
         return redirect;
     }
     let checked = match request.uri().path() {
@@ -117,9 +117,7 @@ async fn check_read(upstream: &Upstream, namespace: &Namespace) -> Result<(), St
 async fn member_metrics(upstream: &Upstream) -> Response<Full<Bytes>> {
     match upstream.get("/metrics").await {
         // The member may trust the proxy, but not all of its callers.
-        Ok(text) => {
-            respond(StatusCode::OK, "text/plain; version=0.0.4", server::observe::hidden::in_metrics(&text))
-        }
+        Ok(text) => respond(StatusCode::OK, "text/plain; version=0.0.4", observe::hidden::in_metrics(&text)),
         Err(error) => {
             warn!(error = format!("{error:#}"), "cannot read the metrics of a member");
             plain_error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error")

@@ -3,13 +3,13 @@
 //! Only messages with keys are decoded. The proxy forwards all others as they are.
 
 use bytes::{Bytes, BytesMut};
+use client::api::{framed, put_prefix};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
 use proto::{v3electionpb as election, v3lockpb as lock};
-use server::client::api::{framed, put_prefix};
 use tonic::Status;
 
 /// The keys that the clients of this proxy see.
@@ -103,7 +103,7 @@ fn convert<M: Message + Default + HasKeys>(namespace: &Namespace, message: Bytes
 
 /// Only adds the gRPC prefix to a message.
 pub fn keep(_namespace: &Namespace, message: Bytes) -> Result<Bytes, Status> {
-    let mut bytes = BytesMut::with_capacity(message.len() + server::client::api::PREFIX_LEN);
+    let mut bytes = BytesMut::with_capacity(message.len() + client::api::PREFIX_LEN);
     put_prefix(&mut bytes, message.len());
     bytes.extend_from_slice(&message);
     Ok(bytes.freeze())

@@ -4,10 +4,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
+use client::api::body::trailers;
+use client::api::{BoxError, Counter, PREFIX_LEN, framed_len};
 use http::HeaderMap;
 use http_body::{Body, Frame};
-use server::client::api::body::trailers;
-use server::client::api::{BoxError, Counter, PREFIX_LEN, framed_len};
 use tonic::Status;
 
 /// Converts a message. The result has the gRPC prefix.
@@ -103,8 +103,8 @@ where
 mod tests {
     use std::convert::Infallible;
 
+    use client::api::put_prefix;
     use http_body_util::{BodyExt, StreamBody};
-    use server::client::api::put_prefix;
 
     use super::*;
 

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::api::body::{self, Body, Pieces};
+use client::api::{Messages, framed};
 use http::Response;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use server::client::api::body::{self, Body, Pieces};
-use server::client::api::{Messages, framed};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

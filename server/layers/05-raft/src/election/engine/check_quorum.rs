@@ -3,7 +3,7 @@
 //! A leader gives way only if the other members may do better without it. If all disks stall together, or if the leader
 //! is one of two members, they cannot.
 
-use crate::raft::types::{Membership, is_quorum};
+use crate::types::{Membership, is_quorum};
 
 /// The condition of a voter, as the leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::check_quorum::Condition;
-use crate::raft::transport::probes::Answer;
-use crate::raft::types::preference::Preference;
-use crate::raft::types::timeouts::Timeouts;
-use crate::raft::types::{OpenraftLogId, StoredMembership, Vote, is_quorum};
+use crate::transport::probes::Answer;
+use crate::types::preference::Preference;
+use crate::types::timeouts::Timeouts;
+use crate::types::{OpenraftLogId, StoredMembership, Vote, is_quorum};
 
 /// A member's knowledge at one moment.
 #[derive(Debug, Clone)]

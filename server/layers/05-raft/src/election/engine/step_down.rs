@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::facts::Facts;
-use crate::raft::types::is_quorum;
+use crate::types::is_quorum;
 
 /// The reason why a leader steps down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -7,9 +7,9 @@ use numbering::LogPosition;
 
 use super::facts::Peer;
 use super::*;
-use crate::raft::transport::probes::Answer;
-use crate::raft::types::timeouts::Timeouts;
-use crate::raft::types::{Membership, StoredMembership, Vote, new_log_id};
+use crate::transport::probes::Answer;
+use crate::types::timeouts::Timeouts;
+use crate::types::{Membership, StoredMembership, Vote, new_log_id};
 
 const TERM: u64 = 7;
 const LONG: Duration = Duration::from_secs(3);

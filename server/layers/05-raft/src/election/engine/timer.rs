@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use mutants::Simulated;
 
 use super::facts::Facts;
-use crate::raft::types::Vote;
-use crate::raft::types::preference::Preference;
-use crate::raft::types::timeouts::Timeouts;
+use crate::types::Vote;
+use crate::types::preference::Preference;
+use crate::types::timeouts::Timeouts;
 
 /// The early first election waits until this many peers answer, or all peers if there are fewer. By then this member would
 /// have heard from an existing leader.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use adoption::entries;
+use base::error::Unavailable;
 use numbering::EtcdTerm;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
@@ -15,12 +16,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use crate::base::error::Unavailable;
-use crate::raft::etcd::{Etcd, NUMBER_BITS, Proposal, Release};
-use crate::raft::requests::reply;
-use crate::raft::status::Leader;
-use crate::raft::storage::log_store::last_log_id;
-use crate::raft::types::{Command, Indexed, Origin, ResultSender, Term, Written};
+use crate::etcd::{Etcd, NUMBER_BITS, Proposal, Release};
+use crate::requests::reply;
+use crate::status::Leader;
+use crate::storage::log_store::last_log_id;
+use crate::types::{Command, Indexed, Origin, ResultSender, Term, Written};
 
 /// The memory for proposals of other members that are not committed. Further ones are dropped, as Raft allows.
 pub(crate) const BYTES_MAX: usize = 512 << 20;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use base::threads;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use http::{Request, StatusCode};
@@ -19,13 +20,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 
-use crate::base::threads;
-use crate::raft::etcd::Etcd;
-use crate::raft::etcd::follower::plan::EtcdLogId;
-use crate::raft::etcd::follower::term_of;
-use crate::raft::etcd::transport::client::read;
-use crate::raft::etcd::transport::frames::frame;
-use crate::raft::types::Vote;
+use crate::etcd::Etcd;
+use crate::etcd::follower::plan::EtcdLogId;
+use crate::etcd::follower::term_of;
+use crate::etcd::transport::client::read;
+use crate::etcd::transport::frames::frame;
+use crate::types::Vote;
 
 /// Bytes in one piece of the body.
 const PIECE_BYTES: usize = 256 << 10;
@@ -36,7 +36,7 @@ type Pieces = mpsc::Sender<io::Result<Bytes>>;
 
 impl Etcd {
     /// Returns the size of the file once the follower has installed it. Calls `progressed` regularly meanwhile.
-    pub(in crate::raft) async fn send_database(
+    pub(crate) async fn send_database(
         self: &Arc<Self>,
         to: u64,
         vote: Vote,

@@ -1,5 +1,6 @@
 //! This member's requests to etcd. The callers set the time limits.
 
+use base::error::Unavailable;
 use bytes::Bytes;
 use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -15,10 +16,9 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::services::{KEEP_ALIVE, NO_LEASE, PROMOTE, TIME_TO_LIVE};
-use crate::base::error::Unavailable;
-use crate::raft::etcd::Etcd;
-use crate::raft::transport::http::MEMBERS;
-use crate::raft::types::Read;
+use crate::etcd::Etcd;
+use crate::transport::http::MEMBERS;
+use crate::types::Read;
 
 /// The response to `/members/hashkv`.
 #[derive(Default, Deserialize)]

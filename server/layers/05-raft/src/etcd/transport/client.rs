@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::Bytes;
+use config::help::{ETCD_VERSION, QUORATE_VERSION};
 use datadir::url::Url;
 use futures::future::BoxFuture;
 use http::header::HeaderName;
@@ -14,18 +15,17 @@ use http::request::Builder;
 use http::{HeaderMap, HeaderValue, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper_util::client::legacy::{self, connect};
+use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use net::dial::connection_errors::describe_connection_error;
+use net::dial::{Dialer, Stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
-use crate::config::help::{ETCD_VERSION, QUORATE_VERSION};
-use crate::net::dial::connection_errors::describe_connection_error;
-use crate::net::dial::{Dialer, Stream};
-use crate::raft::consensus::config::RaftConfig;
-use crate::raft::transport::http::{CLUSTER_ID, PROGRAM};
-use crate::raft::transport::link::Link;
+use crate::consensus::config::RaftConfig;
+use crate::transport::http::{CLUSTER_ID, PROGRAM};
+use crate::transport::link::Link;
 
 /// The header with the sender's release.
 pub(crate) const VERSION: &str = "x-server-version";
@@ -127,11 +127,5 @@ impl tower_service::Service<Uri> for Connector {
             let stream = dialer.without_limits().connect_http1(&url).await;
             stream.map(TokioIo::new).map_err(|error| io::Error::other(describe_connection_error(&error)))
         })
-    }
-}
-
-impl connect::Connection for Stream {
-    fn connected(&self) -> connect::Connected {
-        connect::Connected::new()
     }
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use datadir::mixed::RELEASE;
 use http::{Request, StatusCode};
+use observe::metrics::METRICS;
+use observe::repeats::{Repeats, without_current_time};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
@@ -14,14 +16,12 @@ use tracing::warn;
 
 use super::client::{VERSION, next_bytes, read};
 use super::frames::Frames;
-use crate::observe::metrics::METRICS;
-use crate::observe::repeats::{Repeats, without_current_time};
-use crate::raft::etcd::release::Versions;
-use crate::raft::etcd::{Etcd, Release, stop};
-use crate::raft::transport::http::PROGRAM;
-use crate::raft::transport::link::Link;
-use crate::raft::transport::peers::refusal_of_removed;
-use crate::raft::transport::probes::Answer;
+use crate::etcd::release::Versions;
+use crate::etcd::{Etcd, Release, stop};
+use crate::transport::http::PROGRAM;
+use crate::transport::link::Link;
+use crate::transport::peers::refusal_of_removed;
+use crate::transport::probes::Answer;
 
 /// Takes the next message of a stream.
 type Pop = fn(&mut Frames) -> anyhow::Result<Option<proto::raftpb::Message>>;
@@ -45,7 +45,7 @@ impl Etcd {
     }
 
     /// Probes a peer now.
-    pub(in crate::raft) async fn ping(&self, link: &Link) -> Result<Answer, Status> {
+    pub(crate) async fn ping(&self, link: &Link) -> Result<Answer, Status> {
         let answer = timeout(self.peers.timeouts().probe(), self.ask_version(link))
             .await
             .context("no answer")

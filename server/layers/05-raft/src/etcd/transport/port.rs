@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use config::help::QUORATE_VERSION;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper::body::Incoming;
+use net::dial::connection_errors::OTHER_CLUSTER;
+use net::http::{plain_error, respond};
+use observe::repeats::Repeats;
 use prost::Message as _;
 use proto::raftpb::Message;
 use tokio::time::timeout;
@@ -22,12 +26,8 @@ use tracing::warn;
 
 use super::client::{TO, header, read};
 use super::services;
-use crate::config::help::QUORATE_VERSION;
-use crate::net::dial::connection_errors::OTHER_CLUSTER;
-use crate::net::http::{plain_error, respond};
-use crate::observe::repeats::Repeats;
-use crate::raft::etcd::{Etcd, Release};
-use crate::raft::transport::http::{CLUSTER_ID, PROGRAM};
+use crate::etcd::{Etcd, Release};
+use crate::transport::http::{CLUSTER_ID, PROGRAM};
 
 impl Etcd {
     /// True if a path belongs to etcd's protocol.

@@ -11,8 +11,8 @@ use proto::raftpb::{Kind, Message};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{sleep, timeout};
 
-use crate::raft::etcd::Etcd;
-use crate::raft::transport::link::Link;
+use crate::etcd::Etcd;
+use crate::transport::link::Link;
 
 /// Messages that may wait for one member, as in etcd. Further ones are lost.
 const WAITING_MAX: usize = 64;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use proto::raftpb::{Kind, Message};
 
-use crate::raft::etcd::follower::{term_of, vote_of};
-use crate::raft::etcd::{Etcd, Release};
+use crate::etcd::follower::{term_of, vote_of};
+use crate::etcd::{Etcd, Release};
 
 impl Etcd {
     /// Takes a message. `release` is the sender's, if it runs etcd. Waits while too many entries are not on disk.

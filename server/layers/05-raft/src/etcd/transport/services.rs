@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use net::http::{plain_error, respond};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
@@ -11,8 +12,7 @@ use proto::peer::Method;
 use tonic::{Code, Status};
 
 use super::client::read;
-use crate::net::http::{plain_error, respond};
-use crate::raft::transport::http::listed;
+use crate::transport::http::listed;
 
 pub(crate) const KEEP_ALIVE: &str = "/leases";
 pub(crate) const TIME_TO_LIVE: &str = "/leases/internal";

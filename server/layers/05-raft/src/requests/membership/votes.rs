@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use mutants::Rule;
 
-use crate::raft::types::Membership;
+use crate::types::Membership;
 
 /// The members that clients see as voters.
 #[derive(Debug)]

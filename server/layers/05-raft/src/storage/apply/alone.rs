@@ -6,12 +6,12 @@
 
 use std::vec;
 
+use base::shutdown::{fatal, stop_following};
 use datadir::Cause;
 use state::{Fault, LogId, Refusal, Reply};
 
 use super::{ApplySink, Waiter, Worker, count_members, read_after, record_if_stuck};
-use crate::base::shutdown::{fatal, stop_following};
-use crate::raft::storage::machine::Machine;
+use crate::storage::machine::Machine;
 
 /// Returns true if the process can continue after the fault: the fault is a damaged block, the member has no peers, and
 /// its state could be reloaded. The reload drops the half-applied changes, but none that readers have seen.

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use recovery::Covered;
 use state::LogId;
 
 use super::Position;
-use crate::observe::repeats::Repeats;
 
 /// Writes the record. Clones share it.
 #[derive(Clone)]

@@ -9,15 +9,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use base::shutdown::fatal;
 use datadir::Cause;
+use observe::metrics::METRICS;
 use state::{EntryBody, Fault, LogId};
 use tracing::warn;
 
 use super::{ApplySink, Batch, Position, Waiter, Worker, read_after};
-use crate::base::shutdown::fatal;
-use crate::observe::metrics::METRICS;
-use crate::raft::storage::machine::Machine;
-use crate::raft::types::Indexed;
+use crate::storage::machine::Machine;
+use crate::types::Indexed;
 
 impl<M: Machine, S: ApplySink> Worker<M, S> {
     /// Skips committed entries that the stuck state cannot apply. Their proposers get `Refusal::Corrupt`. A change of the

@@ -6,16 +6,16 @@ use std::net::TcpListener;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use config::Config;
+use net::dial::Dialer;
+use net::tls::test_pki::Pki;
 use proto::etcdserverpb as pb;
 use proto::peer::ProbeRequest;
 use proto::peer::peer_client::PeerClient;
 use tonic::Code;
 
 use super::*;
-use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::net::tls::tests::Pki;
-use crate::raft::transport::http::Cluster;
+use crate::transport::http::Cluster;
 
 /// Refuses every call as unimplemented. The function gives the message.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ impl Cluster for NoMembers {
 
 fn config(line: &str) -> Config {
     let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    crate::config::load(&args, &BTreeMap::new()).expect(line)
+    config::load(&args, &BTreeMap::new()).expect(line)
 }
 
 /// A running peer port.
@@ -296,7 +296,7 @@ async fn generated_certificates_are_not_verified() {
 async fn a_peer_url_can_be_a_unix_socket() {
     let dir = tempfile::tempdir().unwrap();
     let url = Url::parse(&format!("unix://{}", dir.path().join("peer").display())).unwrap();
-    let listener = crate::net::listen::bind(&url, &config("").flags).unwrap();
+    let listener = net::listen::bind(&url, &config("").flags).unwrap();
     let grpc = DeferredService::default();
     start(&grpc);
     let (_stop, stopping) = watch::channel(false);

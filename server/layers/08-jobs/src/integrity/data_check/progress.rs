@@ -7,12 +7,11 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
+use node::Node;
+use node::reads::long_read::blocking;
+use observe::metrics::METRICS;
 use prost::Message;
 use proto::data_check::{Progress, Table};
-
-use crate::node::Node;
-use crate::node::reads::long_read::blocking;
-use crate::observe::metrics::METRICS;
 
 /// The progress that this member knows.
 pub(super) struct Stored {

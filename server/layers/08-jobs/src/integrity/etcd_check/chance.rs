@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
+use node::Node;
 use state::HashKv;
 use tokio::time::{Instant, sleep};
-
-use crate::node::Node;
 
 /// After this time without a write, etcd may read its database.
 const QUIET: Duration = Duration::from_secs(10);

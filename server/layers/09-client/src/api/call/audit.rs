@@ -5,6 +5,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use datadir::ids::hex;
+use node::Node;
+use node::auth::Auth;
+use observe::audit::{Range, Record, Subject};
+use observe::metrics::grpc::code_name;
 use prost::Message;
 use proto::authpb::permission::Type as PermissionType;
 use proto::etcdserverpb::{self as pb, request_op::Request};
@@ -15,10 +19,6 @@ use tonic::Code;
 
 use super::method::Method;
 use super::txn_size;
-use crate::node::Node;
-use crate::node::auth::Auth;
-use crate::observe::audit::{Range, Record, Subject};
-use crate::observe::metrics::grpc::code_name;
 
 /// A transaction whose decoded lists need more bytes is not decoded for its line. Its client may not even have a login.
 const DECODED_MAX: usize = 4 << 20;

@@ -7,10 +7,14 @@
 use std::sync::LazyLock;
 use std::time::Instant;
 
+use base::error::Unavailable;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use node::{Failure, Invalid, Node};
+use observe::metrics::METRICS;
+use observe::metrics::grpc::Method as Series;
 use parking_lot::RwLock;
 use prometheus::IntCounter;
 use prost::Message;
@@ -22,13 +26,9 @@ use tracing::warn;
 use super::method::Method;
 use super::method::OnLearner;
 use super::slow::{Sending, Times};
-use crate::base::error::Unavailable;
-use crate::client::api::wire::body::{Body, Monitored, reply, reply_with};
-use crate::client::api::wire::message::decode;
-use crate::client::api::wire::message::framed;
-use crate::node::{Failure, Invalid, Node};
-use crate::observe::metrics::METRICS;
-use crate::observe::metrics::grpc::Method as Series;
+use crate::api::wire::body::{Body, Monitored, reply, reply_with};
+use crate::api::wire::message::decode;
+use crate::api::wire::message::framed;
 
 /// How many client versions have their own counter. There must be a limit, because clients can send any text.
 const CLIENT_VERSIONS_MAX: usize = 32;

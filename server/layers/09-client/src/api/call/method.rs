@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
-use crate::node::{Invalid, Needs};
-use crate::observe::metrics::METRICS;
-use crate::observe::metrics::grpc::Method as Series;
+use node::{Invalid, Needs};
+use observe::metrics::METRICS;
+use observe::metrics::grpc::Method as Series;
 
 /// Whether a learner serves a method. A learner refuses most methods, because its data may be old.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

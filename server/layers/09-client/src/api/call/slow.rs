@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use node::Node;
+use observe::repeats::Repeats;
+use observe::stages::{Stage, Stages};
 use tonic::Code;
 use tracing::warn;
 
 use super::method::Method;
-use crate::node::Node;
-use crate::observe::repeats::Repeats;
-use crate::observe::stages::{Stage, Stages};
 
 /// When a disk hangs, thousands of requests are slow at once. So each method gets one line in a second.
 static LINES: Repeats = Repeats::every(Duration::from_secs(1));

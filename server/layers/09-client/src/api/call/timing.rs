@@ -3,9 +3,8 @@
 use std::sync::LazyLock;
 use std::time::Instant;
 
+use observe::metrics::METRICS;
 use prometheus::Histogram;
-
-use crate::observe::metrics::METRICS;
 
 /// The histograms of one kind of request.
 pub struct Timing {

@@ -6,13 +6,13 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::{Frame, SizeHint};
+use observe::spans::{Call, Part, part};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Operation;
 use tonic::Code;
 
-use crate::client::api::wire::body::Body;
-use crate::client::api::wire::request_body::BoxError;
-use crate::observe::spans::{Call, Part, part};
+use crate::api::wire::body::Body;
+use crate::api::wire::request_body::BoxError;
 
 /// Waits for the response to a call, and ends its span. `streams`: the method sends any number of messages.
 pub async fn traced(

@@ -4,14 +4,14 @@
 //! to measure older versions of keys.
 
 use bytes::Bytes;
+use node::admission::Connection;
+use node::{Failure, Node, Permit, read_failure};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{self as pb};
 use state::mvcc::{Query, Rows, Sort, Target, View};
 use state::{Fault, KeyRange, response_limit};
 
 use super::read_thread::{Thread, is_past, is_surely_short};
-use crate::node::admission::Connection;
-use crate::node::{Failure, Node, Permit, read_failure};
 
 /// A response of up to this many bytes is sent in one piece. A larger one is sent in several pieces, and reserves only
 /// this many bytes for them.
@@ -212,11 +212,11 @@ fn decoded(rows: usize, encoded_len: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use node::Encoded;
+    use node::test_member::TestMember;
     use proto::command::command::Op;
 
     use super::*;
-    use crate::node::Encoded;
-    use crate::node::test_member::TestMember;
 
     /// Regression: the estimate counted only the keys that still exist.
     #[tokio::test]

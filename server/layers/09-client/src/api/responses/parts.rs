@@ -7,6 +7,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use http::Response;
+use node::admission::Connection;
+use node::reads::long_read::PAUSE_MAX;
+use node::{Invalid, Node, Permit, read_failure};
 use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, message};
@@ -18,11 +21,8 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::cost::ROW_BYTES;
-use crate::client::api::wire::body::{Body, Pieces, stream};
-use crate::client::api::wire::message::{PREFIX_LEN, put_prefix};
-use crate::node::admission::Connection;
-use crate::node::reads::long_read::PAUSE_MAX;
-use crate::node::{Invalid, Node, Permit, read_failure};
+use crate::api::wire::body::{Body, Pieces, stream};
+use crate::api::wire::message::{PREFIX_LEN, put_prefix};
 
 /// The size of a piece, in bytes. Together with its last row, it usually fits into two writes of the connection.
 pub const CHUNK: usize = 464 << 10;

@@ -5,6 +5,7 @@
 //! one is read and sent in several pieces, as fast as the client receives them: a list of any length needs memory for only one piece.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use node::{Failure, Node, Permit, read_failure};
 use proto::etcdserverpb as pb;
 use state::Fault;
 use state::mvcc::Rows;
@@ -12,10 +13,9 @@ use state::mvcc::Rows;
 use super::cost;
 use super::parts::{CHUNK, Parts};
 use super::read_thread::{self, Thread};
-use crate::client::api::call::interceptor::Answer;
-use crate::client::api::wire::body::reply_with;
-use crate::client::api::wire::message::{PREFIX_LEN, put_prefix};
-use crate::node::{Failure, Node, Permit, read_failure};
+use crate::api::call::interceptor::Answer;
+use crate::api::wire::body::reply_with;
+use crate::api::wire::message::{PREFIX_LEN, put_prefix};
 
 // Fields of a RangeResponse.
 const HEADER: u32 = 1;

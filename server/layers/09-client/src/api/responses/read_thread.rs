@@ -9,11 +9,10 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{UsageWho, getrusage};
+use node::admission::Connection;
+use node::{Failure, read_failure};
 use state::KeyRange;
 use state::mvcc::{Query, View};
-
-use crate::node::admission::Connection;
-use crate::node::{Failure, read_failure};
 
 /// A read of up to this many rows is short.
 const SHORT_ROWS_MAX: i64 = 128;
@@ -114,12 +113,12 @@ fn has_used_disk() -> bool {
 
 #[cfg(test)]
 mod tests {
-    use state::mvcc::{Sort, Target};
-
     use std::thread::{self, ThreadId};
 
+    use node::test_member::TestMember;
+    use state::mvcc::{Sort, Target};
+
     use super::*;
-    use crate::node::test_member::TestMember;
 
     /// Takes long, as if the disk or a busy processor had delayed it.
     fn slow_read(uses_disk: bool) -> ThreadId {

@@ -5,14 +5,13 @@
 //! the command. That is the only count of the whole response while a member is older. It also keeps such commands out of
 //! the log, which an older build may replay later.
 
+use node::{Encoded, Failure, Node, read_failure};
 use proto::command::Caller;
 use proto::etcdserverpb as pb;
 use proto::peer::MESSAGE_BYTES_MAX;
 use state::auth::{Users, check_reads};
 use state::log_version::WITH_WHOLE_ANSWER;
 use state::{Refusal, View, response_limit};
-
-use crate::node::{Encoded, Failure, Node, read_failure};
 
 /// False for most transactions: they return a few records at most. They need no [`guarded`] command.
 pub fn is_possible(request: &pb::TxnRequest) -> bool {
@@ -47,12 +46,12 @@ async fn is_too_long(node: &Node, view: View, request: &pb::TxnRequest) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use node::test_member::TestMember;
     use prost::Message;
     use proto::command::{Command, command::Op};
     use proto::etcdserverpb::request_op::Request;
 
     use super::*;
-    use crate::node::test_member::TestMember;
 
     fn gets(range: pb::RangeRequest, times: usize) -> pb::TxnRequest {
         let get = pb::RequestOp { request: Some(Request::RequestRange(range)) };

@@ -3,17 +3,17 @@
 //! The state machine makes such a response as a whole. A long one is encoded piece by piece, as fast as the client
 //! receives it. So it is in memory only once.
 
+use node::grpc_status::check_answer_len;
+use node::{Node, Permit};
 use prost::Message;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{self as pb};
 
 use super::cost::PIECE_MAX;
 use super::parts::{Parts, field};
-use crate::client::api::call::interceptor::Answer;
-use crate::client::api::wire::body::reply_with;
-use crate::client::api::wire::message::framed_with_len;
-use crate::client::api::wire::status::check_answer_len;
-use crate::node::{Node, Permit};
+use crate::api::call::interceptor::Answer;
+use crate::api::wire::body::reply_with;
+use crate::api::wire::message::framed_with_len;
 
 /// A response with up to this many bytes is encoded at once.
 const WHOLE_MAX: usize = 2 * PIECE_MAX;
@@ -81,11 +81,11 @@ impl Long for pb::RangeResponse {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt;
+    use node::test_member::TestMember;
     use proto::mvccpb::KeyValue;
 
     use super::*;
-    use crate::client::api::wire::message::framed;
-    use crate::node::test_member::TestMember;
+    use crate::api::wire::message::framed;
 
     async fn pieces(node: &Node, response: impl Long) -> Vec<u8> {
         let mut body = encode(node, response, None).expect("a response").into_body();

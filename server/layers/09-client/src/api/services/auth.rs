@@ -6,19 +6,18 @@ use std::sync::atomic::Ordering;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use node::auth::{Password, Secret, Tokens};
+use node::{Credentials, Encoded, Failure, Invalid, Node};
+use observe::audit::shortened;
 use proto::authpb;
 use proto::command::auth_change::Change;
 use proto::command::command::Op;
 use proto::command::{AuthChange, Login};
 use proto::etcdserverpb as pb;
+use raft::Feature;
 use state::Response;
 use state::auth::AuthError;
 use tracing::warn;
-
-use crate::node::auth::{Password, Secret, Tokens};
-use crate::node::{Credentials, Encoded, Failure, Invalid, Node};
-use crate::observe::audit::shortened;
-use crate::raft::Feature;
 
 /// Reports whether authentication is enabled.
 pub async fn status(node: Node, _request: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Failure> {

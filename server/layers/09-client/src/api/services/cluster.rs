@@ -1,8 +1,7 @@
 //! The members of the cluster.
 
+use node::{Failure, Node, cluster};
 use proto::etcdserverpb as pb;
-
-use crate::node::{Failure, Node, cluster};
 
 /// Lists the members. Without `linearizable`, the list comes from this member, and may be out of date.
 pub async fn member_list(

@@ -7,8 +7,10 @@
 
 use std::collections::VecDeque;
 
+use base::error::Unavailable;
 use bytes::Bytes;
 use futures::Stream;
+use node::{Failure, LockOrElectionError, Node};
 use prost::Message;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
@@ -24,13 +26,10 @@ use tonic::Status;
 use tracing::debug;
 
 use super::wait_queue::{self, DeleteOnDrop, Keys};
-use crate::base::error::Unavailable;
-use crate::client::api::call::interceptor::{Answer, Call};
-use crate::client::api::wire::body::{Pieces, stream};
-use crate::client::api::wire::message::decode;
-use crate::client::api::wire::message::framed;
-use crate::node::{Failure, LockOrElectionError, Node};
-use crate::watch;
+use crate::api::call::interceptor::{Answer, Call};
+use crate::api::wire::body::{Pieces, stream};
+use crate::api::wire::message::decode;
+use crate::api::wire::message::framed;
 
 /// Adds a candidate, and waits until it is elected.
 pub async fn campaign(node: Node, request: CampaignRequest) -> Result<CampaignResponse, Failure> {

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
+use node::{Failure, Invalid, Node};
 use proto::health::health_check_response::ServingStatus;
 use proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
 
-use crate::client::api::call::interceptor::{Answer, Call};
-use crate::client::api::wire::body::{Pieces, stream};
-use crate::client::api::wire::message::decode;
-use crate::client::api::wire::message::framed;
-use crate::node::{Failure, Invalid, Node};
+use crate::api::call::interceptor::{Answer, Call};
+use crate::api::wire::body::{Pieces, stream};
+use crate::api::wire::message::decode;
+use crate::api::wire::message::framed;
 
 fn status_of(service: &str) -> Option<ServingStatus> {
     service.is_empty().then_some(ServingStatus::Serving)

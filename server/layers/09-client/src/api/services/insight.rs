@@ -1,13 +1,13 @@
 //! The load of a member, for monitoring tools: the service `quorate.Insight`. etcd has no such service.
 
+use node::insight::history::latency;
+use node::insight::{Counted, INSIGHT, Size, Sizes, Split};
+use node::reads::long_read::blocking;
+use node::{Failure, Invalid, Node, Usage, read_failure};
+use observe::metrics::METRICS;
 use proto::insight as pb;
 
-use crate::client::api::call::{method, timing};
-use crate::node::insight::history::latency;
-use crate::node::insight::{Counted, INSIGHT, Size, Sizes, Split};
-use crate::node::reads::long_read::blocking;
-use crate::node::{Failure, Invalid, Node, Usage, read_failure};
-use crate::observe::metrics::METRICS;
+use crate::api::call::{method, timing};
 
 /// The maximum number of prefixes in a list.
 const PREFIXES_MAX: u32 = 256;
@@ -59,7 +59,7 @@ fn nanos(after: std::time::Duration) -> u64 {
     u64::try_from(after.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn method_of((path, series): (&'static str, &crate::observe::metrics::grpc::Method)) -> pb::Method {
+fn method_of((path, series): (&'static str, &observe::metrics::grpc::Method)) -> pb::Method {
     pb::Method {
         path: path.to_owned(),
         started: series.started.get(),

@@ -11,23 +11,23 @@ use futures::future::join_all;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt};
 use mutants::Mutant;
+use node::grpc_status::code_and_text;
+use node::peers::calls;
+use node::{Failure, Node};
 use numbering::{EtcdTerm, LeaseId};
+use observe::metrics::METRICS;
+use observe::spans;
 use proto::etcdserverpb::{LeaseKeepAliveRequest as Request, LeaseKeepAliveResponse as Response};
 use state::auth::Access;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
-use crate::client::api::call::audit::Draft;
-use crate::client::api::call::interceptor::{Answer, Call, failed_to_receive};
-use crate::client::api::call::method::Method;
-use crate::client::api::wire::body::{Pieces, stream};
-use crate::client::api::wire::message::decode;
-use crate::client::api::wire::message::{Messages, framed};
-use crate::client::api::wire::status::code_and_text;
-use crate::node::peers::calls;
-use crate::node::{Failure, Node};
-use crate::observe::metrics::METRICS;
-use crate::observe::spans;
+use crate::api::call::audit::Draft;
+use crate::api::call::interceptor::{Answer, Call, failed_to_receive};
+use crate::api::call::method::Method;
+use crate::api::wire::body::{Pieces, stream};
+use crate::api::wire::message::decode;
+use crate::api::wire::message::{Messages, framed};
 
 /// The most keep-alives in a batch.
 const BATCH_MAX: usize = 128;
@@ -203,11 +203,11 @@ fn is_alive(response: &Result<Response, Failure>) -> bool {
 mod tests {
     use std::time::Duration;
 
+    use node::test_member::TestMember;
     use numbering::LogIndex;
     use state::LeaseChange;
 
     use super::*;
-    use crate::node::test_member::TestMember;
 
     /// Regression: a leader without a quorum kept a lease alive, and the next leader let it expire.
     #[tokio::test]

@@ -7,19 +7,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use node::{Encoded, Failure, Field, Invalid, Needs, Node, read_failure};
+use observe::spans;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use state::{Response, response_limit, txn, validate};
 
 use super::{range, range_stream, read_txn};
-use crate::client::api::call::interceptor::{Answer, Call};
-use crate::client::api::call::{timing, trace, txn_size};
-use crate::client::api::responses::{cost, size_limit, write_response};
-use crate::client::api::wire::body::reply_with;
-use crate::client::api::wire::message::decode;
-use crate::client::api::wire::message::framed;
-use crate::node::{Encoded, Failure, Field, Invalid, Needs, Node, read_failure};
-use crate::observe::spans;
+use crate::api::call::interceptor::{Answer, Call};
+use crate::api::call::{timing, trace, txn_size};
+use crate::api::responses::{cost, size_limit, write_response};
+use crate::api::wire::body::reply_with;
+use crate::api::wire::message::decode;
+use crate::api::wire::message::framed;
 
 /// If a decoded transaction would need more bytes than this, its number of operations and its user are checked before it
 /// is decoded. That is not etcd's order: if such a request breaks several rules, etcd may report another error.
@@ -205,8 +205,9 @@ fn unexpected<T>(response: &Response) -> T {
 
 #[cfg(test)]
 mod tests {
+    use node::test_member::TestMember;
+
     use super::*;
-    use crate::node::test_member::TestMember;
 
     #[tokio::test]
     async fn a_physical_compaction_is_answered_once_old_revisions_are_deleted() {

@@ -1,17 +1,17 @@
 //! Grants, revokes and lists leases. Keep-alives are in [`super::keep_alive`].
 
+use node::admission::SHORT_BYTES;
+use node::peers::calls;
+use node::quota::size::LEASE_COST;
+use node::{Encoded, Failure, Needs, Node, read_failure};
 use numbering::LeaseId;
+use observe::spans;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use state::Response;
 use state::auth::Access;
 
-use crate::client::api::call::timing;
-use crate::node::admission::SHORT_BYTES;
-use crate::node::peers::calls;
-use crate::node::quota::size::LEASE_COST;
-use crate::node::{Encoded, Failure, Needs, Node, read_failure};
-use crate::observe::spans;
+use crate::api::call::timing;
 
 /// A lease with fewer keys has a response of a known size.
 const FEW_KEYS: usize = 16;
@@ -96,10 +96,10 @@ pub async fn leases(
 
 #[cfg(test)]
 mod tests {
+    use node::test_member::TestMember;
     use state::Refusal;
 
     use super::*;
-    use crate::node::test_member::TestMember;
 
     /// As in etcd, a lease counts against the quota.
     #[tokio::test]

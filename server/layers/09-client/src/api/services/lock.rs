@@ -5,6 +5,7 @@
 //! used: it still holds the lock, or waits in the same place. If a client gives up
 //! while it waits, its key is deleted.
 
+use node::{Encoded, Failure, Invalid, LockOrElectionError, Node};
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -12,8 +13,7 @@ use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use state::validate;
 
 use super::wait_queue::{self, DeleteOnDrop, Keys};
-use crate::client::api::call::timing;
-use crate::node::{Encoded, Failure, Invalid, LockOrElectionError, Node};
+use crate::api::call::timing;
 
 /// Acquires the lock with this name. Waits until it is free.
 pub async fn lock(node: Node, request: LockRequest) -> Result<LockResponse, Failure> {
@@ -66,8 +66,9 @@ pub async fn unlock(node: Node, request: UnlockRequest) -> Result<UnlockResponse
 
 #[cfg(test)]
 mod tests {
+    use node::test_member::TestMember;
+
     use super::*;
-    use crate::node::test_member::TestMember;
 
     /// Regression: the key stayed if the client's token had ended, and nobody got the lock until the lease expired.
     #[tokio::test]

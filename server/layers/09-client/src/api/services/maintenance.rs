@@ -1,16 +1,16 @@
 //! The maintenance service, without snapshots.
 
+use base::error::Unavailable;
+use node::cluster::downgrade;
+use node::peers::calls;
+use node::{Encoded, Failure, Needs, Node, Reconfiguration};
+use observe::metrics::METRICS;
 use proto::command::command::Op;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use state::Response;
 use tracing::{info, warn};
 
-use crate::base::error::Unavailable;
-use crate::client::api::call::timing;
-use crate::node::cluster::downgrade;
-use crate::node::peers::calls;
-use crate::node::{Encoded, Failure, Needs, Node, Reconfiguration};
-use crate::observe::metrics::METRICS;
+use crate::api::call::timing;
 
 /// Lists, activates or deactivates alarms. All these requests go through the log, so that all members give the same
 /// response.

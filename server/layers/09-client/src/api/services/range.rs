@@ -1,6 +1,11 @@
 //! Reads a range: takes a view, selects the rows, and returns the response.
 
 use mutants::Mutant;
+use node::grpc_status::check_answer_len;
+use node::insight::INSIGHT;
+use node::{Failure, Invalid, Node, read_failure};
+use observe::metrics::METRICS;
+use observe::spans;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
@@ -8,16 +13,11 @@ use state::Fault;
 use state::auth::Access;
 use state::mvcc::{Query, Rows, View};
 
-use crate::client::api::call::interceptor::Answer;
-use crate::client::api::call::timing::READING;
-use crate::client::api::responses::cost::RangeMemory;
-use crate::client::api::responses::range_response::{self, Frame};
-use crate::client::api::responses::read_thread::Thread;
-use crate::client::api::wire::status::check_answer_len;
-use crate::node::insight::INSIGHT;
-use crate::node::{Failure, Invalid, Node, read_failure};
-use crate::observe::metrics::METRICS;
-use crate::observe::spans;
+use crate::api::call::interceptor::Answer;
+use crate::api::call::timing::READING;
+use crate::api::responses::cost::RangeMemory;
+use crate::api::responses::range_response::{self, Frame};
+use crate::api::responses::read_thread::Thread;
 
 /// Parses a request.
 ///
@@ -103,13 +103,13 @@ fn mutate(query: &mut Query, serializable: bool, now: i64) -> i64 {
 mod tests {
     use futures::poll;
     use http_body_util::BodyExt;
+    use node::Encoded;
+    use node::test_member::TestMember;
     use proto::command::command::Op;
     use state::KeyRange;
 
     use super::*;
-    use crate::client::api::wire::message::PREFIX_LEN;
-    use crate::node::Encoded;
-    use crate::node::test_member::TestMember;
+    use crate::api::wire::message::PREFIX_LEN;
 
     /// A client may begin a watch after the revision in the header. If the rows had another revision, it would miss a
     /// change or get one twice.

@@ -7,20 +7,20 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
+use node::admission::SHORT_BYTES;
+use node::{Failure, Invalid, Node, Permit, read_failure};
+use observe::spans::Part;
 use proto::etcdserverpb as pb;
 use state::mvcc::{Query, ReadAhead, Rows};
 use state::{Fault, KeyRange, Refusal};
 use tonic::Status;
 
 use super::range::{parse, view_for};
-use crate::client::api::call::interceptor::{Answer, CheckedStream};
-use crate::client::api::call::trace;
-use crate::client::api::responses::range_response::Frame;
-use crate::client::api::wire::body::{Pieces, stream};
-use crate::client::api::wire::message::{PREFIX_LEN, put_prefix};
-use crate::node::admission::SHORT_BYTES;
-use crate::node::{Failure, Invalid, Node, Permit, read_failure};
-use crate::observe::spans::Part;
+use crate::api::call::interceptor::{Answer, CheckedStream};
+use crate::api::call::trace;
+use crate::api::responses::range_response::Frame;
+use crate::api::wire::body::{Pieces, stream};
+use crate::api::wire::message::{PREFIX_LEN, put_prefix};
 
 /// The number of keys in the first chunk.
 const FIRST_CHUNK: i64 = 10;

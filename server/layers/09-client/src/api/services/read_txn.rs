@@ -1,6 +1,8 @@
 //! Answers read-only transactions, which need no log entry. A long response is sent in pieces, like that of a range.
 
 use futures::future::Either;
+use node::grpc_status::check_answer_len;
+use node::{Failure, Node, read_failure};
 use proto::command::Caller;
 use proto::etcdserverpb::{self as pb};
 use state::auth::{Users, check_reads};
@@ -8,14 +10,12 @@ use state::mvcc::View;
 use state::txn::{self, ranges};
 
 use super::range;
-use crate::client::api::call::interceptor::Answer;
-use crate::client::api::responses::cost;
-use crate::client::api::responses::parts::{Parts, field};
-use crate::client::api::responses::range_response::Frame;
-use crate::client::api::responses::read_thread;
-use crate::client::api::wire::body::reply_with;
-use crate::client::api::wire::status::check_answer_len;
-use crate::node::{Failure, Node, read_failure};
+use crate::api::call::interceptor::Answer;
+use crate::api::responses::cost;
+use crate::api::responses::parts::{Parts, field};
+use crate::api::responses::range_response::Frame;
+use crate::api::responses::read_thread;
+use crate::api::wire::body::reply_with;
 
 /// A quick transaction compares only single keys, and all its ranges are surely short. Its response is built in one buffer
 /// if the estimated memory is at most this many bytes. All other transactions go to `run_large`.
@@ -83,14 +83,14 @@ fn select(header: pb::ResponseHeader, view: &View, request: &pb::TxnRequest) -> 
 mod tests {
     use futures::FutureExt;
     use http_body_util::BodyExt;
+    use node::Encoded;
+    use node::test_member::TestMember;
     use proto::command::command::Op;
     use proto::etcdserverpb::request_op::Request;
 
     use super::*;
-    use crate::client::api::wire::message::PREFIX_LEN;
-    use crate::client::api::wire::message::framed;
-    use crate::node::Encoded;
-    use crate::node::test_member::TestMember;
+    use crate::api::wire::message::PREFIX_LEN;
+    use crate::api::wire::message::framed;
 
     /// The data of this member may be out of date. Only a serializable transaction is answered without the leader.
     #[tokio::test]

@@ -16,6 +16,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use node::insight::INSIGHT;
+use node::reads::long_read::PAUSE_MAX;
+use node::{Invalid, Node};
+use observe::metrics::METRICS;
 use parking_lot::{Condvar, Mutex};
 use proto::etcdserverpb as pb;
 use snapshot::bbolt::Plan;
@@ -28,14 +32,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::{info, warn};
 
-use crate::client::api::call::interceptor::{Answer, Call};
-use crate::client::api::wire::body::{Pieces, stream};
-use crate::client::api::wire::message::decode;
-use crate::client::api::wire::message::framed;
-use crate::node::insight::INSIGHT;
-use crate::node::reads::long_read::PAUSE_MAX;
-use crate::node::{Invalid, Node};
-use crate::observe::metrics::METRICS;
+use crate::api::call::interceptor::{Answer, Call};
+use crate::api::wire::body::{Pieces, stream};
+use crate::api::wire::message::decode;
+use crate::api::wire::message::framed;
 
 /// How many bytes of the file are in one message.
 const CHUNK: usize = 32 << 10;
@@ -76,7 +76,7 @@ async fn start(node: Node) -> Result<ReceiverStream<Message>, Status> {
     let reader = node.reader().clone();
     // One more than for data: the last place is for an error at the end.
     let (sender, receiver) = channel(CHUNKS_WAITING_MAX + 1);
-    // Not from `crate::base::threads`: in a simulation all its work shares one thread, and this work blocks until the client
+    // Not from `base::threads`: in a simulation all its work shares one thread, and this work blocks until the client
     // receives.
     let started = thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _thread = thread;
@@ -100,7 +100,7 @@ fn read(reader: &Reader, messages: &Messages) {
     METRICS.storage.backend_snapshot_seconds.observe(started.elapsed().as_secs_f64());
     match sent.unwrap_or_else(|fault| Err(fault.into())) {
         Ok(()) => INSIGHT.record_snapshot(),
-        Err(ExportError::Fault(fault)) => end.send(Err(crate::node::read_failure(fault).into())),
+        Err(ExportError::Fault(fault)) => end.send(Err(node::read_failure(fault).into())),
         Err(ExportError::Unwanted) if !wanted() => info!("the client of a database snapshot has gone"),
         Err(ExportError::Unwanted) => {
             warn!("a client took nothing of a database snapshot for too long");

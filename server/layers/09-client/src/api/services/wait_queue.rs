@@ -17,7 +17,10 @@
 
 use std::future::poll_fn;
 
+use base::error::Unavailable;
 use bytes::{Bytes, BytesMut};
+use node::admission::Connection;
+use node::{Encoded, Failure, Invalid, Needs, Node, read_failure};
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -27,13 +30,10 @@ use proto::etcdserverpb::response_op::Response as Done;
 use proto::mvccpb::KeyValue;
 use state::{KeyRange, Refusal, Response, txn, validate};
 use tracing::debug;
+use watch::{Create, Item, Stream};
 
 use super::{lease, range};
-use crate::base::error::Unavailable;
-use crate::client::api::call::timing;
-use crate::node::admission::Connection;
-use crate::node::{Encoded, Failure, Invalid, Needs, Node, read_failure};
-use crate::watch::{Create, Item, Stream};
+use crate::api::call::timing;
 
 /// The time to live of the lease that is created for a request without one, in seconds. Nobody renews it.
 const LEASE_TTL: i64 = 60;
@@ -306,10 +306,11 @@ impl Drop for DeleteOnDrop {
 
 #[cfg(test)]
 mod tests {
+    use node::test_member::TestMember;
+    use watch::test_store::{Source, TestStore};
+    use watch::{Hub, Options};
+
     use super::*;
-    use crate::node::test_member::TestMember;
-    use crate::watch::test_store::{Source, TestStore};
-    use crate::watch::{Hub, Options};
 
     #[test]
     fn keys_contain_the_lease_in_the_same_format_as_in_go() {

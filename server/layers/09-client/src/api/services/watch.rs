@@ -16,24 +16,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use base::error::Unavailable;
+use base::ticks;
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
+use node::admission::{Connection, SHORT_BYTES};
+use node::{Failure, Permit};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::time::Interval;
 use tonic::Status;
+use watch::Item;
 
 use self::compacted::Compacted;
 use self::encoding::Headers;
 use self::fragments::{Fragments, Reading};
 use self::requests::{Checked, Memory, create, requests};
-use crate::base::error::Unavailable;
-use crate::base::ticks;
-use crate::client::api::call::interceptor::{Answer, Call};
-use crate::client::api::wire::body::{Pieces, stream};
-use crate::client::api::wire::message::Messages;
-use crate::node::admission::{Connection, SHORT_BYTES};
-use crate::node::{Failure, Permit};
-use crate::watch::{self, Item};
+use crate::api::call::interceptor::{Answer, Call};
+use crate::api::wire::body::{Pieces, stream};
+use crate::api::wire::message::Messages;
 
 /// A piece is sent when it has this many bytes.
 const PIECE_BYTES: usize = 32 << 10;

@@ -13,17 +13,17 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
+use node::Permit;
+use node::admission::{Connection, SHORT_BYTES};
+use observe::metrics::METRICS;
+use observe::metrics::grpc::Method as Series;
 use tonic::{Code, Status};
 
 use super::dialect::{Dialect, GRPC_MESSAGE, GRPC_STATUS};
 use super::message::{Counter, GRPC_ENCODING, GZIP, zipped};
 use super::request_body::BoxError;
-use crate::node::Permit;
-use crate::node::admission::{Connection, SHORT_BYTES};
-use crate::observe::metrics::METRICS;
-use crate::observe::metrics::grpc::Method as Series;
 
-pub(in crate::client::api) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(in crate::api) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The body of a response.
@@ -76,7 +76,7 @@ impl Body {
     }
 
     /// Books the real size of a response. A message replaces its estimate; pieces count while they are sent.
-    pub(in crate::client::api) fn book(&mut self, connection: &Connection) {
+    pub(in crate::api) fn book(&mut self, connection: &Connection) {
         let least = match (&self.kind, &self.memory) {
             (Kind::Message(message), _) if message.len() > SHORT_BYTES => message.len(),
             (Kind::Other(_), memory) => memory.as_ref().map_or(0, |memory| memory.least),
@@ -89,18 +89,18 @@ impl Body {
     }
 
     /// Returns false for an empty body and for a short message.
-    pub(in crate::client::api) fn is_long(&self) -> bool {
+    pub(in crate::api) fn is_long(&self) -> bool {
         self.memory.is_some() || matches!(self.kind, Kind::Other(_))
     }
 
     /// Sets the trailers of a body that is one message. Returns false for any other body.
-    pub(in crate::client::api) fn end_message_with(&mut self, dialect: Dialect) -> bool {
+    pub(in crate::api) fn end_message_with(&mut self, dialect: Dialect) -> bool {
         self.dialect = dialect;
         matches!(self.kind, Kind::Message(_))
     }
 
     /// Keeps the value until the client has received the body, or has given up.
-    pub(in crate::client::api) fn keep(&mut self, value: impl Send + 'static) {
+    pub(in crate::api) fn keep(&mut self, value: impl Send + 'static) {
         self._kept = Some(Box::new(value));
     }
 }
@@ -178,7 +178,7 @@ pub fn reply_with(message: Bytes, memory: Option<Permit>) -> Response<Body> {
 }
 
 /// Compresses a response that has one message in one piece.
-pub(in crate::client::api) async fn compress(response: &mut Response<Body>, connection: &Connection) {
+pub(in crate::api) async fn compress(response: &mut Response<Body>, connection: &Connection) {
     if let Kind::Message(message) = &mut response.body_mut().kind {
         let plain = std::mem::take(message);
         *message = match plain.len() {

@@ -148,9 +148,9 @@ mod tests {
     use tonic::Status;
 
     use super::*;
-    use crate::client::api::wire::body::{Pieces, stream};
-    use crate::client::api::wire::dialect::GRPC_MESSAGE;
-    use crate::client::api::wire::message::{PREFIX_LEN, put_prefix};
+    use crate::api::wire::body::{Pieces, stream};
+    use crate::api::wire::dialect::GRPC_MESSAGE;
+    use crate::api::wire::message::{PREFIX_LEN, put_prefix};
 
     fn message(len: usize) -> Vec<u8> {
         let mut bytes = Vec::new();

@@ -8,12 +8,12 @@ use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderName};
+use node::admission::{Connection, SHORT_BYTES};
+use node::{Invalid, Permit};
+use observe::metrics::METRICS;
 use prost::Message;
 
 use super::request_body::{BodyReader, RequestBody};
-use crate::node::admission::{Connection, SHORT_BYTES};
-use crate::node::{Invalid, Permit};
-use crate::observe::metrics::METRICS;
 
 /// Bytes before each message: one flag, four of length.
 pub const PREFIX_LEN: usize = 5;
@@ -242,9 +242,9 @@ impl Counter {
 mod tests {
     use futures::{FutureExt, StreamExt, stream};
     use http2::Memory;
+    use node::test_member::TestMember;
 
     use super::*;
-    use crate::node::test_member::TestMember;
 
     fn body(pieces: Vec<Vec<u8>>) -> RequestBody {
         RequestBody::converted(stream::iter(pieces).map(|piece| Ok(piece.into())))
@@ -326,7 +326,7 @@ mod tests {
         let member = TestMember::leading(|settings| settings.request_memory = 32 << 20).await;
         let stalled = member.node.for_connection();
         let other = member.node.for_connection();
-        let begin = |node: &crate::node::Node, sent: usize| {
+        let begin = |node: &node::Node, sent: usize| {
             let sent = Bytes::from(message(&vec![0; 1 << 20])).slice(..PREFIX_LEN + sent);
             let body = RequestBody::converted(stream::iter([Ok(sent)]).chain(stream::pending()));
             let mut messages =

@@ -14,10 +14,9 @@ use http_body::Frame;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, StreamBody};
 use http2::{Memory, PROGRESS_BYTES, STALL_CHECK, STALL_MAX};
+use node::admission::{Class, Connection};
+use node::{Invalid, Permit};
 use tokio::time::{Instant, timeout};
-
-use crate::node::admission::{Class, Connection};
-use crate::node::{Invalid, Permit};
 
 /// A message takes its memory when this many bytes have arrived. So a client that only begins messages takes none.
 const BEGINNING_BYTES: usize = 1 << 10;

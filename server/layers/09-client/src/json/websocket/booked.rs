@@ -7,13 +7,13 @@ use std::io;
 use std::sync::Arc;
 
 use futures::{TryStreamExt, stream};
+use node::Invalid;
+use node::admission::Connection;
 use tokio::io::AsyncRead;
 use tokio::sync::Mutex;
 use tokio_util::io::{ReaderStream, StreamReader};
 
-use crate::client::api::{BodyReader, BoxError, RequestBody};
-use crate::node::Invalid;
-use crate::node::admission::Connection;
+use crate::api::{BodyReader, BoxError, RequestBody};
 
 /// The length of a client's control frame without its data, in bytes.
 const CONTROL_HEAD_BYTES: usize = 6;

@@ -1,10 +1,9 @@
 //! Decides from the reports of the stopped members whether this one continues the cluster. Does no I/O.
 
+use adoption::member_name;
 use anyhow::bail;
 use snapshot::directory::Position;
 use snapshot::schema::Member;
-
-use adoption::member_name;
 
 use super::super::trust::{Doubt, judge, quorum};
 use super::{Answer, Decision, Stopped, StoppedCluster};

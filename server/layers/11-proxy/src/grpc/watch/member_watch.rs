@@ -10,8 +10,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Context;
-use crate::proxy::grpc::caller::Caller;
-use crate::proxy::grpc::namespace::{HasKeys, Namespace};
+use crate::grpc::caller::Caller;
+use crate::grpc::namespace::{HasKeys, Namespace};
 
 /// The watch. It ends when this is dropped.
 pub struct MemberWatch {

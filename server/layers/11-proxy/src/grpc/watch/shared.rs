@@ -6,15 +6,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use observe::metrics::METRICS;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
-use server::observe::metrics::METRICS;
 use tokio::sync::{Notify, broadcast};
 use tonic::Status;
 
 use super::member_watch::MemberWatch;
-use crate::proxy::grpc::caller::Caller;
+use crate::grpc::caller::Caller;
 
 /// How many responses may wait for the slowest client. If there are more, it leaves the shared watch.
 const RESPONSES_MAX: usize = 64;

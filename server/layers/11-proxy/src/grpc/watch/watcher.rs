@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use client::api::framed;
 use proto::etcdserverpb as pb;
-use server::client::api::framed;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::{Code, Status};
@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::member_watch::MemberWatch;
 use super::shared::{Key, Source, next_revision};
 use super::{Context, NO_WATCH, Responses};
-use crate::proxy::grpc::caller::Caller;
+use crate::grpc::caller::Caller;
 
 /// The pause before a watch is opened again after it could not be opened.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -9,8 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
-
-use crate::watch::Item;
+use watch::Item;
 
 /// etcd 3.7: `watchResyncPeriod`.
 pub const DELAY: Duration = Duration::from_millis(100);

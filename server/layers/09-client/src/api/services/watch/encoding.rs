@@ -5,15 +5,15 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
+use node::grpc_status::ANSWER_BYTES_MAX;
+use node::{Failure, Invalid, Node, read_failure};
 use prost::Message;
 use proto::etcdserverpb as pb;
+use watch::{Item, first_revision};
 
 use super::Responses;
 use super::fragments::{Fragments, Read};
-use crate::client::api::wire::message::{PREFIX_LEN, put_prefix};
-use crate::client::api::wire::status::ANSWER_BYTES_MAX;
-use crate::node::{Failure, Invalid, Node, read_failure};
-use crate::watch::{Item, first_revision};
+use crate::api::wire::message::{PREFIX_LEN, put_prefix};
 
 /// Events with more bytes than this are not copied into a piece, but sent after it.
 pub(super) const COPY_BYTES_MAX: usize = if cfg!(test) { 1000 } else { 8 << 10 };

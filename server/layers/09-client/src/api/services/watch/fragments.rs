@@ -4,14 +4,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use node::admission::Connection;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use state::Fault;
-
-use crate::node::admission::Connection;
-use crate::watch::{
-    Division, Postponed, RESPONSE_BYTES_MAX, Store, first_event, first_revision, whole_revisions,
-};
+use watch::{Division, Postponed, RESPONSE_BYTES_MAX, Store, first_event, first_revision, whole_revisions};
 
 /// The size of the small messages of a postponed response, in bytes. Its fragments are smaller than etcd's, because each
 /// stream keeps one in memory, even if its client is slow.

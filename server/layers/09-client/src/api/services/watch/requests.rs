@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use futures::Stream;
+use node::{Failure, Invalid, Node, Permit};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use state::KeyRange;
 use tonic::{Code, Status};
+use watch::{Create, Item, Listeners};
 
-use crate::client::api::call::audit::Draft;
-use crate::client::api::call::interceptor::failed_to_receive;
-use crate::client::api::call::method::Method;
-use crate::client::api::wire::message::{Messages, decode};
-use crate::node::{Failure, Invalid, Node, Permit};
-use crate::watch::{Create, Item, Listeners};
+use crate::api::call::audit::Draft;
+use crate::api::call::interceptor::failed_to_receive;
+use crate::api::call::method::Method;
+use crate::api::wire::message::{Messages, decode};
 
 /// A request after its checks.
 #[derive(Default)]

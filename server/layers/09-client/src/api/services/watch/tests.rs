@@ -6,12 +6,12 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use watch::test_store::{Source, TestStore};
+use watch::{Hub, Options, RESPONSE_BYTES_MAX};
 
 use super::encoding::COPY_BYTES_MAX;
 use super::*;
-use crate::client::api::wire::message::PREFIX_LEN;
-use crate::watch::test_store::{Source, TestStore};
-use crate::watch::{Hub, Options, RESPONSE_BYTES_MAX};
+use crate::api::wire::message::PREFIX_LEN;
 
 type Requests = UnboundedReceiverStream<Result<Checked, Status>>;
 

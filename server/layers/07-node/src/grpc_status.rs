@@ -4,14 +4,14 @@
 
 use std::borrow::Cow;
 
+use base::error::Unavailable;
 use state::Refusal;
 use state::auth::AuthError;
 use state::validate::Invalid as Request;
 use tonic::{Code, Status};
 
-use crate::base::error::Unavailable;
-use crate::node::auth::PasswordError;
-use crate::node::{DowngradeError, Failure, Invalid, LockOrElectionError, Reconfiguration, prefix_name};
+use crate::auth::PasswordError;
+use crate::{DowngradeError, Failure, Invalid, LockOrElectionError, Reconfiguration, prefix_name};
 
 /// The largest message that a Go server can send with gRPC, in bytes. Clients do not expect a larger one.
 pub const ANSWER_BYTES_MAX: u64 = state::response_limit::BYTES_MAX as u64;
@@ -311,7 +311,7 @@ mod tests {
     use state::Fault;
 
     use super::*;
-    use crate::node::read_failure;
+    use crate::read_failure;
 
     fn shown(failure: impl Into<Failure>) -> (Code, String) {
         let (code, text) = code_and_text(&failure.into());
