@@ -7,7 +7,6 @@ use datadir::Cause;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use server::base::simulation;
-use server::raft::Feature;
 
 use super::World;
 use crate::client::Ask;
@@ -348,8 +347,7 @@ impl World<'_> {
             let oracle = self.common.oracle.lock();
             oracle.is_native && oracle.membership.len() >= 3 && oracle.membership.contains_key(&id)
         };
-        let member =
-            self.hosts[&id].member(self.now).filter(|member| member.node.raft().supports(Feature::Repairs));
+        let member = self.hosts[&id].member(self.now).filter(|member| !member.node.raft().is_mixed());
         let Some(member) = member.filter(|member| member.node.reader().members().len() >= 3) else {
             return Ok(false);
         };

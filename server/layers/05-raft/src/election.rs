@@ -21,7 +21,6 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::consensus::{Consensus, LAG_MAX, forged, has_caught_up};
 use crate::status::Leader;
 use crate::storage::log_store::last_log_id;
-use crate::transport::Feature;
 use crate::transport::link::Link;
 use crate::types::preference::Preference;
 use crate::types::{Candidate, Indexed, TypeConfig};
@@ -194,13 +193,9 @@ fn facts(consensus: &Consensus) -> Facts {
     Facts {
         me: config.member_id,
         timeouts: config.timeouts,
-        preference: if transport.supports(Feature::Preferences) {
-            config.preference
-        } else {
-            Preference::default()
-        },
-        pre_vote: config.pre_vote || !transport.supports(Feature::VoteRefusals),
-        probes_test_heartbeats: transport.supports(Feature::ProbesWithHeartbeats),
+        preference: if transport.is_mixed() { Preference::default() } else { config.preference },
+        pre_vote: config.pre_vote || transport.is_mixed(),
+        probes_test_heartbeats: !transport.is_mixed(),
         members: Arc::clone(&metrics.membership_config),
         // While a new vote is being written, `current_leader` can belong to a later term than `metrics.vote`. The filter
         // drops such a leader, so that `leader` and `term` always belong together.

@@ -35,7 +35,7 @@ use crate::transport::connections::ConnectionKind;
 use crate::transport::link::Link;
 use crate::transport::peers::Peers;
 use crate::transport::probes::Answer;
-use crate::transport::{Answers, Append, Feature, Heartbeat, Transport};
+use crate::transport::{Answers, Append, Heartbeat, Transport};
 use crate::types::{Read, TypeConfig, Vote};
 
 /// The sending side of the protocol.
@@ -65,8 +65,8 @@ impl Grpc {
 
 #[tonic::async_trait]
 impl Transport for Grpc {
-    fn supports(&self, _feature: Feature) -> bool {
-        true
+    fn is_mixed(&self) -> bool {
+        false
     }
 
     async fn probe(&self, link: &Link) -> Result<Answer, Status> {

@@ -32,7 +32,6 @@ use crate::status::Status;
 use crate::status::divergence::{self, Divergence};
 use crate::status::fence::Fence;
 use crate::storage::codec;
-use crate::transport::Feature;
 use crate::types::timeouts::Timeouts;
 
 /// A handle to this member's consensus. Clones share it.
@@ -58,9 +57,14 @@ impl Raft {
         &self.parts.service
     }
 
-    /// Whether the protocol of the cluster has this feature now.
-    pub fn supports(&self, feature: Feature) -> bool {
-        self.consensus().transport().supports(feature)
+    /// Returns true if this member speaks etcd's protocol. In such a cluster:
+    ///
+    /// - each command is converted to one of etcd's, and a token names the entry before its login;
+    /// - the client's member checks a change of the members, and a new voter counts at once;
+    /// - the log does not record the progress of the archive, and the alarm NOSPACE does not end by itself;
+    /// - members do not compare their rows, lend their states, or tell each other their `--leadership`.
+    pub fn is_mixed(&self) -> bool {
+        self.consensus().transport().is_mixed()
     }
 
     /// openraft's view of this member: the term of its vote, and whether it leads in that term.

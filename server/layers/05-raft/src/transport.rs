@@ -36,35 +36,6 @@ use tonic::Status;
 
 use crate::types::{Read, TypeConfig, Vote};
 
-/// The things that a peer protocol may lack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {
-    /// The log takes all commands of this server as they are, also compressed ones. Without this, a command must be
-    /// converted, and a token names the entry before its login.
-    OwnEntries,
-    /// The leader checks and commits each change of the members. Without this, the member of the client checks it, and a
-    /// new voter counts at once.
-    ChangesAtLeader,
-    /// Members compare their fingerprints and their rows.
-    DataChecks,
-    /// The members treat the alarm NOSPACE alike: they end it when there is room again, and no learner raises it for all.
-    SpaceRecovery,
-    /// The log records the progress of the archive, so only the leader uploads.
-    ArchiveProgress,
-    /// Members tell each other their `--leadership`.
-    Preferences,
-    /// A voter answers a candidate of an old term. Without this, only a pre-vote reveals the current term.
-    VoteRefusals,
-    /// Probes share their connection with the heartbeats. Without this, a peer may answer only the probes.
-    ProbesWithHeartbeats,
-    /// All messages use HTTP/2, so a call may run on another thread than its connection.
-    Http2,
-    /// A member without data may learn from its peers that the cluster is still unused.
-    Founding,
-    /// A member may fetch the state of any other one, or ask the leader to remove it.
-    Repairs,
-}
-
 /// A request with entries, or a heartbeat.
 pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
 /// The answers to a stream of such requests, in order.
@@ -89,7 +60,8 @@ pub(crate) struct Sent {
 /// Sends the messages of consensus in one protocol.
 #[tonic::async_trait]
 pub(crate) trait Transport: Send + Sync {
-    fn supports(&self, feature: Feature) -> bool;
+    /// Returns true for etcd's protocol.
+    fn is_mixed(&self) -> bool;
 
     /// Asks a peer now whether it runs.
     async fn probe(&self, link: &Link) -> Result<Answer, Status>;

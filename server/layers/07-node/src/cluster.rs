@@ -29,7 +29,7 @@ use observe::metrics::METRICS;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::Method;
-use raft::{Change, Contact, Feature};
+use raft::{Change, Contact};
 use tracing::{info, warn};
 
 use crate::peers::calls::at_leader;
@@ -123,7 +123,7 @@ async fn decide<A: Message + Default, F: Future<Output = Result<A, Failure>>>(
     request: &impl Message,
     here: impl Fn() -> F,
 ) -> Result<A, Failure> {
-    if node.raft().supports(Feature::ChangesAtLeader) {
+    if !node.raft().is_mixed() {
         return at_leader(node, method, request, false, here).await;
     }
     node.linearizable_view().await?;
@@ -133,7 +133,7 @@ async fn decide<A: Message + Default, F: Future<Output = Result<A, Failure>>>(
 /// The members, read when this member has applied the change. If that takes too long, the leader's list.
 async fn members_now(node: &Node, named: Vec<pb::Member>) -> Vec<pb::Member> {
     // The list is then this member's own. A new voter counts at once, so a read may lack its quorum.
-    if !node.raft().supports(Feature::ChangesAtLeader) {
+    if node.raft().is_mixed() {
         return named;
     }
     match node.linearizable_view().await {
@@ -256,7 +256,7 @@ pub(super) async fn promote_here(
 }
 
 async fn promoted(node: &Node, id: u64) -> Result<(), Failure> {
-    if !node.raft().supports(Feature::ChangesAtLeader) && !node.is_leader() {
+    if node.raft().is_mixed() && !node.is_leader() {
         node.forward_promotion(id).await?;
         // The response should list the new voter, but the promotion holds in any case.
         if let Err(failure) = node.linearizable_view().await {

@@ -48,7 +48,7 @@ use observe::spans;
 use observe::stages::{self, Stage};
 use proto::etcdserverpb as pb;
 pub use quota::prefixes::{Prefixes, Usage, prefix_name};
-use raft::{Feature, Raft, Status, Timeouts};
+use raft::{Raft, Status, Timeouts};
 use reads::Until;
 pub use sink::Sink;
 use state::compressed;
@@ -323,7 +323,7 @@ impl Node {
         }
         let command = command.into_bytes();
         let raft = &self.shared.raft;
-        if !raft.supports(Feature::OwnEntries) {
+        if raft.is_mixed() {
             return Box::pin(self.submit_converted(command, None)).await;
         }
         let compresses = self.settings().compresses_writes
@@ -346,7 +346,7 @@ impl Node {
             Box::pin(self.rehearse(&command)).await?;
         }
         let command = if self.auth_enabled() { command.of_member() } else { command };
-        if !self.raft().supports(Feature::OwnEntries) {
+        if self.raft().is_mixed() {
             return Box::pin(self.submit_converted(command.into_bytes(), Some(term))).await;
         }
         self.applied(self.shared.raft.propose_in_term(term, command.into_bytes())).await

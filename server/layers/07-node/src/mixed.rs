@@ -21,9 +21,9 @@ use prost::Message;
 use proto::command::Archived;
 use proto::command::{Caller, Command, command::Op};
 use proto::{etcdserverpb as pb, insight};
+use raft::Change;
 pub use raft::etcd::Unsupported;
 use raft::etcd::{Etcd, Proposal};
-use raft::{Change, Feature};
 use state::{response_limit, txn};
 use tokio::time::timeout;
 
@@ -58,12 +58,12 @@ impl Node {
     pub(super) fn newest_token_index(&self) -> LogIndex {
         let applied = self.status().applied;
         // A token of etcd names the entry before its login.
-        if self.raft().supports(Feature::OwnEntries) { applied } else { applied.saturating_sub(1) }
+        if self.raft().is_mixed() { applied.saturating_sub(1) } else { applied }
     }
 
     /// The directory for the progress of the archive, while the log cannot record it.
     pub fn local_progress_dir(&self) -> Option<PathBuf> {
-        (!self.raft().supports(Feature::ArchiveProgress)).then(|| self.adapter().dir())
+        self.raft().is_mixed().then(|| self.adapter().dir())
     }
 
     /// The progress of the archive in that directory.
@@ -115,7 +115,7 @@ impl Node {
         })
     }
 
-    /// Proposes a login to a log without [`Feature::OwnEntries`].
+    /// Proposes a login to etcd's log.
     ///
     /// # Errors
     /// Those of [`Node::propose`].
@@ -123,7 +123,7 @@ impl Node {
         self.propose_to_etcd(Proposal::of_login(name, secret)).await
     }
 
-    /// Proposes a change of the members to a cluster without [`Feature::ChangesAtLeader`].
+    /// Proposes a change of the members to a mixed cluster.
     pub(super) async fn submit_converted_change(&self, change: Change) -> Result<(), Failure> {
         self.propose_to_etcd(Proposal::of_change(change, &self.reader().members())?).await.map(drop)
     }
@@ -132,7 +132,7 @@ impl Node {
         self.applied(ask(self.raft(), || self.adapter().propose(proposal.clone(), None))).await
     }
 
-    /// Proposes a command to a log without [`Feature::OwnEntries`]. With a `term`, the command is valid only while this member
+    /// Proposes a command to etcd's log. With a `term`, the command is valid only while this member
     /// leads in it.
     pub(super) async fn submit_converted(
         &self,
@@ -172,7 +172,7 @@ impl Node {
         Ok(())
     }
 
-    /// Asks the leader of a cluster without [`Feature::ChangesAtLeader`] to promote a learner: only it knows the progress.
+    /// Asks the leader of a mixed cluster to promote a learner: only it knows the progress.
     pub(super) async fn forward_promotion(&self, id: u64) -> Result<(), Failure> {
         let promoted = timeout(
             self.settings().request_timeout(),

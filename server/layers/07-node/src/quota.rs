@@ -13,7 +13,6 @@ use std::time::Duration;
 use observe::repeats::Repeats;
 use proto::command::command::Op;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use raft::Feature;
 use state::Refusal;
 use tracing::{info, warn};
 
@@ -79,7 +78,7 @@ impl Node {
     /// Raises the alarm, but never as a learner of etcd. Returns false if it must be tried again.
     pub async fn raise_no_space(&self) -> bool {
         static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
-        if !self.raft().supports(Feature::SpaceRecovery) && self.status().is_learner {
+        if self.raft().is_mixed() && self.status().is_learner {
             if LOGGED.allow("quota") {
                 warn!(
                     "this member refuses the writes of its clients: raise its --quota-backend-bytes to etcd's value"

@@ -15,7 +15,6 @@ use numbering::LogIndex;
 use observe::metrics::METRICS;
 use observe::repeats::Repeats;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use raft::Feature;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -54,7 +53,7 @@ pub async fn run(node: Node, mut stop: watch::Receiver<bool>) {
         let puts = METRICS.storage.puts.get();
         let in_use = quota.sizes().in_use;
         warn_of_size(quota, in_use, &mut warned);
-        let raised = if logged.is_empty() || !node.raft().supports(Feature::SpaceRecovery) {
+        let raised = if logged.is_empty() || node.raft().is_mixed() {
             Vec::new()
         } else {
             ended_by_this_member(&node, &logged)

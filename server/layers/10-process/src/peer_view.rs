@@ -7,7 +7,6 @@ use datadir::{Founding, Identity, Member as PeerMember};
 use node::Node;
 use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
-use raft::Feature;
 use raft::transport::http::{Cluster, EtcdRoutes};
 use snapshot::directory::Position;
 
@@ -96,7 +95,7 @@ impl Cluster for PeerView {
 
     fn is_unused(&self) -> bool {
         // A member publishes its URLs before it serves clients. A restored member has no such URLs, but it has keys.
-        self.node.raft().supports(Feature::Founding)
+        !self.node.raft().is_mixed()
             && self.members().iter().all(|member| member.client_ur_ls.is_empty())
             && self.node.serializable_view().revision() == 1
     }

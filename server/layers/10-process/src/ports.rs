@@ -14,7 +14,6 @@ use net::tls::Acceptor;
 use node::Node;
 use node::peers::service::PeerService;
 use proto::peer::peer_server::PeerServer;
-use raft::Feature;
 use raft::transport;
 use raft::transport::http::PeerHttp;
 use raft::transport::listen::DeferredService;
@@ -103,7 +102,7 @@ impl PeerPort {
     /// From now on, the port answers calls for this node.
     pub(super) fn answer_for(&self, config: &Config, node: &Node, cluster: PeerView) {
         let service = PeerService::new(node.clone());
-        let stays_on_port = config.flags.replication_threads > 0 && node.raft().supports(Feature::Http2);
+        let stays_on_port = config.flags.replication_threads > 0 && !node.raft().is_mixed();
         self.grpc.set(service.clone(), node.raft().runtime(), stays_on_port);
         node.raft().offer_tunnels(service);
         self.http.set(cluster);

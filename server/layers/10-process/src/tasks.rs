@@ -32,7 +32,6 @@ use jobs::{archiver, cluster_version, compactor, flush, format, full_disk, host,
 use net::dial::Dialer;
 use net::tls::{CertificateFile, PeerAccess};
 use node::Node;
-use raft::Feature;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -117,7 +116,7 @@ impl Tasks {
         tokio::spawn(corruption::run(node.clone(), checks, stop.clone()));
         tokio::spawn(async move {
             etcd_check::run(node.clone(), settings.clone(), stop.clone()).await;
-            if node.raft().supports(Feature::DataChecks) {
+            if !node.raft().is_mixed() {
                 tokio::spawn(dispute::run(node.clone(), stop.clone()));
                 data_check::run(node, settings, stop).await;
             }

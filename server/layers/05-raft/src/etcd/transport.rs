@@ -29,13 +29,13 @@ use super::Etcd;
 use crate::storage::send_snapshot::{STALL_MAX, SendState};
 use crate::transport::link::Link;
 use crate::transport::probes::Answer;
-use crate::transport::{Answers, Append, Feature, Heartbeat, Sent, Transport};
+use crate::transport::{Answers, Append, Heartbeat, Sent, Transport};
 use crate::types::{Read, TypeConfig, Vote};
 
 #[tonic::async_trait]
 impl Transport for Etcd {
-    fn supports(&self, _feature: Feature) -> bool {
-        false
+    fn is_mixed(&self) -> bool {
+        true
     }
 
     async fn probe(&self, link: &Link) -> Result<Answer, Status> {

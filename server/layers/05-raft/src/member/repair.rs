@@ -27,7 +27,6 @@ use crate::consensus::Consensus;
 use crate::grpc::fetch::Fetch;
 use crate::storage::apply::Applier;
 use crate::storage::receive_snapshot::ReceiveState;
-use crate::transport::Feature;
 use crate::transport::link::Link;
 
 /// The same obstacle is logged at most once in this time.
@@ -113,7 +112,7 @@ impl Repair {
         if peers.links().is_empty() {
             return Err(format!("it is the only member; {salvage}"));
         }
-        if !self.consensus.transport().supports(Feature::Repairs) {
+        if self.consensus.transport().is_mixed() {
             return Err("in a mixed cluster, no member can lend its state; replace this member".to_owned());
         }
         let cause = status.fence.finding().map_or(Cause::Damage, |finding| finding.cause);

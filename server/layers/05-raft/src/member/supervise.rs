@@ -12,7 +12,6 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::consensus::{Consensus, Openraft};
 use crate::grpc::service::Service;
 use crate::requests::membership;
-use crate::transport::Feature;
 use crate::types::{Indexed, StoredMembership};
 
 /// The longest pause between two checks. With a long heartbeat interval, the log must still be purged in time.
@@ -48,7 +47,7 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
         if let Err(error) = &metrics.borrow_watched().running_state {
             return format!("raft: {error}");
         }
-        if status.leader().id == me && consensus.transport().supports(Feature::ChangesAtLeader) {
+        if status.leader().id == me && !consensus.transport().is_mixed() {
             if status.read_index_alone().is_none() && is_alone(&members, me) {
                 check_alone(consensus, raft).await;
             }

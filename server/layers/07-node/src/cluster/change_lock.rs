@@ -1,7 +1,7 @@
 //! One change of the members, from its checks to its commit. No other change comes between them.
 
 use proto::etcdserverpb as pb;
-use raft::{Change, Feature, MembershipTurn};
+use raft::{Change, MembershipTurn};
 use tokio::sync::MutexGuard;
 
 use crate::{Failure, Node, Reconfiguration};
@@ -20,10 +20,8 @@ impl<'a> ChangeLock<'a> {
     /// The caller limits the time.
     pub async fn take(node: &'a Node) -> Result<Self, Failure> {
         let lock = node.shared.changing.lock().await;
-        let of_leader = match node.raft().supports(Feature::ChangesAtLeader) {
-            true => Some(node.raft().membership_turn().await?),
-            false => None,
-        };
+        let of_leader =
+            if node.raft().is_mixed() { None } else { Some(node.raft().membership_turn().await?) };
         Ok(Self { node, members: node.reader().members(), of_leader, _others_wait: lock })
     }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use observe::repeats::Repeats;
-use raft::Feature;
 use state::log_version::{WITH_AUTH, WITH_COMPRESSION};
 use tracing::warn;
 
@@ -28,7 +27,7 @@ impl Node {
     /// # Errors
     /// The first member that does not know the commands.
     pub async fn check_log_version(&self, needed: u32) -> Result<(), Failure> {
-        if needed > WITH_AUTH && !self.raft().supports(Feature::OwnEntries) {
+        if needed > WITH_AUTH && self.raft().is_mixed() {
             return Err(Unsupported::Feature.into());
         }
         // A member that does not know users and roles has stopped at the command that enabled authentication.

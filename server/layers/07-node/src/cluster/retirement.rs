@@ -3,7 +3,6 @@
 use datadir::ids::hex;
 use proto::etcdserverpb::MemberRemoveRequest;
 use proto::peer::RetireRequest;
-use raft::Feature;
 use tonic::Status;
 use tracing::warn;
 
@@ -15,7 +14,7 @@ use crate::Node;
 pub(crate) async fn retire_here(node: &Node, request: RetireRequest) -> Result<(), Status> {
     let raft = node.raft();
     let id = request.member_id;
-    if !raft.supports(Feature::Repairs) {
+    if raft.is_mixed() {
         return Err(Status::failed_precondition("the move from etcd is not finished: replace this member"));
     }
     node.linearizable_view().await?;

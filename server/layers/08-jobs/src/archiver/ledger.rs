@@ -13,15 +13,14 @@ use datadir::mixed::ARCHIVED;
 use node::{Encoded, Node};
 use numbering::{EtcdTerm, LogIndex};
 use proto::command::{Archived, command::Op};
-use raft::Feature;
 
 /// The term in which this member uploads; always 0 if the log cannot record the progress. `None`: it does not upload.
 pub(super) fn turn(node: &Node) -> Option<EtcdTerm> {
     let status = node.status();
-    match node.raft().supports(Feature::ArchiveProgress) {
+    match node.raft().is_mixed() {
         _ if status.is_fenced => None,
-        false => (status.applied > LogIndex::NONE).then_some(EtcdTerm::default()),
-        true => (status.leader == node.member_id()).then_some(status.term),
+        true => (status.applied > LogIndex::NONE).then_some(EtcdTerm::default()),
+        false => (status.leader == node.member_id()).then_some(status.term),
     }
 }
 

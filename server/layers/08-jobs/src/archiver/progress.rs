@@ -17,7 +17,6 @@ use observe::metrics::METRICS;
 use observe::repeats::Repeats;
 use parking_lot::Mutex;
 use proto::insight;
-use raft::Feature;
 use tokio::time::MissedTickBehavior;
 use tracing::warn;
 
@@ -141,7 +140,7 @@ struct Backlog {
 impl Backlog {
     async fn update(&mut self, node: &Node) -> anyhow::Result<()> {
         let applied = node.reader().view().applied().index.get();
-        if applied != self.applied || !node.raft().supports(Feature::ArchiveProgress) {
+        if applied != self.applied || node.raft().is_mixed() {
             let found = ledger::read(node).await?;
             let record =
                 found.map(|found| Record { index: found.index, complete_until: found.complete_until });

@@ -14,7 +14,6 @@ use proto::command::auth_change::Change;
 use proto::command::command::Op;
 use proto::command::{AuthChange, Login};
 use proto::etcdserverpb as pb;
-use raft::Feature;
 use state::Response;
 use state::auth::AuthError;
 use tracing::warn;
@@ -73,9 +72,9 @@ pub async fn authenticate(
 async fn login(node: &Node, name: &str) -> Result<String, Failure> {
     let secret = Secret::random();
     let login = Login { name: name.to_owned(), secret_sha256: secret.sha256().to_vec().into() };
-    let applied = match node.raft().supports(Feature::OwnEntries) {
-        true => node.propose(Encoded::new(Op::Login(login))).await?,
-        false => node.submit_converted_login(login.name, secret.reveal()).await?,
+    let applied = match node.raft().is_mixed() {
+        false => node.propose(Encoded::new(Op::Login(login))).await?,
+        true => node.submit_converted_login(login.name, secret.reveal()).await?,
     };
     match applied.response {
         Response::Login { index } => Ok(secret.token(index)),
