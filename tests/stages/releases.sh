@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# moves from etcd 3.4 to 3.7, mixed clusters with 3.5 and 3.6, and an upgrade from our server without authentication
+# moves from etcd 3.4 to 3.7, and mixed clusters with 3.5 and 3.6
 
 # Prints the folder with etcd and etcdctl 3.4, whose releases have no version that Go's module proxy knows.
 etcd_3_4() {
@@ -17,8 +17,7 @@ etcd_3_4() {
 }
 
 run() {
-    # Our last commit without authentication.
-    local older=e07f20f version
+    local version
     use_etcd || skip releases "cannot download etcd's modules"
     ETCD_3_4_DIR=$(etcd_3_4)
     ETCD_RELEASES=$ETCD_3_4_DIR/etcd:$(old_etcd v3.5.21):$(old_etcd v3.6.4):$REAL_ETCD_BIN
@@ -30,8 +29,4 @@ run() {
         echo "---- mixed clusters with etcd $version"
         programs | each --only mixed:: rust
     done
-    git cat-file -e "$older^{commit}" 2>/dev/null || skip "our server without authentication" "the history lacks $older"
-    OLDER_ETCD_BIN=$(.ci/release $older)
-    export OLDER_ETCD_BIN
-    programs | each --only a_cluster_from_before_authentication rust --ignored
 }

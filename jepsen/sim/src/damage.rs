@@ -69,7 +69,7 @@ pub fn state(member: &Path, random: &mut StdRng) -> anyhow::Result<()> {
         bytes[0] ^= 1;
         fs::write(table, bytes)?;
         Format::of(member)
-            .set_fence(&Fence { cause: Cause::Stuck, reason: "a simulated bad block".into() }, false)?;
+            .set_fence(&Fence { cause: Cause::Stuck, reason: "a simulated bad block".into() })?;
     }
     Ok(())
 }

@@ -184,11 +184,6 @@ async fn a_member_without_the_flag_reads_a_compressed_state() -> Result<()> {
         ensure!(eventually("a hash", || hash(at)).await? == hash(0).await?);
         cluster[at].kill().await?;
     }
-    for at in [0, at] {
-        let identity = std::fs::read_to_string(cluster[at].data_dir().join("member/quorate-format"))?;
-        ensure!(identity.contains("format 4\n"), "{identity}");
-    }
-    cluster[0].logs("the directory now has format 4").await?;
     Ok(())
 }
 

@@ -100,9 +100,12 @@ impl Transport for Grpc {
         at_least: Option<LogIndex>,
     ) -> Result<SnapshotResponse<TypeConfig>, Status> {
         // Only a peer that answers gets a checkpoint, because its files take disk space as long as it exists.
-        let log_version = self.probe(link).await?.log_version;
+        if self.probe(link).await?.log_version < state::log_version::OLDEST_PEER {
+            // It might misread the state, and ignore authentication, for example.
+            return Err(Status::failed_precondition("the member runs a release that is too old: upgrade it"));
+        }
         let send = |stored| snapshot::send_checkpoint(&self.snapshots, &self.peers, link, vote, stored);
-        SendState::reported(link.id, self.snapshots.transfer(link.id, at_least, log_version, send)).await
+        SendState::reported(link.id, self.snapshots.transfer(link.id, at_least, send)).await
     }
 
     async fn request_vote(

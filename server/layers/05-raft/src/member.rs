@@ -243,16 +243,6 @@ impl Raft {
         self.consensus().config.archived.is_some()
     }
 
-    /// Gives the log's files the names of format 6. The directory must have that format.
-    ///
-    /// # Errors
-    /// If the disk fails. The log then works with both kinds of names.
-    pub async fn rename_segments(&self) -> anyhow::Result<()> {
-        let (done, renamed) = oneshot::channel();
-        self.consensus().log.rename_segments(Box::new(|result| drop(done.send(result))))?;
-        Ok(renamed.await??)
-    }
-
     /// Hands leadership over to another voter. Returns when that member answers as the leader.
     ///
     /// # Errors

@@ -52,6 +52,7 @@ use raft::{Raft, Status, Timeouts};
 use reads::Until;
 pub use sink::Sink;
 use state::compressed;
+use state::log_version::OLDEST_PEER;
 use state::{Fault, Reader, Reply, Response};
 use tokio::time::timeout;
 use watch::Hub;
@@ -303,7 +304,7 @@ impl Node {
         if status.committed > status.applied + APPLY_BACKLOG_MAX {
             return Err(Unavailable::TooManyRequests.into());
         }
-        if command.log_version() > 0 {
+        if command.log_version() > OLDEST_PEER {
             Box::pin(self.check_log_version(command.log_version())).await?;
         }
         match self.auth_enabled() {
@@ -326,9 +327,7 @@ impl Node {
         if raft.is_mixed() {
             return Box::pin(self.submit_converted(command, None)).await;
         }
-        let compresses = self.settings().compresses_writes
-            && compressed::LENGTHS.contains(&command.len())
-            && self.may_compress();
+        let compresses = self.settings().compresses_writes && compressed::LENGTHS.contains(&command.len());
         let command = if compresses { compressed::compress(command) } else { command };
         self.applied(ask(raft, || raft.propose(command.clone()))).await
     }
@@ -339,7 +338,7 @@ impl Node {
     /// # Errors
     /// Those of [`Node::propose`], and when this member does not lead in that term.
     pub async fn propose_in_term(&self, term: EtcdTerm, command: Encoded) -> Result<Applied, Failure> {
-        if command.log_version() > 0 {
+        if command.log_version() > OLDEST_PEER {
             Box::pin(self.check_log_version(command.log_version())).await?;
         }
         if self.needs_rehearsal(&command) {

@@ -1,4 +1,4 @@
-//! Raises the data directory to format 6 once all members run a release that knows it. Until then, an upgrade can go back.
+//! Raises the data directory to the newest format once all members run a release that knows it. Until then, an upgrade can go back.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use base::shutdown::stopped;
 use base::threads::blocking;
 use datadir::Format;
 use node::Node;
-use state::log_version::WITH_FORMAT_6;
+use state::log_version::WITH_NEWEST_FORMAT;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
@@ -17,10 +17,10 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Ends when the directory has the format, or `stop` is true.
 pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
     let raising = async {
-        while !node.is_upgraded_to(WITH_FORMAT_6) {
+        while !node.is_upgraded_to(WITH_NEWEST_FORMAT) {
             sleep(node.settings().timeouts.election).await;
         }
-        while let Err(error) = raise(&node, &format).await {
+        while let Err(error) = raise(&format).await {
             warn!(error = format!("{error:#}"), "cannot raise the format of the data directory");
             sleep(PAUSE).await;
         }
@@ -31,16 +31,7 @@ pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
     }
 }
 
-/// Raises the format now, if that is due. A member that has joined others calls this before it serves. Otherwise a job that
-/// deletes `*.log` could hit its Raft log until the next check of [`run`], which also repeats and logs a failure.
-pub async fn raise_if_due(node: &Node, format: &Format) {
-    if node.is_upgraded_to(WITH_FORMAT_6) {
-        raise(node, format).await.ok();
-    }
-}
-
-async fn raise(node: &Node, format: &Format) -> anyhow::Result<()> {
+async fn raise(format: &Format) -> anyhow::Result<()> {
     let format = format.clone();
-    blocking(move || format.raise_to_newest()).await??;
-    node.raft().rename_segments().await
+    blocking(move || format.raise_to_newest()).await?
 }

@@ -50,7 +50,6 @@ use config::gates::Gate;
 use config::help::{ETCD_VERSION, QUORATE_VERSION};
 use config::value::DbMarker;
 use datadir::Founding;
-use jobs::format::raise_if_due;
 use jobs::integrity::corruption;
 use net::descriptors;
 use net::dial::Dialer;
@@ -167,7 +166,6 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     let root_password = root_user::read_password(&config)?;
     runbooks::restore_in_place(&config).await?;
     let dir = opening::open_directory(&config)?;
-    let is_first_start = dir.founding().is_none();
     shutdown::set_advice(&dir.places());
     let dialer = Dialer::new(&config).context("peer certificates")?;
     let mut sockets = Sockets::bind(&config)?;
@@ -187,7 +185,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     spans::start(&config.flags)?;
 
     let reserves = dir.reserves();
-    let has_newest_format = opening::raise_format(&dir, &founding, is_first_start);
+    dir.format().raise_to_newest().context("migrate the data directory")?;
     let node = parts::start_node(&config, &dir, stored, &founding, &dialer)?;
     if survival == Some(Survival::Due) {
         dir.set_survived(true)?;
@@ -202,7 +200,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     }
     peers.answer_for(&config, &node, cluster.clone());
     let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
-    if !has_newest_format {
+    if !dir.format().is_newest() {
         tasks.raise_format(&dir);
     }
     if let Some(ui) = ui {
@@ -225,7 +223,6 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     let http = peers.http.clone();
     let promotion = tasks.promotion();
     let fence = node.raft().fence();
-    let format = dir.format();
     let mut member = ending::Running { node: node.clone(), dir, peers, tasks, dialer: dialer.clone() };
     let mut ended = pin!(ending::without_signal(cluster.clone(), &dialer, survival));
     // Without its password, a lone member that is stuck must not serve even old data.
@@ -236,9 +233,6 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
             never = missing::wait(cluster, dialer.connection_errors().clone()) => match never {},
         }
         adoption::copies::until_majority_votes(&node, &moved).await;
-        if !has_newest_format {
-            raise_if_due(&node, &format).await;
-        }
         prepare_for_clients(&config, &node, (&dialer, &http), promotion, root_password).await?;
         fence.keep_closed(false);
         anyhow::Ok(())

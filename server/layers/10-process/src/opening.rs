@@ -121,15 +121,6 @@ pub(super) fn open_directory(config: &Config) -> anyhow::Result<DataDir> {
     open(&config.data_dir, &config.wal_dir)
 }
 
-/// Gives a new directory the newest format at once, unless its member joins others, which may be in the middle of an upgrade.
-/// Returns true if the directory has that format.
-pub(super) fn raise_format(dir: &DataDir, founding: &Founding, is_first_start: bool) -> bool {
-    let joins = !founding.peers.is_empty() && !founding.follows_etcd && founding.adopted.is_none();
-    let is_due = is_first_start && !joins || dir.format().is_newest();
-    // After a failure, a task tries again and logs the reason.
-    is_due && dir.format().raise_to_newest().is_ok()
-}
-
 /// The id of this member, and the first members of its cluster. `--initial-*` and `--discovery-*` apply only to the first
 /// start.
 async fn founding(

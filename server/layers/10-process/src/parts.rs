@@ -76,7 +76,7 @@ pub(super) fn inspect(config: &Config, founding: &Founding, repairs: Repairs) ->
     options.compaction_sleep = config.compaction_pause;
     options.open_files_max = descriptors::storage_files_max();
     options.zstd = config.flags.compress_state;
-    options.format = Some(Arc::new(DirFormat(datadir::Format::of(&places.member))));
+
     options.observer = observer.clone();
     let accepts = match () {
         () if config.flags.force_new_cluster => Accepts::LostEnd,
@@ -285,16 +285,6 @@ impl state::Observer for StateObserver {
             fence.raise(Cause::Stuck, fault);
         }
         CompactionObserver.compaction_failed(fault)
-    }
-}
-
-/// Lets the state raise the format of the data directory.
-#[derive(Debug)]
-struct DirFormat(datadir::Format);
-
-impl state::zstd::Format for DirFormat {
-    fn raise_for_zstd(&self) -> io::Result<()> {
-        self.0.raise_for_zstd().map_err(|error| io::Error::other(format!("{error:#}")))
     }
 }
 

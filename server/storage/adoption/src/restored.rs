@@ -102,7 +102,7 @@ impl Content {
 
 /// Creates the log of a member, for a directory of format 6.
 fn open(dir: &Path, member_id: u64) -> anyhow::Result<Log> {
-    let options = raftlog::Options { keeps_old_names: false, ..log_options(member_id) };
+    let options = log_options(member_id);
     Ok(Log::open(Arc::new(RealDisk::open(dir)?), options, Arc::new(NoObserver))?)
 }
 

@@ -2,7 +2,6 @@
 //!
 //! ```text
 //!   format 6              the log has no file `*.log`, and `snap` has all records that the data needs
-//!   format 5              only while a member of a cluster is fenced: a release without fences would let it serve and vote
 //!   format 2
 //!   cluster …
 //!   fenced {"cause":…}
@@ -14,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::{IDENTITY_FILE, LOG_END_FILE, identity_copy, steps, sync_parent, write};
 
@@ -28,7 +27,7 @@ pub(crate) const WITH_ZSTD: u32 = 4;
 pub(crate) const NEWEST: u32 = 6;
 /// The first line of format 6. The text of an earlier format follows.
 const FORMAT_6: &str = "format 6\n";
-/// The first line of that text while the member is fenced. The format of its files follows.
+/// The first line of that text, if an earlier release has fenced the member. The format of its files follows.
 const FORMAT_5: &str = "format 5";
 /// The beginning of the line with the fence.
 const FENCED: &str = "fenced ";
@@ -113,28 +112,6 @@ impl Format {
         use_folder(&if self.is_newest() { self.member.join("snap") } else { self.member.clone() })
     }
 
-    /// Changes the format to 4, durably. The lines `format 5` and `format 6` stay; only the format line below them changes.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn raise_for_zstd(&self) -> anyhow::Result<()> {
-        let raise = |text: &str| {
-            let line = |line: &str| match line.starts_with("format ") && line != FORMAT_5 {
-                true => format!("format {WITH_ZSTD}\n"),
-                false => format!("{line}\n"),
-            };
-            let mark = has_format(text, MIXED).then_some(WAS_MIXED);
-            text.lines().chain(mark).map(line).collect()
-        };
-        if self.change(raise)? {
-            warn!(
-                dir = %self.member.display(),
-                "the directory now has format {WITH_ZSTD}: releases without --compress-state cannot open it, or get its state"
-            );
-        }
-        Ok(())
-    }
-
     /// The stored fence.
     ///
     /// # Errors
@@ -147,16 +124,13 @@ impl Format {
         Ok(self.read()?.lines().find_map(|line| line.strip_prefix(FENCED)).map(parse))
     }
 
-    /// Stores a fence durably, and adds the line `format 5`, which releases without fences refuse. With `is_alone`, that
-    /// line is left out: the only member of a cluster keeps running despite its fence, so an earlier release may run it
-    /// too.
+    /// Stores a fence durably.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn set_fence(&self, fence: &Fence, is_alone: bool) -> anyhow::Result<()> {
+    pub fn set_fence(&self, fence: &Fence) -> anyhow::Result<()> {
         let fence = serde_json::to_string(fence)?;
-        let first = if is_alone { String::new() } else { format!("{FORMAT_5}\n") };
-        self.change(|text| format!("{first}{}{FENCED}{fence}\n", without_fence(text))).map(drop)
+        self.change(|text| format!("{}{FENCED}{fence}\n", without_fence(text)))
     }
 
     /// Removes the fence durably.
@@ -164,19 +138,14 @@ impl Format {
     /// # Errors
     /// If the disk fails.
     pub fn lift_fence(&self) -> anyhow::Result<()> {
-        self.change(without_fence).map(drop)
+        self.change(without_fence)
     }
 
-    /// Changes the text after the line of format 6. Returns whether it has changed.
-    fn change(&self, change: impl FnOnce(&str) -> String) -> anyhow::Result<bool> {
+    fn change(&self, change: impl FnOnce(&str) -> String) -> anyhow::Result<()> {
         let _changing = changing();
         let before = self.read()?;
-        let first = if is_newest(&before) { FORMAT_6 } else { "" };
-        let after = format!("{first}{}", change(&before[first.len()..]));
-        if after != before {
-            self.write(&after)?;
-        }
-        Ok(after != before)
+        let after = change(&before);
+        if after == before { Ok(()) } else { self.write(&after) }
     }
 
     fn write(&self, text: &str) -> anyhow::Result<()> {
@@ -239,36 +208,7 @@ fn has_format(text: &str, format: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{DataDir, Founding, Identity};
-
-    #[test]
-    fn a_fence_raises_the_format_only_while_it_lasts() {
-        let root = tempfile::tempdir().unwrap();
-        let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
-        let text = || fs::read_to_string(root.path().join("member").join(IDENTITY_FILE)).unwrap();
-        let identity = Identity { cluster_id: 1, member_id: 2 };
-        let founding = Founding {
-            identity,
-            founders: Default::default(),
-            peers: Default::default(),
-            adopted: Default::default(),
-            follows_etcd: true,
-        };
-        open().save_founding(founding.clone()).unwrap();
-        let fence = Fence { cause: Cause::Outvoted, reason: "two\nformat 1".to_owned() };
-        for (is_alone, first) in [(true, "format 3\n"), (false, "format 5\n")] {
-            open().format().set_fence(&fence, is_alone).unwrap();
-            assert!(text().starts_with(first), "{}", text());
-        }
-        open().format().raise_for_zstd().unwrap();
-        assert!(text().starts_with("format 5\n"), "{}", text());
-        assert_eq!(open().format().fence().unwrap(), Some(fence));
-        assert_eq!(open().founding(), Some(&founding));
-        open().format().lift_fence().unwrap();
-        assert!(text().starts_with("format 4\n"), "{}", text());
-        assert_eq!(open().format().fence().unwrap(), None);
-        assert_eq!(open().founding(), Some(&founding));
-    }
+    use crate::{DataDir, Founding};
 
     #[test]
     fn format_6_survives_a_kill_at_any_step_and_each_later_change() {
@@ -290,9 +230,8 @@ mod tests {
 
             format.raise_to_newest().unwrap();
             let fence = Fence { cause: Cause::Outvoted, reason: "other data".to_owned() };
-            format.set_fence(&fence, false).and_then(|()| format.raise_for_zstd()).unwrap();
+            format.set_fence(&fence).unwrap();
             let text = || fs::read_to_string(member.join(IDENTITY_FILE)).unwrap();
-            assert!(text().starts_with("format 6\nformat 5\nformat 4\n"), "{}", text());
             // Only `snap` and `wal` are left.
             for file in crate::from_etcd::files(&member, "").unwrap() {
                 fs::remove_file(file).unwrap();
@@ -300,30 +239,7 @@ mod tests {
             assert_eq!(format.fence().unwrap(), Some(fence));
             assert_eq!(open().founding(), Some(&founding));
             format.lift_fence().unwrap();
-            assert!(text().starts_with("format 6\nformat 4\n"), "{}", text());
-        }
-    }
-
-    #[test]
-    fn a_raised_format_keeps_the_record_of_the_first_start() {
-        for follows_etcd in [false, true] {
-            let root = tempfile::tempdir().unwrap();
-            let open = || DataDir::open(root.path(), &root.path().join("wal")).unwrap();
-            let identity = Identity { cluster_id: 1, member_id: 2 };
-            let founding = Founding {
-                identity,
-                founders: Default::default(),
-                peers: Default::default(),
-                adopted: Default::default(),
-                follows_etcd,
-            };
-            open().save_founding(founding.clone()).unwrap();
-            for _ in 0..2 {
-                open().format().raise_for_zstd().unwrap();
-                let text = fs::read_to_string(root.path().join("member").join(IDENTITY_FILE)).unwrap();
-                assert!(text.starts_with("format 4\n"), "{text}");
-                assert_eq!(open().founding(), Some(&founding));
-            }
+            assert!(text().starts_with("format 6\nformat 2\n") && !text().contains(FENCED), "{}", text());
         }
     }
 }

@@ -103,8 +103,7 @@ pub fn to_state(raftlog::Entry { log_id, tag, payload }: raftlog::Entry) -> Opti
 /// record.
 pub fn log_options(owner: u64) -> raftlog::Options {
     let first_segment = rand::random_range(1..1 << 31);
-    // Only a directory of format 6 may have other names.
-    raftlog::Options { owner, first_segment, keeps_old_names: true, ..raftlog::Options::default() }
+    raftlog::Options { owner, first_segment, ..raftlog::Options::default() }
 }
 
 /// The id of a log entry in the state.

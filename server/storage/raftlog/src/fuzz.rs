@@ -105,7 +105,6 @@ fn options(random: &mut StdRng) -> Options {
         first_segment: 1,
         ring_bytes: random.random_range(0..4000),
         fsync: true,
-        keeps_old_names: false,
     }
 }
 

@@ -191,12 +191,6 @@ impl Log {
         self.queue(index, Op::Purge { upto })
     }
 
-    /// Turns [`Options::keeps_old_names`] off, and renames the existing `*.log` segments. Earlier releases then no longer
-    /// find the log.
-    pub fn rename_segments(&self, done: Callback) -> Result<(), Error> {
-        self.queue(self.usable()?, Op::RenameSegments { done })
-    }
-
     /// Records that the id is committed. This causes no write of its own: the next group of operations, or `close`,
     /// writes the id. A crash before that loses it.
     pub fn hint_committed(&self, committed: Option<LogId>) {
@@ -417,9 +411,7 @@ fn open_writer(
         changes: Vec::new(),
         failed: None,
     };
-    if !writer.options.keeps_old_names {
-        writer.rename_segments()?;
-    }
+    writer.rename_segments()?;
     // After a torn tail or damage, writing continues in a new segment. Its header stores the summary (the vote and the
     // bounds of the log), so the summary does not depend on the damaged records.
     writer.begin(fresh, is_torn || damage.is_some())?;
@@ -439,7 +431,7 @@ fn open_writer(
 /// The first segment of a new log.
 fn first_segment(disk: &Arc<dyn Disk>, options: &Options) -> Result<(Segment, Current), Error> {
     let seq = options.first_segment;
-    let name = segment::new_name(options, seq, LogPosition::FIRST);
+    let name = segment::name(seq, LogPosition::FIRST);
     let len = options.first_segment_bytes.max(4096);
     let path = disk.path(&name);
     let file: Arc<dyn File> = disk.create(&name).map_err(|error| Error::io("create", &path, error))?;

@@ -11,7 +11,6 @@ pub(crate) enum Op {
     Vote { vote: Bytes, done: Callback },
     Truncate { after: Option<LogId>, done: Callback },
     Purge { upto: LogId },
-    RenameSegments { done: Callback },
 }
 
 #[derive(Default)]

@@ -11,17 +11,12 @@ use crate::{File, LogId, Options};
 const FORMAT: u32 = 1;
 
 const SUFFIX: &str = ".seg";
-/// Earlier releases know only this suffix. Jobs that clear log files delete such segments.
+/// The suffix before format 6. Jobs that clear log files delete such segments, so the log renames them when it opens.
 const OLD_SUFFIX: &str = ".log";
 
 /// `SEQ-FIRST.seg`, both numbers with 16 hexadecimal digits.
 pub(crate) fn name(seq: u64, first: LogPosition) -> String {
     format!("{seq:016x}-{first:016x}{SUFFIX}")
-}
-
-/// The name of a new segment in a log with these options.
-pub(crate) fn new_name(options: &Options, seq: u64, first: LogPosition) -> String {
-    if options.keeps_old_names { name(seq, first).replace(SUFFIX, OLD_SUFFIX) } else { name(seq, first) }
 }
 
 /// The name with the present suffix.

@@ -81,8 +81,6 @@ pub struct Options {
     pub ring_bytes: usize,
     /// False: never sync. The log then survives a killed process, but not a power failure.
     pub fsync: bool,
-    /// True: new segments are named `*.log`, which earlier releases need. False: the log renames such segments when it opens.
-    pub keeps_old_names: bool,
 }
 
 impl Default for Options {
@@ -94,7 +92,6 @@ impl Default for Options {
             first_segment: 1,
             ring_bytes: 8 << 20,
             fsync: true,
-            keeps_old_names: false,
         }
     }
 }

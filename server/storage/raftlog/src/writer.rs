@@ -80,13 +80,6 @@ impl Writer {
     /// Writes all operations, makes them durable and calls their callbacks, in order.
     pub fn flush(&mut self, ops: &mut Vec<Op>) {
         let mut waiting: Vec<Callback> = Vec::with_capacity(ops.len());
-        // Rename before any write. The renaming takes the segments from the index, and a segment that a write starts
-        // enters the index only in `publish`.
-        for op in ops.extract_if(.., |op| matches!(op, Op::RenameSegments { .. })) {
-            if let Op::RenameSegments { done } = op {
-                done(self.rename_segments());
-            }
-        }
         let mut result = self.failed.clone().map_or(Ok(()), Err);
         let mut ops = ops.drain(..);
         if result.is_ok() && !ops.as_slice().is_empty() {
@@ -98,10 +91,9 @@ impl Writer {
         }
         for op in ops {
             match op {
-                Op::Append { done, .. }
-                | Op::Vote { done, .. }
-                | Op::Truncate { done, .. }
-                | Op::RenameSegments { done } => waiting.push(done),
+                Op::Append { done, .. } | Op::Vote { done, .. } | Op::Truncate { done, .. } => {
+                    waiting.push(done)
+                }
                 Op::Purge { .. } => {}
             }
         }
@@ -158,7 +150,6 @@ impl Writer {
                     self.summary.purge(upto);
                     self.changes.push(Change::Purged { upto: upto.position });
                 }
-                Op::RenameSegments { .. } => unreachable!("`flush` has taken it"),
             }
         }
         if hint > self.summary.committed {
@@ -173,10 +164,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Renames the segments with the old suffix, and makes future segments use the new one. After an error the log still
-    /// works, with both suffixes.
+    /// Renames the segments with the old suffix. After an error, the next start continues.
     pub fn rename_segments(&mut self) -> Result<(), Error> {
-        self.options.keeps_old_names = false;
         let names: Vec<String> = self.index.lock().segments.iter().map(|it| it.name.clone()).collect();
         // Only this thread adds and removes segments, so each keeps its position.
         let old = names.iter().enumerate().filter(|(_, name)| segment::renamed(name) != **name);
@@ -313,7 +302,7 @@ impl Writer {
     }
 
     fn start_segment(&mut self, seq: u64, crc: u32, len: u64, header: &[u8]) -> Result<(), Error> {
-        let name = segment::new_name(&self.options, seq, next_of(self.summary.last));
+        let name = segment::name(seq, next_of(self.summary.last));
         let path = self.disk.path(&name);
         let (file, len, filled) = match self.spares.take(len) {
             Some(spare) => {

@@ -112,7 +112,9 @@ impl State {
 
     /// Loads the state from an open database.
     pub(crate) fn load(directories: Directories, storage: Storage) -> Result<Self, Fault> {
-        crate::zstd::prepare(&storage, directories.options())?;
+        if directories.options().zstd {
+            storage.use_zstd()?;
+        }
         let (mut mvcc, views) = Mvcc::open(&storage, directories.options())?;
         let leases = lease::Table::load(&storage)?;
         let alarms = alarm::Table::load(&storage)?;

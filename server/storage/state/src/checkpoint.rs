@@ -8,7 +8,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::log_version::{WITH_AUTH, WITH_ZSTD};
 use crate::storage::{Filters, Storage};
 use crate::{EntryHash, Fault, LogId, auth, members, mvcc, zstd};
 
@@ -24,9 +23,6 @@ pub struct Checkpoint {
     pub entry_hash: EntryHash,
     /// The last membership entry: its position in the log, and the membership as the consensus library encodes it.
     pub membership: Option<(LogId, Bytes)>,
-    /// The lowest version of the log that a member must know to continue from this state. A member with a version below
-    /// [`WITH_AUTH`] would ignore authentication, and one below [`WITH_ZSTD`] could not read compressed files.
-    pub log_version: u32,
 }
 
 impl Checkpoint {
@@ -52,11 +48,6 @@ impl Checkpoint {
     pub fn read(dir: &Path) -> Result<Self, Fault> {
         let storage = Storage::open_read_only(dir, OPEN_FILES_MAX, Filters::Used)?;
         let (applied, entry_hash) = mvcc::applied(&storage)?;
-        let log_version = match (zstd::is_marked(&storage)?, auth::is_enabled(&storage)?) {
-            (true, _) => WITH_ZSTD,
-            (false, true) => WITH_AUTH,
-            (false, false) => 0,
-        };
-        Ok(Self { applied, entry_hash, membership: members::membership(&storage)?, log_version })
+        Ok(Self { applied, entry_hash, membership: members::membership(&storage)? })
     }
 }

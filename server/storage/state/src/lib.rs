@@ -53,7 +53,8 @@ pub mod snapshot;
 mod storage;
 pub mod txn;
 pub mod validate;
-pub mod zstd;
+#[cfg(test)]
+mod zstd_tests;
 
 pub use apply::{Applied, Awaited, State};
 pub use checkpoint::Checkpoint;

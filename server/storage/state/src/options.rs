@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Fault;
-use crate::zstd::Format;
 
 /// Receives events of the compaction thread, and learns of damage.
 pub trait Observer: std::fmt::Debug + Send + Sync {
@@ -52,10 +51,8 @@ pub struct Options {
     /// Whether RocksDB compacts its files in the background. A simulation turns this off, so that the files on disk do
     /// not depend on timing.
     pub rocksdb_compaction: bool,
-    /// True: RocksDB compresses new SST files of the column `rev` with [Zstandard](crate::zstd). False: it uses LZ4.
+    /// True: RocksDB compresses new SST files of the column `rev` with Zstandard. False: it uses LZ4.
     pub zstd: bool,
-    /// The format of the member's directory. `None`: no older release opens this state.
-    pub format: Option<Arc<dyn Format>>,
     /// Receives the durations of compactions, and the first damage.
     pub observer: Arc<dyn Observer>,
 }
@@ -72,7 +69,6 @@ impl Options {
             open_files_max: 512,
             rocksdb_compaction: true,
             zstd: false,
-            format: None,
             observer: Arc::new(NoObserver),
         }
     }

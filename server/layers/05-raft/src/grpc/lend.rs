@@ -18,7 +18,7 @@ impl Service {
     ///
     /// # Errors
     /// When `may_lend` refuses, when this member does not apply the entry `at_least` in time, or when the two logs
-    /// differ. Also when the checkpoint cannot be made, is damaged, or needs a newer release than the caller has.
+    /// differ. Also when the checkpoint cannot be made, or is damaged.
     pub async fn on_lend_state(&self, from: u64, request: pb::LendRequest) -> Result<pb::LentState, Status> {
         let Consensus { status, peers, .. } = &*self.consensus;
         self.may_lend(from)?;
@@ -32,9 +32,6 @@ impl Service {
         }
         self.consensus.check_history(request.history.unwrap_or_default()).await?;
         let stored = self.lent.checkpoint(from, Some(LogIndex::new(request.at_least))).await?;
-        if request.log_version < stored.checkpoint.log_version {
-            return Err(Status::failed_precondition("its state needs a newer release"));
-        }
         if request.verify && !mutants::breaks(Rule::VerifyRepair) {
             self.lent.verify(from, &stored).await?;
         }

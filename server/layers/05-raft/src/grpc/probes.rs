@@ -6,7 +6,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use observe::repeats::Repeats;
 use proto::peer as pb;
+use state::log_version::{OLDEST_PEER, OLDEST_RELEASE};
 use tonic::Status;
 
 use super::detour;
@@ -53,6 +55,8 @@ async fn probe_repeatedly(peers: &Peers, link: &Arc<Link>) {
     }
 }
 
+static TOO_OLD: Repeats = Repeats::every(Duration::from_secs(60));
+
 /// Probes a peer now.
 pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> {
     let asked = Instant::now();
@@ -71,8 +75,12 @@ pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> 
         ..Answer::new(asked, Instant::now(), response.log_version)
     };
     link.probed.lock().record(answer);
-    if response.wants_tunnel {
-        link.tunnel_wanted.notify_one();
+    if answer.log_version < OLDEST_PEER && TOO_OLD.allow(&link.name()) {
+        tracing::error!(
+            peer = link.name(),
+            "this peer runs a release that is too old for a rolling upgrade: first give all members {OLDEST_RELEASE}, or stop \
+             all members, and start them with this release"
+        );
     }
     Ok(answer)
 }

@@ -214,7 +214,6 @@ impl Service {
             peers_reached: peers.answers().len() as u32,
             cannot_call_back,
             is_fenced: status.fence.finding().is_some(),
-            wants_tunnel: link.is_some_and(|link| tunnel::wanted(peers, &link).is_some()),
             is_just_restored: restore_check.is_just_restored(last_log_id(log).log_index()),
         }
     }

@@ -43,10 +43,7 @@ async fn offer(peers: Peers, link: Arc<Link>, service: impl Grpc) {
     let timeouts = peers.timeouts();
     let mut tunnels = JoinSet::new();
     loop {
-        tokio::select! {
-            () = link.tunnel_wanted.notified() => {}
-            () = until_asked(&peers, &link) => {}
-        }
+        until_asked(&peers, &link).await;
         while tunnels.try_join_next().is_some() {}
         // The peer refuses a tunnel when it has enough.
         while let Ok(outer) =
@@ -83,9 +80,7 @@ async fn until_asked(peers: &Peers, link: &Link) {
     };
     while let Err(status) = ask().await {
         peers.note_refusal(link, &status);
-        let is_older_release = status.code() == Code::Unimplemented;
-        sleep(if is_older_release { peers.timeouts().election } else { peers.timeouts().retry_pause() })
-            .await;
+        sleep(peers.timeouts().retry_pause()).await;
     }
 }
 

@@ -134,9 +134,6 @@ impl Repair {
         for link in links {
             match self.repair_from(&link, attempts).await {
                 Ok(()) => return Ok(()),
-                Err(refusal) if refusal.code() == Code::Unimplemented => {
-                    refusals.push(format!("{}: its release cannot lend a state", link.name()));
-                }
                 Err(refusal) => refusals.push(format!("{}: {}", link.name(), refusal.message())),
             }
             // A transfer from another lender would start from the first byte. So, after recent progress, end this
@@ -181,7 +178,7 @@ impl Repair {
                 return Err(Status::resource_exhausted(format!("{}; free disk space", error.message())));
             }
             Err(error) => {
-                let is_refusal = matches!(error.code(), Code::FailedPrecondition | Code::Unimplemented);
+                let is_refusal = error.code() == Code::FailedPrecondition;
                 attempts.interrupted = Some(transfer).filter(|_| !is_refusal);
                 return Err(error);
             }

@@ -69,9 +69,7 @@ impl Raft {
         sink: impl ApplySink,
     ) -> anyhow::Result<Self> {
         let status = new_status(&config);
-        let keeps_old_names = config.log_end_dir.as_ref().is_none_or(|dir| !Format::of(dir).is_newest());
-        let options =
-            raftlog::Options { fsync: config.fsync, keeps_old_names, ..log_options(config.member_id) };
+        let options = raftlog::Options { fsync: config.fsync, ..log_options(config.member_id) };
         let log = open_log::open(log, &config.wal_dir, options, &status)?;
         if config.force_new_cluster {
             let name = config.name.clone();

@@ -158,7 +158,7 @@ impl Fence {
             self.finding().is_some_and(|known| known.cause == cause),
             "only one finding changes at a time"
         );
-        if let Some(Err(error)) = self.shared.file.as_ref().map(|file| file.set_fence(&finding, is_alone)) {
+        if let Some(Err(error)) = self.shared.file.as_ref().map(|file| file.set_fence(&finding)) {
             warn!(error = format!("{error:#}"), "cannot store the fence: a restart forgets it");
         }
         log(&finding);

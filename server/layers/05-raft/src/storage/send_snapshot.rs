@@ -26,7 +26,6 @@ use openraft::raft::SnapshotResponse;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use proto::peer as pb;
-use state::log_version::WITH_ZSTD;
 use state::{Checkpoint, Fault};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
@@ -178,28 +177,16 @@ impl SendState {
         sent.map(|(_, response)| response)
     }
 
-    /// Runs a transfer of a checkpoint, to a member that knows this version of the log. An interrupted transfer continues with
+    /// Runs a transfer of a checkpoint. An interrupted transfer continues with
     /// its old checkpoint, if that covers all entries up to `at_least`. From then on, openraft assumes that the member has
     /// these entries.
     pub async fn transfer<F: Future<Output = Result<SnapshotResponse<TypeConfig>, Status>>>(
         self: &Arc<Self>,
         to: u64,
         at_least: Option<LogIndex>,
-        log_version: u32,
         send: impl FnOnce(Arc<StoredCheckpoint>) -> F,
     ) -> Result<(u64, SnapshotResponse<TypeConfig>), Status> {
         let stored = self.checkpoint(to, at_least).await?;
-        if log_version < stored.checkpoint.log_version {
-            self.offer_refused(to);
-            let feature = if stored.checkpoint.log_version == WITH_ZSTD {
-                "--compress-state"
-            } else {
-                "authentication"
-            };
-            return Err(Status::failed_precondition(format!(
-                "the member runs an older version that does not support {feature}: upgrade it"
-            )));
-        }
         let response = tokio::select! {
             response = send(Arc::clone(&stored)) => response,
             () = self.stalled(to) => Err(Status::deadline_exceeded("the member accepts no more data")),
@@ -462,31 +449,6 @@ mod tests {
         assert_eq!(counted.get(), 1);
         drop(transfer);
         assert_eq!(counted.get(), 0);
-    }
-
-    /// A member from before authentication would execute all writes, also those that the others refuse.
-    #[tokio::test]
-    async fn a_member_gets_no_state_that_its_version_does_not_know() {
-        refuses_older_members(1, "authentication").await;
-        refuses_older_members(WITH_ZSTD, "--compress-state").await;
-    }
-
-    async fn refuses_older_members(log_version: u32, feature: &str) {
-        let dir = tempfile::tempdir().expect("a folder");
-        let checkpointer: Checkpointer = Box::new(move |dir| {
-            fs::create_dir(dir).map_err(|source| state::Fault::Io { path: dir.to_owned(), source })?;
-            Ok(Checkpoint { log_version, ..Checkpoint::default() })
-        });
-        let send = Arc::new(SendState::new(checkpointer, dir.path().join("send")).expect("a folder"));
-        let sent = async |log_version| {
-            let sent = send.transfer(8, None, log_version, async |_| Err(Status::unavailable("down"))).await;
-            sent.expect_err("there is no such peer")
-        };
-        let refusal = sent(log_version - 1).await;
-        assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
-        assert!(refusal.message().contains(feature), "{refusal}");
-        assert!(!send.is_sending(), "the member needs no log");
-        assert_eq!(sent(log_version).await.code(), tonic::Code::Unavailable);
     }
 
     /// The peer reports how much it has, and may report any number.

@@ -27,8 +27,6 @@ pub const TO_HEADER: &str = "quorate-to";
 pub(crate) struct Link {
     pub id: u64,
     pub connections: Connections,
-    /// Notified when the peer's answer to a probe asks for a tunnel.
-    pub tunnel_wanted: Notify,
     headers: MetadataMap,
     pub probed: Mutex<Probed>,
     /// The term of the leader that got the last acknowledgement, and the acknowledged entry.
@@ -52,7 +50,6 @@ impl Link {
         Self {
             id,
             connections: Connections::new(urls),
-            tunnel_wanted: Notify::new(),
             headers,
             probed: Mutex::default(),
             matched: Mutex::default(),

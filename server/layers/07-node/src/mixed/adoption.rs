@@ -112,7 +112,7 @@ pub(crate) async fn seal(node: &Node, SealRequest { index, dry_run }: SealReques
     let Some(etcd) = node.etcd() else { return Ok(()) };
     wait_applied(node, LogIndex::new(index)).await?;
     if !dry_run && !comparison::has_taken_part(node) {
-        return Err(refusal("the leader has not compared its data; if the leader runs an earlier release of Quorate, upgrade it".to_owned()));
+        return Err(refusal("the leader has not compared its data".to_owned()));
     }
     if dry_run { Ok(()) } else { etcd.seal().await.map_err(|error| refusal(format!("{error:#}"))) }
 }

@@ -19,7 +19,6 @@ use proto::etcdserverpb as pb;
 use proto::insight::STILL_COMPARING;
 use proto::peer::{DigestRequest, DigestResponse, Method};
 use proto::raftpb::Alignment;
-use proto::refusal::NOT_LEADER;
 use state::PinnedRows;
 use state::etcd_log::Corrections;
 use tokio::sync::watch;
@@ -35,8 +34,6 @@ const WAIT: Duration = Duration::from_millis(500);
 const ABANDONED: Duration = Duration::from_secs(60);
 /// The content of each table.
 const TABLES: [&str; 4] = ["keys", "indexes of their keys", "leases", "users or roles"];
-
-const EARLIER_RELEASE: &str = "runs an earlier release of Quorate; upgrade it";
 
 /// The hashes of the tables and the encoded alignment, or the reason why they cannot be read. `None`: the work goes on.
 type Digest = watch::Receiver<Option<Result<(Vec<u64>, Bytes), String>>>;
@@ -110,8 +107,7 @@ fn corrections(
 ) -> Result<Corrections, Failure> {
     let mut all = Vec::new();
     for (member, digest) in members.iter().zip(digests) {
-        let encoded =
-            digest.alignment.clone().ok_or_else(|| not_ready(member, &format!("it {EARLIER_RELEASE}")))?;
+        let encoded = digest.alignment.clone().unwrap_or_default();
         all.push(Alignment::decode(encoded).map_err(|error| not_ready(member, &error.to_string()))?);
     }
     let own = members.iter().position(|member| member.id == node.member_id()).ok_or_else(interrupted)?;
@@ -124,10 +120,6 @@ async fn ask(node: &Node, member: &pb::Member, request: DigestRequest) -> Result
     }
     match node.raft().call(member.id, Method::Digest, request.encode_to_vec().into()).await {
         Ok(answer) => DigestResponse::decode(answer).map_err(|error| not_ready(member, &error.to_string())),
-        // The answer to an unknown method. Such a member would stop at the alignment.
-        Err(status) if status.message() == NOT_LEADER => {
-            Err(not_ready(member, &format!("it {EARLIER_RELEASE}")))
-        }
         Err(status) => Err(not_ready(member, status.message())),
     }
 }
@@ -135,11 +127,8 @@ async fn ask(node: &Node, member: &pb::Member, request: DigestRequest) -> Result
 /// This member's digest at a marker, if it is ready soon.
 pub(crate) async fn digest(
     node: &Node,
-    DigestRequest { index, counts_votes }: DigestRequest,
+    DigestRequest { index, .. }: DigestRequest,
 ) -> Result<DigestResponse, Failure> {
-    if !counts_votes {
-        return Err(refusal(format!("the leader {EARLIER_RELEASE}")));
-    }
     let index = LogIndex::new(index);
     wait_applied(node, index).await?;
     let begun = node.shared.comparison.own.lock().clone().filter(|(at, _)| *at == index);

@@ -44,7 +44,6 @@ impl Node {
         for (member_id, limits) in wanted.collect::<Vec<_>>() {
             if published.get(&member_id).map_or(&[][..], Vec::as_slice) != limits {
                 let command = Encoded::new(Op::PrefixQuotas(PrefixQuotas { member_id, limits }));
-                self.check_log_version(command.log_version()).await?;
                 self.propose_as_member(command).await?;
             }
         }

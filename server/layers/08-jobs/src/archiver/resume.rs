@@ -8,7 +8,6 @@ use node::Node;
 use numbering::{EtcdTerm, LogIndex};
 use objects::Store;
 use proto::command::Archived;
-use state::log_version::WITH_ARCHIVE;
 use tracing::{info, warn};
 
 use super::marks::{Marks, Writer};
@@ -28,10 +27,6 @@ pub(super) async fn place(writer: Writer<'_>, moments: &RevisionTimes, term: Etc
     // The state then contains everything that earlier leaders recorded.
     node.linearizable_view().await?;
     ensure!(ledger::turn(node) == Some(term), "the leader has changed");
-    // The progress cannot be recorded while a member does not know its command. So nothing is uploaded either.
-    if !node.raft().is_mixed() {
-        node.check_log_version(WITH_ARCHIVE).await?;
-    }
     let Some(Archived { branch, index, complete_until }) = ledger::read(node).await? else {
         return begin(writer, moments, term, ledger::first_origin(node).await?).await;
     };

@@ -45,15 +45,7 @@ async fn settle(node: &Node, divergence: Divergence, logged: &mut Option<(Diverg
     let members: Vec<u64> = node.reader().members().iter().map(|member| member.id).collect();
     let mut answers = super::ask(node, &members, Method::Fingerprints, &()).await;
     answers.insert(0, (node.member_id(), node.raft().fingerprints()));
-    let mut groups = groups(&answers, divergence);
-    let leader = node.status().leader;
-    // The leader may run a release without this call. Its heartbeat has answered for it.
-    if divergence.equal_rows.is_none()
-        && members.contains(&leader)
-        && answers.iter().all(|(id, _)| *id != leader)
-    {
-        groups.push(vec![leader]);
-    }
+    let groups = groups(&answers, divergence);
     let (voters, fenced) = super::voters(node);
     let ruling = majority::rule(&groups, &voters, &fenced);
     let part = divergence.equal_rows.map_or("the applied entries", |_| "the written rows");

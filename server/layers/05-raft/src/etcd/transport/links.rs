@@ -154,6 +154,6 @@ impl Etcd {
         // Quorate only repeats a release.
         let lowest = programs.values().flatten().min().copied().or(self.release()).unwrap_or(release);
         self.release.send_if_modified(|known| known.replace(lowest) != Some(lowest));
-        Ok(Answer::new(asked, Instant::now(), state::log_version::WITH_AUTH))
+        Ok(Answer::new(asked, Instant::now(), 0))
     }
 }

@@ -1,16 +1,12 @@
 //! Makes sure that a write whose response would be too long changes nothing.
 //!
-//! The state machine counts the whole response only if the command asks for it (`state::answer`). Older builds ignore
-//! this wish, so a command has it only when all members know it. The member also counts the response before it proposes
-//! the command. That is the only count of the whole response while a member is older. It also keeps such commands out of
-//! the log, which an older build may replay later.
+//! The state machine counts the whole response if the command asks for it (`state::response_limit`). etcd's members do not
+//! count. So in a mixed cluster, this member counts before it proposes the command.
 
-use node::{Encoded, Failure, Node, read_failure};
 use proto::command::Caller;
 use proto::etcdserverpb as pb;
 use proto::peer::MESSAGE_BYTES_MAX;
 use state::auth::{Users, check_reads};
-use state::log_version::WITH_WHOLE_ANSWER;
 use state::{Refusal, View, response_limit};
 
 /// False for most transactions: they return a few records at most. They need no [`guarded`] command.
@@ -22,8 +18,11 @@ pub fn is_possible(request: &pb::TxnRequest) -> bool {
 /// The command to propose for a write. `request` is the write as a transaction.
 ///
 /// # Errors
-/// When the response would be too long in the current state.
+/// In a mixed cluster, when the response would be too long in the current state.
 pub async fn guarded(node: &Node, command: Encoded, request: &pb::TxnRequest) -> Result<Encoded, Failure> {
+    if !node.raft().is_mixed() {
+        return Ok(command.checking_whole_answer());
+    }
     if response_limit::may_be_too_long_in(request, node.reader().bytes_in_use()) {
         let allowed = |users: &Users, caller: &Caller| check_reads(users, caller, request);
         // The data and the rights of this member may be old. So only a linearizable view is a reason to refuse.
@@ -34,7 +33,7 @@ pub async fn guarded(node: &Node, command: Encoded, request: &pb::TxnRequest) ->
             return Err(Refusal::AnswerTooLong.into());
         }
     }
-    Ok(if node.all_members_know(WITH_WHOLE_ANSWER) { command.checking_whole_answer() } else { command })
+    Ok(command)
 }
 
 /// False also if the state machine would refuse the transaction for its revisions.
@@ -76,7 +75,6 @@ mod tests {
         }
     }
 
-    /// The state may change between this member's count and the command. Then the state machine must count.
     #[tokio::test]
     async fn the_command_asks_for_the_whole_count() {
         let member = TestMember::leading(|_| {}).await;
