@@ -2,15 +2,16 @@
 //!
 //! That crate fails a whole page for one name that is no valid [`Path`], such as `a//b`. It reports the folder `a.db/` as
 //! the object `a.db`. It also ignores `IsTruncated`. So the HTTP client passes each page through [`prepare`].
-//!
-//! In XML, a name never contains a bare `<`. So a search for tags finds only tags.
 
 use object_store::path::Path;
+use quick_xml::Reader;
+use quick_xml::events::Event;
+use serde::Deserialize;
 
-/// The elements for objects, and in them the elements for names: those of S3 and Google, and those of Azure.
-const OBJECTS: [(&str, &str); 2] = [("Contents", "Key"), ("Blob", "Name")];
+/// The elements for objects: that of S3 and Google, and that of Azure.
+const OBJECTS: [&[u8]; 2] = [b"Contents", b"Blob"];
 /// The same for the folders in a list with a delimiter.
-const FOLDERS: [(&str, &str); 2] = [("CommonPrefixes", "Prefix"), ("BlobPrefix", "Name")];
+const FOLDERS: [&[u8]; 2] = [b"CommonPrefixes", b"BlobPrefix"];
 
 /// Marks the request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -25,74 +26,69 @@ pub(crate) struct End {
     pub(crate) last_name: Option<String>,
 }
 
-/// Removes all folders, and the objects whose names no [`Store`](crate::Store) can have written.
+/// An object or a folder.
+#[derive(Deserialize)]
+struct Entry {
+    #[serde(rename = "Key", alias = "Name", alias = "Prefix")]
+    name: Option<Name>,
+}
+
+#[derive(Deserialize)]
+struct Name {
+    #[serde(rename = "$text", default)]
+    text: String,
+    /// Azure encodes a name that XML cannot express.
+    #[serde(rename = "@Encoded")]
+    encoded: Option<String>,
+}
+
+/// Removes all folders, and the objects whose names no [`Store`](crate::Store) can have written. After an error in the XML,
+/// the rest stays as it is, so that `object_store` reports the error.
 pub(crate) fn prepare(page: &[u8]) -> (String, End) {
-    let mut page = String::from_utf8_lossy(page).into_owned();
-    let is_truncated = split(&page, "IsTruncated").and_then(|(_, flag, _)| flag.trim().parse().ok());
-    let mut last_name = None;
-    for (entry_tag, name_tag) in OBJECTS.into_iter().chain(FOLDERS) {
-        let is_object = OBJECTS.contains(&(entry_tag, name_tag));
-        let mut kept = String::with_capacity(page.len());
-        let mut rest = &page[..];
-        while let Some((before, entry, after)) = split(rest, entry_tag) {
-            kept += before;
-            let written = split(entry, name_tag).map(|(_, name, _)| name);
-            let name = written.and_then(unescape);
-            let is_foreign = match written {
-                Some(_) => !name.as_deref().is_some_and(is_path),
-                // Azure encodes a name that XML cannot express. The crate judges all other forms.
-                None => entry.contains("<Name Encoded="),
-            };
-            if is_object && !is_foreign {
-                kept += &rest[before.len()..rest.len() - after.len()];
-            }
-            last_name = last_name.max(name);
-            rest = after;
+    let page = String::from_utf8_lossy(page);
+    let mut reader = Reader::from_str(&page);
+    let mut end = End::default();
+    let mut kept = String::with_capacity(page.len());
+    let mut copied = 0;
+    loop {
+        let from = reader.buffer_position() as usize;
+        let tag = match reader.read_event() {
+            Ok(Event::Start(tag)) => tag,
+            Ok(Event::Eof) | Err(_) => return (kept + &page[copied..], end),
+            Ok(_) => continue,
+        };
+        let name = tag.name();
+        let is_object = OBJECTS.contains(&name.as_ref());
+        let is_flag = name.as_ref() == b"IsTruncated";
+        if !(is_object || is_flag || FOLDERS.contains(&name.as_ref())) || reader.read_to_end(name).is_err() {
+            continue;
         }
-        page = kept + rest;
+        let element = &page[from..reader.buffer_position() as usize];
+        if is_flag {
+            end.is_truncated = quick_xml::de::from_str(element).ok();
+        } else if !end.note(element) || !is_object {
+            kept += &page[copied..from];
+            copied = from + element.len();
+        }
     }
-    (page, End { is_truncated, last_name })
+}
+
+impl End {
+    /// Notes the name of an entry. Returns false if it is foreign. `object_store` judges an entry without a name.
+    fn note(&mut self, element: &str) -> bool {
+        match quick_xml::de::from_str(element) {
+            Ok(Entry { name: None }) => true,
+            Ok(Entry { name: Some(Name { text, encoded: None }) }) => {
+                let is_ours = is_path(&text);
+                self.last_name = self.last_name.take().max(Some(text));
+                is_ours
+            }
+            _ => false,
+        }
+    }
 }
 
 /// Returns true if the crate `object_store` takes the name as it is.
 fn is_path(name: &str) -> bool {
     Path::parse(name).is_ok_and(|path| path.as_ref() == name)
-}
-
-/// The text before the first element with this tag, the element's content, and the text after it.
-fn split<'a>(text: &'a str, tag: &str) -> Option<(&'a str, &'a str, &'a str)> {
-    let (before, rest) = text.split_once(&format!("<{tag}>"))?;
-    let (content, after) = rest.split_once(&format!("</{tag}>"))?;
-    Some((before, content, after))
-}
-
-/// Resolves the references in a text of XML. `None`: one of them is invalid.
-fn unescape(mut text: &str) -> Option<String> {
-    let mut plain = String::new();
-    while let Some((before, rest)) = text.split_once('&') {
-        let (reference, after) = rest.split_once(';')?;
-        plain += before;
-        plain.push(character(reference)?);
-        text = after;
-    }
-    Some(plain + text)
-}
-
-/// The character for the text between `&` and `;`.
-fn character(reference: &str) -> Option<char> {
-    match reference {
-        "amp" => Some('&'),
-        "lt" => Some('<'),
-        "gt" => Some('>'),
-        "quot" => Some('"'),
-        "apos" => Some('\''),
-        _ => {
-            let number = reference.strip_prefix('#')?;
-            let code = match number.strip_prefix('x') {
-                Some(digits) => u32::from_str_radix(digits, 16),
-                None => number.parse(),
-            };
-            char::from_u32(code.ok()?)
-        }
-    }
 }
