@@ -7,14 +7,12 @@ use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use gotext::NoProxy;
-use http::header::{HOST, PROXY_AUTHORIZATION};
-use http::{Request, StatusCode, Uri};
-use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper::upgrade::Upgraded;
+use http::Uri;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tower::{ServiceExt as _, service_fn};
 
 use super::connector::causes;
 
@@ -71,26 +69,22 @@ impl Proxy {
     ///
     /// # Errors
     /// The text contains the proxy's address.
-    pub async fn connect(&self, target: &str) -> Result<TokioIo<Upgraded>, String> {
-        let failed = |why: String| format!("proxy {}:{} (HTTPS_PROXY): {why}", self.host, self.port);
-        let stream = dns::connect(&self.host, self.port, None)
-            .await
-            .map_err(|error| failed(gotext::io_error(&error)))?;
-        let connected = async {
-            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            // The task ends with the upgraded stream. An error reaches the request.
-            tokio::spawn(connection.with_upgrades());
-            let mut request = Request::connect(target).header(HOST, target);
-            if let Some(authorization) = &self.authorization {
-                request = request.header(PROXY_AUTHORIZATION, authorization);
-            }
-            let reply = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(match reply.status() {
-                StatusCode::OK => Ok(TokioIo::new(hyper::upgrade::on(reply).await?)),
-                status => Err(format!("refused to connect to {target}: {status}")),
-            })
-        };
-        connected.await.map_err(|error| causes(&*error)).flatten().map_err(failed)
+    pub async fn connect(&self, target: &str) -> Result<TcpStream, String> {
+        let tunnel = self.tunnel(target).await;
+        tunnel.map_err(|why| format!("proxy {}:{} (HTTPS_PROXY): {why}", self.host, self.port))
+    }
+
+    async fn tunnel(&self, target: &str) -> Result<TcpStream, String> {
+        let uri: Uri = target.parse().map_err(|error| causes(&error))?;
+        let stream = dns::connect(&self.host, self.port, None).await;
+        let mut stream = Some(TokioIo::new(stream.map_err(|error| gotext::io_error(&error))?));
+        let connected = service_fn(move |_| std::future::ready(stream.take().ok_or("it is used once")));
+        let mut tunnel = Tunnel::new(Uri::default(), connected);
+        if let Some(authorization) = &self.authorization {
+            tunnel = tunnel.with_auth(authorization.parse().expect("base64 fits into a header"));
+        }
+        let opened = tunnel.oneshot(uri).await.map(TokioIo::into_inner);
+        opened.map_err(|error| format!("refused to connect to {target}: {}", causes(&error)))
     }
 }
 
