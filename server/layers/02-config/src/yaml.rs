@@ -1,15 +1,28 @@
 //! Parses the configuration file as etcd does: as YAML 1.1, in which `yes` is a boolean and `010` is an octal number. A
 //! key may occur twice. Only the first document counts.
 //!
-//! `serde_norway` parses the text. Its own `Value` follows YAML 1.2, refuses duplicate keys, and loses the digits of
-//! `1.10`.
+//! The parser is a port of libyaml, like Go's. It keeps the text of each scalar, so `1.10` keeps its digits.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::collections::BTreeMap;
 
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use libyaml_safer::{Document, NodeData, Parser, ScalarStyle};
 
 use super::value::parse_integer;
+
+/// Aliases can make a short file endless. No configuration has more levels or values.
+const DEPTH_MAX: usize = 128;
+const VALUES_MAX: usize = 100_000;
+
+/// The reason why a file is not valid YAML.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The text has the line and the column.
+    #[error(transparent)]
+    Syntax(#[from] libyaml_safer::Error),
+    /// The file is too large once its aliases are resolved.
+    #[error("it has too many values, or an alias contains itself")]
+    TooLarge,
+}
 
 /// A value in the file.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,25 +46,14 @@ impl Yaml {
     ///
     /// # Errors
     /// The first error, with its line and column.
-    pub fn read(text: &str) -> Result<Yaml, String> {
-        // The library tells either the type of a scalar or its text. The first pass finds the numbers, and the second
-        // one asks for their texts.
-        let mut reader = Reader::default();
-        let mut pass = || {
-            let Some(document) = serde_norway::Deserializer::from_str(text).next() else {
-                return Ok(Yaml::Null);
-            };
-            reader.position = 0;
-            (&mut reader).deserialize(document).map_err(|error| error.to_string())
-        };
-        pass().and_then(|_| pass())
+    pub fn read(text: &str) -> Result<Yaml, Error> {
+        next_document(&mut parser(text))
     }
 
     /// True if the file has a second YAML document with content. [`Yaml::read`] ignores that document.
     pub fn has_second_document(text: &str) -> bool {
-        let second = serde_norway::Deserializer::from_str(text).nth(1);
-        second
-            .is_some_and(|document| !matches!((&mut Reader::default()).deserialize(document), Ok(Yaml::Null)))
+        let mut parser = parser(text);
+        next_document(&mut parser).is_ok() && !matches!(next_document(&mut parser), Ok(Yaml::Null))
     }
 
     /// The value as a text. A number needs no quotes.
@@ -109,107 +111,77 @@ impl Yaml {
     }
 }
 
-/// Builds the values of a document.
-#[derive(Default)]
-struct Reader {
-    /// The count of values that have begun, keys included.
-    position: usize,
-    /// The positions of the numbers.
-    numbers: BTreeSet<usize>,
+fn parser(text: &str) -> Parser<&[u8]> {
+    let mut parser = Parser::new();
+    parser.set_input(text.as_bytes());
+    parser
 }
 
-impl Reader {
-    /// Marks the current value as a number. Its text is known only in the next pass.
-    fn number<E>(&mut self) -> Result<Yaml, E> {
-        self.numbers.insert(self.position);
-        Ok(Yaml::Number(String::new()))
-    }
+fn next_document(parser: &mut Parser<&[u8]>) -> Result<Yaml, Error> {
+    // The root is the first node.
+    Tree { document: Document::load(parser)?, values: 0 }.value(1, 0)
 }
 
-impl<'de> DeserializeSeed<'de> for &mut Reader {
-    type Value = Yaml;
+/// Resolves the aliases of a document.
+struct Tree {
+    document: Document,
+    values: usize,
+}
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Yaml, D::Error> {
-        self.position += 1;
-        match self.numbers.contains(&self.position) {
-            true => serde::Deserialize::deserialize(deserializer).map(Yaml::Number),
-            false => deserializer.deserialize_any(self),
+impl Tree {
+    fn value(&mut self, node: i32, depth: usize) -> Result<Yaml, Error> {
+        self.values += 1;
+        if depth > DEPTH_MAX || self.values > VALUES_MAX {
+            return Err(Error::TooLarge);
         }
-    }
-}
-
-impl<'de> Visitor<'de> for &mut Reader {
-    type Value = Yaml;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value without a tag")
-    }
-
-    fn visit_unit<E>(self) -> Result<Yaml, E> {
-        Ok(Yaml::Null)
-    }
-
-    /// An empty file.
-    fn visit_none<E>(self) -> Result<Yaml, E> {
-        Ok(Yaml::Null)
-    }
-
-    fn visit_bool<E>(self, on: bool) -> Result<Yaml, E> {
-        Ok(Yaml::Bool(on))
-    }
-
-    fn visit_i64<E>(self, _number: i64) -> Result<Yaml, E> {
-        self.number()
-    }
-
-    fn visit_u64<E>(self, _number: u64) -> Result<Yaml, E> {
-        self.number()
-    }
-
-    fn visit_i128<E>(self, _number: i128) -> Result<Yaml, E> {
-        self.number()
-    }
-
-    fn visit_u128<E>(self, _number: u128) -> Result<Yaml, E> {
-        self.number()
-    }
-
-    fn visit_f64<E>(self, _number: f64) -> Result<Yaml, E> {
-        self.number()
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<Yaml, E> {
-        Ok(Yaml::Text(text.to_owned()))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Yaml, A::Error> {
-        let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(&mut *self)? {
-            list.push(item);
-        }
-        Ok(Yaml::List(list))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Yaml, A::Error> {
-        let mut map = BTreeMap::new();
-        let mut inherited = Vec::new();
-        while let Some(key) = entries.next_key_seed(&mut *self)? {
-            match (key.into_key(), entries.next_value_seed(&mut *self)?) {
-                (key, Yaml::Map(more)) if key == "<<" => inherited.push(more),
-                (key, Yaml::List(maps)) if key == "<<" => {
-                    inherited.extend(maps.into_iter().filter_map(|map| match map {
-                        Yaml::Map(more) => Some(more),
-                        _ => None,
-                    }));
-                }
-                (key, value) => drop(map.insert(key, value)),
+        Ok(match self.document.get_node(node).map(|node| node.data.clone()).unwrap_or_default() {
+            NodeData::NoNode => Yaml::Null,
+            NodeData::Scalar { value, style: ScalarStyle::Plain } => plain(value),
+            NodeData::Scalar { value, .. } => Yaml::Text(value),
+            NodeData::Sequence { items, .. } => {
+                Yaml::List(items.into_iter().map(|item| self.value(item, depth + 1)).collect::<Result<_, _>>()?)
             }
+            NodeData::Mapping { pairs, .. } => {
+                let mut entries = Vec::new();
+                for pair in pairs {
+                    entries.push((self.value(pair.key, depth + 1)?.into_key(), self.value(pair.value, depth + 1)?));
+                }
+                merged(entries)
+            }
+        })
+    }
+}
+
+/// A scalar without quotes.
+fn plain(text: String) -> Yaml {
+    let has_digit = text.contains(|c: char| c.is_ascii_digit());
+    match text.as_str() {
+        "" | "~" | "null" | "Null" | "NULL" => Yaml::Null,
+        "true" | "True" | "TRUE" => Yaml::Bool(true),
+        "false" | "False" | "FALSE" => Yaml::Bool(false),
+        _ if parse_integer(&text).is_ok() || has_digit && text.parse::<f64>().is_ok() => Yaml::Number(text),
+        _ => Yaml::Text(text),
+    }
+}
+
+/// A map with these entries, and with those of the maps under the key `<<`.
+fn merged(entries: Vec<(String, Yaml)>) -> Yaml {
+    let mut map = BTreeMap::new();
+    let mut inherited = Vec::new();
+    for (key, value) in entries {
+        match value {
+            Yaml::Map(_) if key == "<<" => inherited.push(value),
+            Yaml::List(maps) if key == "<<" => inherited.extend(maps),
+            value => drop(map.insert(key, value)),
         }
-        for (key, value) in inherited.into_iter().flatten() {
+    }
+    for other in inherited {
+        let Yaml::Map(other) = other else { continue };
+        for (key, value) in other {
             map.entry(key).or_insert(value);
         }
-        Ok(Yaml::Map(map))
     }
+    Yaml::Map(map)
 }
 
 #[cfg(test)]
@@ -251,6 +223,14 @@ mod tests {
             value("x: &x {a: 1, b: 1}\ny: {b: 2, <<: *x}"),
             value("{x: {a: 1, b: 1}, y: {a: 1, b: 2}}")
         );
+    }
+
+    #[test]
+    fn aliases_cannot_make_a_file_endless() {
+        let doubling = (1..40).map(|at| format!("k{at}: &a{at} [*a{0}, *a{0}]\n", at - 1));
+        for text in ["&a [*a]".to_owned(), format!("k0: &a0 x\n{}", String::from_iter(doubling))] {
+            assert!(matches!(Yaml::read(&text), Err(Error::TooLarge)));
+        }
     }
 
     #[test]
