@@ -196,6 +196,6 @@ mod tests {
 
     #[test]
     fn refuses_damaged_values() {
-        assert_eq!(decode(b"k8s\0\x0a\x05"), Err(DecodeError::Truncated { at: 0 }));
+        assert_eq!(decode(b"k8s\0\x0a\x05"), Err(wire::Error::Truncated { at: 0 }.into()));
     }
 }

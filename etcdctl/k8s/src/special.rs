@@ -128,7 +128,7 @@ pub fn unpack(of: Type, packed: &[u8], list: &mut Vec<Json>) -> Result<(), Decod
         return if rest.is_empty() {
             Ok(())
         } else {
-            Err(DecodeError::Truncated { at: packed.len() - rest.len() })
+            Err(wire::Error::Truncated { at: packed.len() - rest.len() }.into())
         };
     }
     for found in wire::varints(packed) {

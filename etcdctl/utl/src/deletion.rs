@@ -20,7 +20,7 @@ use crate::archive::choices;
 use crate::archive::read::{Bars, workspace};
 use crate::mistakes::{self, Mistake};
 use crate::object;
-use crate::print::shell_bytes;
+use gotext::shell_word;
 
 /// The search covers at least this many milliseconds. Otherwise a routine deletion after the newest base backup
 /// would hide the mistake before it.
@@ -123,15 +123,15 @@ impl Subject {
     /// The command that shows the plan for the exported file.
     pub(crate) fn undo_command(&self, file: &Path) -> String {
         let flags = match self {
-            Self::Prefix(prefix) => format!("--prefix={}", shell_bytes(prefix)),
+            Self::Prefix(prefix) => format!("--prefix={}", shell_word(prefix)),
             Self::Namespace { root, name } if *root == namespace::root(None) => {
                 format!("--k8s-namespace={name}")
             }
             Self::Namespace { root, name } => {
-                format!("--k8s-namespace={name} --etcd-prefix={}", shell_bytes(root.as_bytes()))
+                format!("--k8s-namespace={name} --etcd-prefix={}", shell_word(root.as_bytes()))
             }
         };
-        format!("etcdctl undo {flags} --from={}", shell_bytes(file.as_os_str().as_encoded_bytes()))
+        format!("etcdctl undo {flags} --from={}", shell_word(file.as_os_str().as_encoded_bytes()))
     }
 
     async fn search(&self, mut sections: Sections<'_>) -> Result<Found, Refusal> {

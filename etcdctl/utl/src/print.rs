@@ -84,11 +84,3 @@ pub(crate) fn json_line(out: &mut Vec<u8>, fill: impl FnOnce(&mut gocli::json::O
 pub(crate) fn unsupported(format: Format) -> Failure {
     Failure::new(exit::BAD_FEATURE, format!("{} not supported as output format", format.name()))
 }
-
-/// Any bytes as one word of a shell.
-pub fn shell_bytes(bytes: &[u8]) -> String {
-    match str::from_utf8(bytes) {
-        Ok(text) => diagnosis::text::shell_word(text),
-        Err(_) => format!("$'{}'", bytes.escape_ascii()),
-    }
-}

@@ -2,8 +2,7 @@
 
 use std::ffi::OsStr;
 
-use diagnosis::text::shell_word;
-use etcdutl::print::shell_bytes as word;
+use gotext::shell_word;
 use proto::insight::SampleRequest;
 
 use super::{Scope, Undo};
@@ -29,7 +28,7 @@ impl Commands {
         let etcd_prefix = flags.etcd_prefix.as_ref().map(|prefix| flag("etcd-prefix", prefix));
         let (first, search) = match scope {
             Scope::Prefix(prefix) => {
-                (format!("--prefix={}", word(prefix)), format!("--before-deletion-of={}", word(prefix)))
+                (format!("--prefix={}", shell_word(prefix)), format!("--before-deletion-of={}", shell_word(prefix)))
             }
             Scope::Namespace(namespace) => (
                 flag("k8s-namespace", namespace.name()),
@@ -41,7 +40,7 @@ impl Commands {
         let from = flags.from.as_ref().map(|path| flag("from", path));
         let key_file = flags.keys.path().map(|path| flag("archive-key-file", path));
         Self {
-            program: word(std::env::args_os().next().unwrap_or_default().as_encoded_bytes()),
+            program: shell_word(std::env::args_os().next().unwrap_or_default().as_encoded_bytes()),
             connection: connection_flags(globals),
             scope: [first].into_iter().chain(etcd_prefix.clone()).chain(switches).collect(),
             source: from.into_iter().chain(key_file).collect(),
@@ -62,7 +61,7 @@ impl Commands {
 
     /// The command that deletes a key.
     pub fn delete(&self, key: &[u8]) -> String {
-        format!("{} -- {}", self.line("del", []), word(key))
+        format!("{} -- {}", self.line("del", []), shell_word(key))
     }
 
     /// Says how to get keys from before the last compaction. The last line is a command.
@@ -132,5 +131,5 @@ fn connection_flags(globals: &Globals) -> Vec<String> {
 }
 
 fn flag(name: &str, value: impl AsRef<OsStr>) -> String {
-    format!("--{name}={}", word(value.as_ref().as_encoded_bytes()))
+    format!("--{name}={}", shell_word(value.as_ref().as_encoded_bytes()))
 }

@@ -2,10 +2,9 @@
 
 use archive::restore::Target;
 use archive::{Choice, Error, Refusal, time};
-use diagnosis::text::shell_word;
+use gotext::shell_word;
 use objects::Store;
 
-use crate::print::shell_bytes;
 
 /// The flags that select a state. Each takes a value.
 const SELECTING: [&str; 3] = ["--branch", "--to-revision", "--to-time"];
@@ -55,7 +54,7 @@ fn target_flag(target: Target) -> String {
 
 /// The words of the running command, quoted for a shell.
 fn own_words() -> Vec<String> {
-    std::env::args_os().map(|word| shell_bytes(word.as_encoded_bytes())).collect()
+    std::env::args_os().map(|word| shell_word(word.as_encoded_bytes())).collect()
 }
 
 fn export_words(store: &Store) -> Vec<String> {

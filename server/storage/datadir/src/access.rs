@@ -72,11 +72,7 @@ fn first_denied<'a>(data_dir: &'a Path, wal_dir: &'a Path) -> Option<Denied<'a>>
 
 /// A path as one word of a shell.
 pub(super) fn quoted(path: &Path) -> String {
-    let path = path.to_string_lossy();
-    match path.chars().all(|c| c.is_alphanumeric() || "+-./_".contains(c)) {
-        true => path.into_owned(),
-        false => format!("'{}'", path.replace('\'', r"'\''")),
-    }
+    gotext::shell_word(path.as_os_str().as_encoded_bytes())
 }
 
 /// The name of a user, or the id if the user has no name.

@@ -1,4 +1,6 @@
-//! Figures and names as text for people, and words for their shells.
+//! Figures and names as text for people.
+
+use gotext::shell_word;
 
 /// A time with one unit: `12 ms`, `3.2 s`, `5 minutes`, `12 days`.
 pub fn time(seconds: f64) -> String {
@@ -39,21 +41,6 @@ pub fn count(number: u64, one: &str, many: &str) -> String {
 /// The text with escapes such as `\x1b` for all characters that a terminal would not show as they are.
 pub fn printable(text: &str) -> String {
     text.chars().map(|c| escaped(c).unwrap_or_else(|| c.to_string())).collect()
-}
-
-/// The text as one word of a shell. Characters that are not printable need a shell that knows `$'…'`, such as bash.
-pub fn shell_word(text: &str) -> String {
-    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "%+,-./:@_".contains(c)) {
-        return text.to_owned();
-    }
-    if text.chars().all(|c| escaped(c).is_none()) {
-        return format!("'{}'", text.replace('\'', r"'\''"));
-    }
-    let byte = |byte: u8| match byte {
-        b' '..=b'~' if !b"'\\".contains(&byte) => char::from(byte).to_string(),
-        _ => format!("\\x{byte:02x}"),
-    };
-    format!("$'{}'", text.bytes().map(byte).collect::<String>())
 }
 
 /// The command that adds a member. A name that needs quotes, or looks like a flag, comes last, after `--`.

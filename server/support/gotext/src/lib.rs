@@ -8,6 +8,8 @@
 mod encoding;
 mod hosts;
 mod json;
+pub mod protobuf;
+mod shell;
 mod sizes;
 
 use std::fmt::Write as _;
@@ -16,6 +18,7 @@ use std::time::Duration;
 pub use encoding::decode;
 pub use hosts::{NoProxy, split_host_port};
 pub use json::push_json_string;
+pub use shell::shell_word;
 pub use sizes::{parse_size, size};
 
 /// `strconv.Quote`: puts text in double quotes. Escapes everything that is not printable.
