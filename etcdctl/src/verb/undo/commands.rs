@@ -41,7 +41,7 @@ impl Commands {
         let key_file = flags.keys.path().map(|path| flag("archive-key-file", path));
         Self {
             program: shell_word(std::env::args_os().next().unwrap_or_default().as_encoded_bytes()),
-            connection: connection_flags(globals),
+            connection: repeated_flags(globals),
             scope: [first].into_iter().chain(etcd_prefix.clone()).chain(switches).collect(),
             source: from.into_iter().chain(key_file).collect(),
             search: [search].into_iter().chain(etcd_prefix).collect(),
@@ -101,33 +101,17 @@ impl Commands {
     }
 }
 
-/// The flags that the user gave for the connection. Without the password, the command asks for it.
-fn connection_flags(globals: &Globals) -> Vec<String> {
-    let duration = |name, value: Option<_>| value.map(|value| flag(name, gotext::duration(value)));
-    let switch = |name, value: Option<bool>| value.map(|value| flag(name, value.to_string()));
-    let number = |name, value: Option<i64>| value.map(|value| flag(name, value.to_string()));
-    let user = globals.user.as_deref().map(|user| match user.split_once(':') {
-        Some((name, _)) if globals.password.is_none() => name,
-        _ => user,
-    });
-    let flags = [
-        globals.endpoints.as_ref().map(|endpoints| flag("endpoints", endpoints.join(","))),
-        globals.discovery_srv.as_ref().map(|domain| flag("discovery-srv", domain)),
-        globals.discovery_srv_name.as_ref().map(|name| flag("discovery-srv-name", name)),
-        globals.cacert.as_ref().map(|path| flag("cacert", path)),
-        globals.cert.as_ref().map(|path| flag("cert", path)),
-        globals.key.as_ref().map(|path| flag("key", path)),
-        user.map(|user| flag("user", user)),
-        globals.auth_jwt_token.as_ref().map(|_| flag("auth-jwt-token", "TOKEN")),
-        switch("insecure-transport", globals.insecure_transport),
-        switch("insecure-discovery", globals.insecure_discovery),
-        switch("insecure-skip-tls-verify", globals.insecure_skip_tls_verify),
-        duration("dial-timeout", globals.dial_timeout),
-        duration("command-timeout", globals.command_timeout),
-        number("max-request-bytes", globals.max_request_bytes),
-        number("max-recv-bytes", globals.max_recv_bytes),
+/// The flags that the user gave for the connection, and for its limits. Without the password, the command asks for it.
+fn repeated_flags(globals: &Globals) -> Vec<String> {
+    let limits = [
+        globals.auth_jwt_token.as_ref().map(|_| ("auth-jwt-token", "TOKEN".to_owned())),
+        globals.dial_timeout.map(|limit| ("dial-timeout", gotext::duration(limit))),
+        globals.command_timeout.map(|limit| ("command-timeout", gotext::duration(limit))),
+        globals.max_request_bytes.map(|limit| ("max-request-bytes", limit.to_string())),
+        globals.max_recv_bytes.map(|limit| ("max-recv-bytes", limit.to_string())),
     ];
-    flags.into_iter().flatten().collect()
+    let flags = globals.connection_flags().into_iter().chain(limits.into_iter().flatten());
+    flags.map(|(name, value)| flag(name, value)).collect()
 }
 
 fn flag(name: &str, value: impl AsRef<OsStr>) -> String {
