@@ -61,6 +61,8 @@ pub enum ConnectError {
     WrongProtocol(String),
     /// The TLS handshake failed. Often one side rejects the other's certificate.
     TlsFailed(String),
+    /// The certificate of one side has expired, or is not valid yet.
+    Expired(String),
 }
 
 impl ConnectError {
@@ -76,7 +78,8 @@ impl ConnectError {
             Self::Absent(reason)
             | Self::Unreachable(reason)
             | Self::WrongProtocol(reason)
-            | Self::TlsFailed(reason) => reason,
+            | Self::TlsFailed(reason)
+            | Self::Expired(reason) => reason,
         }
     }
 }
@@ -253,6 +256,10 @@ impl Connector {
             ) if self.settings.cert.is_none() => {
                 ConnectError::TlsFailed(format!("{reason}: give a client certificate with --cert and --key"))
             }
+            rustls::Error::AlertReceived(AlertDescription::CertificateExpired)
+            | rustls::Error::InvalidCertificate(
+                CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
+            ) => ConnectError::Expired(reason),
             _ => ConnectError::TlsFailed(reason),
         }
     }

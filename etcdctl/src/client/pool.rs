@@ -147,7 +147,7 @@ async fn connect(connector: &Connector, endpoint: &Endpoint, failed: impl Fn(Str
         };
         failed(match why {
             ConnectError::Absent(reason) | ConnectError::Unreachable(reason) => reason,
-            ConnectError::TlsFailed(reason) => known.insert(reason).clone(),
+            ConnectError::TlsFailed(reason) | ConnectError::Expired(reason) => known.insert(reason).clone(),
             ConnectError::WrongProtocol(reason) => {
                 if known.is_none() {
                     known = timeout(PATIENCE, connector.advice(endpoint)).await.ok().flatten();

@@ -27,6 +27,8 @@ pub enum Unreached {
     Accepted,
     /// The address, the protocol or a certificate does not fit.
     Settings,
+    /// The certificate of one side has expired, or is not valid yet.
+    Expired,
 }
 
 fn connector(settings: &Settings, endpoint: &str) -> Result<(Connector, Endpoint), Failure> {
@@ -58,6 +60,7 @@ pub async fn reach(
             (Unreached::Settings, advice.ok().flatten().unwrap_or(reason))
         }
         Ok(Err(ConnectError::Absent(reason))) => (Unreached::Absent, reason),
+        Ok(Err(ConnectError::Expired(reason))) => (Unreached::Expired, reason),
         Ok(Err(why)) => (Unreached::Settings, why.reason()),
         Err(_elapsed) if connector.was_accepted() => (Unreached::Accepted, silence()),
         Err(_elapsed) => (Unreached::Silent, silence()),

@@ -68,9 +68,10 @@ impl Contact {
                 }
                 Unreached::Absent | Unreached::Silent => State::NotRunning,
                 Unreached::Accepted => State::Waiting,
-                Unreached::Settings => State::NotReachable,
+                Unreached::Settings | Unreached::Expired => State::NotReachable,
             };
             contact.member.state_without_status = state;
+            contact.member.has_met_expired_certificate = how == Unreached::Expired;
             contact.member.status = Err(reason);
             return Ok(contact);
         }

@@ -213,8 +213,7 @@ fn not_running(cluster: &Cluster, member: &Member) -> Finding {
 
 fn not_reachable(member: &Member) -> Finding {
     let fact = format!("{} cannot be reached with these settings: {}", with_endpoint(member), reason(member));
-    // The first text is about the member's certificate. The second one is the member's answer to the doctor's.
-    if ["certificate has expired", "expired certificate"].iter().any(|text| fact.contains(text)) {
+    if member.has_met_expired_certificate {
         let advice = "A certificate has expired: the member's, or that of --cert if the member has refused it. Renew it. \
                       If its dates are right, check the clocks of both hosts.";
         return Finding::fault("settings", fact, advice).see(RENEWAL);

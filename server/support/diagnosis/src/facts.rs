@@ -61,6 +61,8 @@ pub struct Member {
     pub is_learner: bool,
     /// Its status, or the reason why there is none.
     pub status: Result<pb::StatusResponse, String>,
+    /// True if the connection has failed at the dates of its certificate, or of the observer's.
+    pub has_met_expired_certificate: bool,
     /// Its state if it has no status.
     pub state_without_status: State,
     /// The reason why some or all of its checks did not run.
@@ -217,6 +219,7 @@ impl Member {
             is_listed: true,
             is_learner: member.is_learner,
             status,
+            has_met_expired_certificate: false,
             state_without_status: State::NotRunning,
             unchecked: None,
             lag: 0,

@@ -88,17 +88,12 @@ fn an_ended_certificate_of_the_client_comes_before_its_consequences() {
 
 #[test]
 fn an_expired_certificate_must_be_renewed() {
-    for error in [
-        "certificate has expired or is not yet valid: current time",
-        "remote error: tls: expired certificate",
-    ] {
-        let mut cluster = healthy();
-        silence(&mut cluster.members[1]);
-        cluster.members[1].state_without_status = State::NotReachable;
-        cluster.members[1].status = Err(error.into());
-        let findings = diagnose(&cluster);
-        assert!(findings[0].advice.contains("Renew it"), "{findings:#?}");
-    }
+    let mut cluster = healthy();
+    silence(&mut cluster.members[1]);
+    cluster.members[1].state_without_status = State::NotReachable;
+    cluster.members[1].has_met_expired_certificate = true;
+    let findings = diagnose(&cluster);
+    assert!(findings[0].advice.contains("Renew it"), "{findings:#?}");
 }
 
 /// Each trouble, the severity, the check and the member of its only finding, and a part of the text.
