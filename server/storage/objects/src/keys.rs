@@ -76,11 +76,9 @@ impl Keys {
     /// # Errors
     /// If the file cannot be read, has no key, or has an invalid line.
     pub fn read(path: &Path) -> Result<Self, KeyFileError> {
-        let mut bytes = Vec::new();
         let mut text = String::new();
         let read = File::open(path).and_then(|mut file| {
-            file.read_to_end(&mut bytes)?;
-            text = gotext::decode(&bytes).map_err(io::Error::other)?;
+            file.read_to_string(&mut text)?;
             cfg_select! {
                 unix => Ok(file.metadata()?.permissions().mode() & 0o007 != 0),
                 // Access control lists are not checked.
@@ -90,7 +88,7 @@ impl Keys {
         let others_can_read =
             read.map_err(|error| KeyFileError::Unreadable { path: path.to_owned(), error })?;
         let mut all: Vec<Key> = Vec::new();
-        for (at, line) in text.lines().enumerate() {
+        for (at, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
