@@ -117,7 +117,7 @@ async fn a_member_breaks_that_is_defragmented_while_it_is_sent_a_state() -> Resu
         all_have(cluster, last).await?;
         sleep(Duration::from_millis(300)).await;
         stop.send_replace(true);
-        println!("{} defragmentations", defragment.await?);
+        ensure!(defragment.await? > 0, "no defragmentation has succeeded");
         has_all(cluster, "k", 150).await
     })
     .await
