@@ -189,7 +189,8 @@ fn with_flags(command: &str, flags: &[(&str, String)]) -> String {
     }
     let flags =
         flags.iter().filter(|(name, _)| !has_endpoint || !["endpoints", "discovery-srv"].contains(name));
-    let flags: String = flags.map(|(name, value)| format!(" --{name}={}", gotext::shell_word(value))).collect();
+    let flags: String =
+        flags.map(|(name, value)| format!(" --{name}={}", gotext::shell_word(value))).collect();
     let (head, words) = command.split_at(command.find(" -- ").unwrap_or(command.len()));
     format!("{head}{flags}{words}")
 }

@@ -27,9 +27,10 @@ impl Commands {
     pub fn new(flags: &Undo, scope: &Scope, globals: &Globals) -> Self {
         let etcd_prefix = flags.etcd_prefix.as_ref().map(|prefix| flag("etcd-prefix", prefix));
         let (first, search) = match scope {
-            Scope::Prefix(prefix) => {
-                (format!("--prefix={}", shell_word(prefix)), format!("--before-deletion-of={}", shell_word(prefix)))
-            }
+            Scope::Prefix(prefix) => (
+                format!("--prefix={}", shell_word(prefix)),
+                format!("--before-deletion-of={}", shell_word(prefix)),
+            ),
             Scope::Namespace(namespace) => (
                 flag("k8s-namespace", namespace.name()),
                 flag("before-deletion-of-namespace", namespace.name()),

@@ -5,7 +5,6 @@ use archive::{Choice, Error, Refusal, time};
 use gotext::shell_word;
 use objects::Store;
 
-
 /// The flags that select a state. Each takes a value.
 const SELECTING: [&str; 3] = ["--branch", "--to-revision", "--to-time"];
 

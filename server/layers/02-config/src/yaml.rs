@@ -138,13 +138,16 @@ impl Tree {
             NodeData::NoNode => Yaml::Null,
             NodeData::Scalar { value, style: ScalarStyle::Plain } => plain(value),
             NodeData::Scalar { value, .. } => Yaml::Text(value),
-            NodeData::Sequence { items, .. } => {
-                Yaml::List(items.into_iter().map(|item| self.value(item, depth + 1)).collect::<Result<_, _>>()?)
-            }
+            NodeData::Sequence { items, .. } => Yaml::List(
+                items.into_iter().map(|item| self.value(item, depth + 1)).collect::<Result<_, _>>()?,
+            ),
             NodeData::Mapping { pairs, .. } => {
                 let mut entries = Vec::new();
                 for pair in pairs {
-                    entries.push((self.value(pair.key, depth + 1)?.into_key(), self.value(pair.value, depth + 1)?));
+                    entries.push((
+                        self.value(pair.key, depth + 1)?.into_key(),
+                        self.value(pair.value, depth + 1)?,
+                    ));
                 }
                 merged(entries)
             }

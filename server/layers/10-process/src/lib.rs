@@ -34,6 +34,7 @@ pub mod simulated;
 pub mod systemd;
 pub mod tasks;
 mod twin;
+mod waiting;
 
 use std::pin::pin;
 use std::process::ExitCode;

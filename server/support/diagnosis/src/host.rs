@@ -1,6 +1,8 @@
 //! The hosts of the members: clocks, disks, certificates.
 
-use crate::text::{shell_word, size, time};
+use gotext::shell_word;
+
+use crate::text::{size, time};
 use crate::{Certificate, Cluster, Disk, Finding, Member, Severity};
 
 /// Clocks may differ by this many seconds. etcd warns above the same limit.

@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn groups_are_skipped_on_request() {
-        let found: Result<Vec<_>, _> = fields(b"\x0b\x08\x01\x13\x14\x0c\x10\x02\x0b\x0c").skipping_groups().collect();
+        let found: Result<Vec<_>, _> =
+            fields(b"\x0b\x08\x01\x13\x14\x0c\x10\x02\x0b\x0c").skipping_groups().collect();
         assert_eq!(found, Ok(vec![(2, Value::Varint(2))]));
         assert_eq!(fields(b"\x0b\x08\x01").skipping_groups().next(), Some(Err(Error::Truncated { at: 0 })));
     }
@@ -185,15 +186,9 @@ mod tests {
     fn errors_contain_the_position() {
         assert_eq!(read(b"\x08\x01\x1a\x05hi"), Err(Error::Truncated { at: 2 }));
         assert_eq!(read(b"\x08\x01\x80"), Err(Error::Truncated { at: 2 }));
-        assert_eq!(
-            read(b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
-            Err(Error::Overlong { at: 1 })
-        );
+        assert_eq!(read(b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"), Err(Error::Overlong { at: 1 }));
         assert_eq!(read(b"\x0b"), Err(Error::BadTag { at: 0, tag: 11 }));
         assert_eq!(read(b"\x00\x01"), Err(Error::BadTag { at: 0, tag: 0 }));
-        assert_eq!(
-            read(b"\x1a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
-            Err(Error::Truncated { at: 0 })
-        );
+        assert_eq!(read(b"\x1a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"), Err(Error::Truncated { at: 0 }));
     }
 }

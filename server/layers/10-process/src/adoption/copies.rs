@@ -2,18 +2,10 @@
 //!
 //! At first, only the member that continues the cluster votes. It would acknowledge writes that are on one disk.
 
-use std::time::Duration;
-
 use datadir::Founding;
 use node::Node;
-use observe::repeats::Repeats;
-use tracing::info;
 
-use super::cluster::PAUSE;
-use crate::systemd;
-
-/// The same line is logged at most once in this time.
-const REPEAT: Duration = Duration::from_secs(60);
+use crate::waiting;
 
 /// The ids of the members that have moved in place. Empty if the cluster began in another way.
 pub(crate) fn moved_members(founding: &Founding) -> Vec<u64> {
@@ -26,19 +18,13 @@ pub(crate) fn moved_members(founding: &Founding) -> Vec<u64> {
 
 /// Returns when most of these members vote. Until then, only a member with the data gets a vote. Learners and removed members do not count.
 pub(crate) async fn until_majority_votes(node: &Node, moved: &[u64]) {
-    let logged = Repeats::every(REPEAT);
-    loop {
-        let members = node.reader().members();
-        let listed = members.iter().filter(|member| !member.is_learner && moved.contains(&member.id)).count();
-        if 2 * node.raft().voters().len() > listed || listed == 0 {
-            return;
-        }
-        if logged.allow("") {
-            info!(
-                "this member serves no clients until a majority has the data of etcd: if the other members are lost for \
-                 good, start it with --force-new-cluster"
-            );
-        }
-        systemd::wait_for(tokio::time::sleep(PAUSE)).await;
-    }
+    let reason = "this member serves no clients until a majority has the data of etcd: if the other members are lost for good, \
+                  start it with --force-new-cluster";
+    waiting::until(|| most_vote(node, moved), reason).await;
+}
+
+fn most_vote(node: &Node, moved: &[u64]) -> bool {
+    let members = node.reader().members();
+    let listed = members.iter().filter(|member| !member.is_learner && moved.contains(&member.id)).count();
+    2 * node.raft().voters().len() > listed || listed == 0
 }

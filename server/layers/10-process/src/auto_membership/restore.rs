@@ -10,11 +10,10 @@ use anyhow::{Context, ensure};
 use config::Config;
 use datadir::DataDir;
 use node::Node;
-use observe::repeats::Repeats;
 use tracing::info;
 
-use super::{PAUSE, REPEAT, restores};
-use crate::systemd;
+use super::restores;
+use crate::{systemd, waiting};
 
 /// Fills the directory with the `etcdutl` beside this program. The caller opens the directory again.
 ///
@@ -68,12 +67,13 @@ pub async fn as_only_member(
 /// acknowledged writes.
 pub async fn until_grown(config: &Config, node: &Node) {
     let needed = config.initial_cluster.len() / 2 + 1;
-    let logged = Repeats::every(REPEAT);
-    let voters = || node.reader().members().iter().filter(|member| !member.is_learner).count();
-    while restores(config) && voters() < needed {
-        if logged.allow("") {
-            info!("with --initial-restore, this member serves no clients until {needed} members vote");
-        }
-        tokio::time::sleep(PAUSE).await;
+    if restores(config) {
+        let reason =
+            format!("with --initial-restore, this member serves no clients until {needed} members vote");
+        waiting::until(|| voters(node) >= needed, &reason).await;
     }
+}
+
+fn voters(node: &Node) -> usize {
+    node.reader().members().iter().filter(|member| !member.is_learner).count()
 }

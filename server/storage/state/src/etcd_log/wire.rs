@@ -38,10 +38,13 @@ pub(super) fn cleaned(data: Bytes, schema: &Message, depth: usize) -> Option<Byt
             continue;
         };
         let bytes = match (&field.kind, value) {
-            (Kind::Message(inner), Value::Bytes(bytes)) => cleaned(data.slice_ref(bytes), inner, depth.checked_sub(1)?)?,
+            (Kind::Message(inner), Value::Bytes(bytes)) => {
+                cleaned(data.slice_ref(bytes), inner, depth.checked_sub(1)?)?
+            }
             (Kind::String, Value::Bytes(bytes)) => names::text(bytes).into(),
             (Kind::Bytes, Value::Bytes(bytes)) => data.slice_ref(bytes),
-            (Kind::Message(_) | Kind::String | Kind::Bytes, _) | (_, Value::Bytes(_) | Value::Fixed32(_) | Value::Fixed64(_)) => {
+            (Kind::Message(_) | Kind::String | Kind::Bytes, _)
+            | (_, Value::Bytes(_) | Value::Fixed32(_) | Value::Fixed64(_)) => {
                 continue;
             }
             (_, Value::Varint(value)) => {
