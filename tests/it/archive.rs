@@ -179,7 +179,7 @@ async fn a_deleted_archive_begins_again() -> Result<()> {
     archived(dir.path(), 1, put(&client, 5).await?).await?;
     fs::remove_dir_all(dir.path().join("base"))?;
     archived(dir.path(), 1, put(&client, 5).await?).await?;
-    ensure!(member.log().contains("check the newest state in the archive"));
+    ensure!(member.log().contains("check the newest base backup in the archive"));
     Ok(())
 }
 

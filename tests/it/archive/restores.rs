@@ -202,3 +202,57 @@ async fn a_copy_at_other_peer_urls_deletes_nothing() -> Result<()> {
     ensure!(offered_values(archive, "practice", "--to-time=now")? == ["", "1"]);
     Ok(())
 }
+
+/// Regression: a clone of the disks added its entries to the real branch, and an export gave a mixture of both.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_leaves_a_branch_that_a_clone_has_continued() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let archive = dir.path();
+    let mut real = Member::start_with(archiving(archive).arg("--archive-base-interval=24h")).await?;
+    archived(archive, 1, put(&real.connect().await?, 5).await?).await?;
+    real.pause()?;
+    let disk = real.dir().join("clone");
+    tests::files::copy(&real.data_dir(), &disk)?;
+    let options = Options { data_dir: Some(disk), peer_url: Some(real.peer_url()), ..real.options().clone() };
+    let mut clone = Member::start_with(options).await?;
+    let client = clone.connect().await?;
+    put(&client, 5).await?;
+    archived(archive, 1, client.put("who", "clone").await?.revision).await?;
+    clone.terminate().await?;
+    real.resume()?;
+    archived(archive, 2, real.connect().await?.put("who", "real").await?.revision).await?;
+    real.terminate().await?;
+    ensure!(offered_values(archive, "who", "--to-time=now")? == ["clone", "real"]);
+    Ok(())
+}
+
+/// Regression: for one upload interval after a restore, a second restore gave the abandoned data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_does_not_wait_for_the_upload_interval() -> Result<()> {
+    if !program().is_ours() {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let shape = Shape::like(archiving(dir.path()).arg("--archive-interval=24h"), 3);
+    let mut cluster = Cluster::start(shape).await?;
+    archived(dir.path(), 1, 0).await?;
+    // Only the old leader knows the time of this write.
+    let leader = cluster.leader().await?;
+    let next = cluster.others(&[leader])[0];
+    cluster[next].kill().await?;
+    cluster.client(leader).put("k", "v").await?;
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let flag = format!("--to-time={}", time::show(time::now()));
+    cluster[next].start_again().await?;
+    crate::cluster::move_leader(&mut cluster, next).await?;
+    eventually("the time is known", || async {
+        let (_, out, errors) = utl("get", dir.path(), &["k", &flag])?;
+        ensure!(out == "k\nv\n", "{errors}");
+        Ok(())
+    })
+    .await?;
+    cluster.finish().await
+}

@@ -6,7 +6,7 @@ use gotext::shell_word;
 use objects::Store;
 
 /// The flags that select a state. Each takes a value.
-const SELECTING: [&str; 3] = ["--branch", "--to-revision", "--to-time"];
+const SELECTING: [&str; 4] = ["--branch", "--to-revision", "--to-time", "--rev"];
 
 /// The reason of a refusal, and a command for each choice.
 pub(crate) fn explain(refusal: &Refusal) -> String {
@@ -63,13 +63,16 @@ fn export_words(store: &Store) -> Vec<String> {
 }
 
 fn without_selection(words: Vec<String>) -> Vec<String> {
+    // Without another flag, `get --rev` selects the state.
+    let has_target = words.iter().any(|word| word.trim_start_matches('\'').starts_with("--to-"));
+    let selecting = &SELECTING[..SELECTING.len() - usize::from(has_target)];
     let mut kept = Vec::new();
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         match word.trim_start_matches('\'').split_once('=') {
             _ if word == "--" => kept.extend([word].into_iter().chain(words.by_ref())),
-            Some((flag, _)) if SELECTING.contains(&flag) => {}
-            None if SELECTING.contains(&&word[..]) => drop(words.next()),
+            Some((flag, _)) if selecting.contains(&flag) => {}
+            None if selecting.contains(&&word[..]) => drop(words.next()),
             _ => kept.push(word),
         }
     }
@@ -93,6 +96,7 @@ mod tests {
             ("export a --to-time=now b", "export a b --branch=x"),
             ("export --to-time -10m --branch y a b", "export a b --branch=x"),
             ("get a '--to-time=2026-12-20T23:50:00+01:00' --rev=3", "get a --rev=3 --branch=x"),
+            ("get a --rev 3", "get a --branch=x"),
             ("get a --to-revision=3 -- --to-time=key", "get a --branch=x -- --to-time=key"),
         ] {
             let words = without_selection(typed.split(' ').map(str::to_owned).collect());

@@ -69,7 +69,7 @@ fn log(store: &Store, past: &PastState, restored: &Restored) {
         ("url", Value::Text(store.url())),
         ("branch", Value::Text(&branch)),
         ("revision", Value::Signed(restored.at.revision)),
-        ("time", Value::Text(&time)),
+        (if restored.is_timed { "time" } else { "after" }, Value::Text(&time)),
     ];
     console("info", "read the state from the archive", &fields);
     for error in &restored.damaged {

@@ -19,14 +19,17 @@ pub enum Error {
     Store(#[from] objects::Error),
     /// There is no state at this URL.
     #[error(
-        "{url}: there is no archive: use the URL of --archive, and check that its folder base/ has a state"
+        "{url}: there is no archive, or it has lost its base backups: use the URL of --archive, and check its folder base/"
     )]
     NoArchive {
         /// The URL.
         url: String,
     },
     /// Two branches have entries of the same period, and no branch was chosen.
-    #[error("the branches {earlier} and {later} were written at the same time, or a clock was wrong")]
+    #[error(
+        "the branch {earlier} went on after {later} had begun: two clusters have written the archive, the members ran on other \
+         disks for a while, or a clock was wrong"
+    )]
     Overlap {
         /// The branch that began first.
         earlier: Branch,
@@ -53,7 +56,7 @@ pub enum Error {
     /// A later branch has had the target, but has no state before it.
     #[error(
         "the cluster went on in the branch {branch} at {}, revision {}, but the base backup that this restore needs there is \
-         missing", time::show(start.time), start.revision
+         missing, or not complete yet", time::show(start.time), start.revision
     )]
     StartLost {
         /// The later branch.
@@ -93,7 +96,7 @@ pub enum Error {
     /// The archive does not know when some entries were applied.
     #[error(
         "the archive does not know the data at {}: the cluster had revision {} at {}, and revision {} at {}; the times of the \
-         changes in between were lost, as in a crash of the members",
+         changes in between were lost, as in a crash or an election",
         time::show(*time), before.revision, time::show(before.time), after.revision, time::show(after.time)
     )]
     TimeUnknown {

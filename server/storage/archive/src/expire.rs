@@ -39,7 +39,7 @@ pub async fn expire(
     removed += remove(store, logs.iter().map(ToString::to_string).collect()).await?;
 
     listing.bases.retain(|base| !bases.contains(&base.name));
-    remove(store, listing.outdated_records(current.cluster_id)).await?;
+    remove(store, listing.outdated_records(current, keep)).await?;
     Ok(removed)
 }
 

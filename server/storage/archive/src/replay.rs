@@ -33,8 +33,9 @@ pub(crate) struct Replay {
     dir: PathBuf,
     /// The replay ends at this revision.
     revision: i64,
-    /// The last known time.
+    /// The last known time, and the revision then.
     time: u64,
+    timed_revision: i64,
 }
 
 impl Replay {
@@ -61,7 +62,7 @@ impl Replay {
         if file == copy {
             remove(fs::remove_file(&copy), &copy)?;
         }
-        Ok(Self { state, reader, dir, revision, time: base.at.time })
+        Ok(Self { state, reader, dir, revision, time: base.at.time, timed_revision: base.at.revision })
     }
 
     pub(crate) fn applied(&self) -> u64 {
@@ -121,9 +122,15 @@ impl Replay {
                     return Err(Error::Differs { index, expected: *expected, found });
                 }
                 self.time = *time;
+                self.timed_revision = found;
             }
         }
         Ok(())
+    }
+
+    /// Returns false if the last known time is that of an earlier revision.
+    pub(crate) fn is_timed(&self) -> bool {
+        self.timed_revision == self.revision()
     }
 
     /// Ends the changes of the state.

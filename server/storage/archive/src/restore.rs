@@ -63,6 +63,8 @@ pub struct Restored {
     pub branch: Branch,
     /// The last applied entry, the revision, and the last known time before it.
     pub at: Moment,
+    /// False: that time belongs to an earlier revision.
+    pub is_timed: bool,
     /// True: the archive ends before the requested time, so this is its newest state.
     pub is_after_end: bool,
     /// The errors of damaged objects that the restore did without.
@@ -202,10 +204,23 @@ impl<'a> Restore<'a> {
 
     pub(crate) fn end(self) -> (Restored, Replayed) {
         let Self { listing, base, is_after_end, replay, damaged, compared, .. } = self;
+        let is_timed = replay.is_timed();
         let (at, state) = replay.end();
         let damaged = damaged.iter().map(ToString::to_string).collect();
         let suspect = listing.suspect(base.branch);
-        (Restored { branch: base.branch, at, is_after_end, damaged, suspect, compared, keys: None }, state)
+        (
+            Restored {
+                branch: base.branch,
+                at,
+                is_timed,
+                is_after_end,
+                damaged,
+                suspect,
+                compared,
+                keys: None,
+            },
+            state,
+        )
     }
 
     /// An entry that the restore does not pass.

@@ -122,9 +122,7 @@ async fn archive(generator: &mut Generator, store: &Store) -> History {
             let part = Part::new(BRANCH, world.log[from..].to_vec(), moments.clone());
             // While a state is written, the entries still refer to the one before it.
             let named = if earlier_base > 0 && generator.chance(50) { earlier_base } else { base };
-            // An upgrade changes the suffix.
-            let suffix = if second < SECONDS / 2 { Suffix::Log } else { Suffix::Entries };
-            save::log(store, named, part, now, suffix).await.expect("written");
+            save::log(store, named, part, now, Suffix::Log).await.expect("written");
             archived = world.log.len();
         }
         if base == 0 || generator.chance(10) {
@@ -196,7 +194,7 @@ async fn archive_puts(store: &Store, branch: Branch, times: &[u64]) {
         world.append(vec![EntryBody::Command(Command::from(put).encode_to_vec().into())]);
         let now = Moment { index: world.log.len() as u64, revision: world.model.revision, time };
         let part = Part::new(branch, world.log[world.log.len() - 1..].to_vec(), vec![now]);
-        save::log(store, 1, part, now, Suffix::Entries).await.expect("written");
+        save::log(store, 1, part, now, Suffix::Log).await.expect("written");
     }
 }
 
@@ -253,8 +251,8 @@ async fn missing_and_damaged_objects_are_named() {
     world.append(vec![EntryBody::Blank; 6]);
     let part = |range: std::ops::Range<usize>| Part::new(BRANCH, world.log[range].to_vec(), Vec::new());
     let end = Moment { index: 0, revision: 1, time: 1 };
-    save::log(&store, 3, part(3..5), end, Suffix::Entries).await.expect("written");
-    save::log(&store, 3, part(7..9), end, Suffix::Entries).await.expect("written");
+    save::log(&store, 3, part(3..5), end, Suffix::Log).await.expect("written");
+    save::log(&store, 3, part(7..9), end, Suffix::Log).await.expect("written");
     assert!(error(Target::Revision(9)).await.contains("the log entries from 6 to 7 are missing"));
     assert!(error(Target::Newest).await.contains("the log entries from 6 to 7 are missing"));
     assert!(error(Target::Time(1)).await.contains("the archive begins at"));
@@ -272,7 +270,7 @@ async fn missing_and_damaged_objects_are_named() {
     assert!(matches!(found, Err(Error::NoBranch { .. })), "{found:?}");
     store.remove(&foreign.to_string()).await.expect("removed");
 
-    let damaged = save::log(&store, 3, part(5..8), end, Suffix::Entries).await.expect("written").to_string();
+    let damaged = save::log(&store, 3, part(5..8), end, Suffix::Log).await.expect("written").to_string();
     assert!(restored(&store, Target::Newest).await.is_ok());
     let mut content = store.read(&damaged).await.expect("read").to_vec();
     content.truncate(content.len() - 1);

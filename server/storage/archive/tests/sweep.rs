@@ -134,7 +134,7 @@ async fn archive(states: u64) -> (World, Objects) {
         let base = with_clock(&bucket, base).await.expect("saved");
         written_at(base.to_string(), time);
         for (part, end) in [1, 2].map(|later| put(&mut world, time + later)) {
-            let log = with_clock(&bucket, save::log(&store, base.at.index, part, end, Suffix::Entries))
+            let log = with_clock(&bucket, save::log(&store, base.at.index, part, end, Suffix::Log))
                 .await
                 .expect("saved");
             written_at(log.to_string(), end.time);
@@ -180,7 +180,7 @@ async fn an_upload() {
     let (part, end) = put(&mut world, 1);
     let upload = async |store: &Store| {
         let base = save::base(store, BRANCH, world.reader().clone(), || 1).await?;
-        let log = save::log(store, 0, part.clone(), end, Suffix::Entries).await?;
+        let log = save::log(store, 0, part.clone(), end, Suffix::Log).await?;
         inspect::state(store, base).await?;
         Ok((restore::read(store, &log).await?.entries, [base.to_string(), log.to_string()]))
     };

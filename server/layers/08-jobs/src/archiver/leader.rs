@@ -1,8 +1,11 @@
 //! The uploads of the leader.
 
-use anyhow::{Context, Result, anyhow};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
 use archive::plan::{Entries, Place, Step};
-use archive::{Base, Moment, Part, Suffix, save, time};
+use archive::{Base, Log, Moment, Part, Suffix, save, time};
+use futures::TryFutureExt as _;
 use node::Node;
 use numbering::{EtcdTerm, LogIndex};
 use observe::metrics::METRICS;
@@ -39,6 +42,8 @@ struct Work {
     marks: Marks,
     /// The suffix for new objects with entries.
     suffix: Suffix,
+    /// The last object with entries that this member has uploaded.
+    newest: Option<Log>,
     /// The upload of a state.
     base: JoinSet<Result<Base, archive::Error>>,
     /// When the last upload of a state began.
@@ -65,9 +70,13 @@ impl<'a> Archiver<'a> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // `None`: this member does not lead, or must first find out where to continue.
         let mut work = None;
+        let mut status = self.node.raft().status_watch();
+        let mut turn = None;
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
+                // A restored cluster must begin its branch before a restore takes the old one for the newest.
+                Ok(()) = status.wait_for(|status| ledger::turn_in(self.node, status) != turn).map_ok(drop) => {}
                 finish = &mut finishing => {
                     if finish.is_ok() && ledger::turn(self.node).is_some() && let Err(error) = self.upload_last(&mut work).await {
                         let error = format!("{error:#}");
@@ -76,8 +85,9 @@ impl<'a> Archiver<'a> {
                     return;
                 }
             }
-            if ledger::turn(self.node).is_none() {
-                work = None;
+            turn = ledger::turn(self.node);
+            if turn.is_none() {
+                self.hand_over(work.take()).await;
                 self.findings.lock().suspect = None;
                 self.set_failure(None);
                 continue;
@@ -135,6 +145,7 @@ impl<'a> Archiver<'a> {
             place,
             marks,
             suffix,
+            newest: None,
             base: JoinSet::new(),
             base_began: Instant::now(),
             base_retry: None,
@@ -147,10 +158,19 @@ impl<'a> Archiver<'a> {
     async fn upload_last(&self, work: &mut Option<Work>) -> Result<()> {
         let Work { place, marks, suffix, .. } = self.current(work).await?;
         let now = self.moments.note(&self.node.reader().view());
-        self.upload_entries(place, suffix, now).await?;
+        self.upload_entries(place, suffix, &mut None, now).await?;
         self.mark_end(marks, place, now).await?;
         marks.finish().await;
         Ok(())
+    }
+
+    /// Uploads the entries of a leadership that has ended. The next leader may have started lately, and then lacks their times.
+    async fn hand_over(&self, work: Option<Work>) {
+        let Some((Work { mut place, mut suffix, .. }, last)) = work.zip(self.moments.last()) else { return };
+        if !self.node.status().is_fenced {
+            // The next leader uploads the entries in any case.
+            self.upload_entries(&mut place, &mut suffix, &mut None, last).await.ok();
+        }
     }
 
     /// Uploads all entries that are applied now, and begins the other work that is due. The inner error is about the
@@ -158,7 +178,7 @@ impl<'a> Archiver<'a> {
     async fn upload(&self, slot: &mut Option<Work>) -> Result<Result<()>> {
         let store = self.writer.store;
         let reader = self.node.reader();
-        let Work { term, place, marks, suffix, base, base_began, base_retry, upkeep } =
+        let Work { term, place, marks, suffix, newest, base, base_began, base_retry, upkeep } =
             self.current(slot).await?;
         // Without a state, the entries after it are useless.
         let mut stored = None;
@@ -166,17 +186,28 @@ impl<'a> Archiver<'a> {
             match store.head(&base.to_string()).await {
                 Err(error @ objects::Error::Missing { .. }) => {
                     METRICS.own.archive_damaged.inc();
-                    warn!(%error, "the newest state in the archive is gone");
+                    warn!(%error, "the newest base backup in the archive is gone");
                     // The next upload examines the archive again.
                     *slot = None;
-                    return Err(error).context("check the newest state in the archive");
+                    return Err(error).context("check the newest base backup in the archive");
                 }
-                found => stored = Some((base, found.context("check the newest state in the archive")?)),
+                found => stored = Some((base, found.context("check the newest base backup in the archive")?)),
             }
         }
         let compacted = reader.view().compacted();
         let now = self.moments.note(&reader.view());
-        self.upload_entries(place, suffix, now).await?;
+        if !marks.are_own(self.writer, now.index > place.archived().index + 1, self.check_interval()).await? {
+            // The next upload compares the archive with the log, and begins a branch if they differ.
+            *slot = None;
+            bail!("another member has written the branch: it may belong to a copy of this cluster");
+        }
+        if let Some(log) = newest.take() {
+            match store.head(&log.to_string()).await {
+                Err(objects::Error::Missing { .. }) => upkeep.check_soon(),
+                _ => *newest = Some(log),
+            }
+        }
+        self.upload_entries(place, suffix, newest, now).await?;
         let damage = upkeep.damage().map(|damage| react(place, damage));
         let saved = base.try_join_next().map(|saved| anyhow::Ok(saved??));
         if let Some(saved) = &saved {
@@ -216,10 +247,13 @@ impl<'a> Archiver<'a> {
         Ok(damage.map_or(Ok(()), Err).and(saved.transpose().map(drop)))
     }
 
+    fn check_interval(&self) -> Duration {
+        self.settings.interval.saturating_mul(CHECK_INTERVALS)
+    }
+
     /// Records the end of the branch in the store, so that a restore notices if the newest objects are lost.
     async fn mark_end(&self, marks: &mut Marks, place: &Place, now: Moment) -> Result<()> {
-        let refresh = self.settings.interval.saturating_mul(CHECK_INTERVALS);
-        marks.advance(self.writer, place, now.time, refresh).await?;
+        marks.advance(self.writer, place, now.time, self.check_interval()).await?;
         if !self.settings.keep.is_zero() && self.findings.lock().is_only_writer {
             marks.remove_outdated(self.writer.store);
         }
@@ -227,7 +261,13 @@ impl<'a> Archiver<'a> {
     }
 
     /// Uploads the entries up to `now`.
-    async fn upload_entries(&self, place: &mut Place, suffix: &mut Suffix, now: Moment) -> Result<()> {
+    async fn upload_entries(
+        &self,
+        place: &mut Place,
+        suffix: &mut Suffix,
+        newest: &mut Option<Log>,
+        now: Moment,
+    ) -> Result<()> {
         // An older leader would not see such objects, and report a gap.
         if self.node.is_upgraded_to(WITH_ARCHIVE_MARKS) {
             *suffix = Suffix::Entries;
@@ -252,7 +292,9 @@ impl<'a> Archiver<'a> {
                     let end = moments.last().copied().unwrap_or(place.archived());
                     let part = Part::new(place.branch(), entries, moments);
                     let base = place.base().map_or(0, |base| base.at.index);
-                    place.entries_saved(save::log(self.writer.store, base, part, end, *suffix).await?.end);
+                    let log = save::log(self.writer.store, base, part, end, *suffix).await?;
+                    place.entries_saved(log.end);
+                    *newest = Some(log);
                 }
             }
         }
@@ -265,14 +307,14 @@ fn react(place: &mut Place, damage: Damage) -> anyhow::Error {
     match damage {
         Damage::State(base, error) => {
             METRICS.own.archive_damaged.inc();
-            warn!(%error, "a state in the archive is damaged: the leader uploads a new one");
+            warn!(%error, "a base backup in the archive is damaged: the leader uploads a new one");
             place.state_damaged(base.at);
             error.into()
         }
         Damage::EntriesAfter(hole) => {
             report_gap(place.entries_lost(hole));
             anyhow!(
-                "the store has lost or damaged log entries after revision {}: a new state follows",
+                "the store has lost or damaged log entries after revision {}: a new base backup follows",
                 hole.revision
             )
         }

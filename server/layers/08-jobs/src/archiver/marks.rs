@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use archive::marks::{self, End, Fact, Mark, Members, Origin, Start};
 use archive::plan::Place;
-use archive::{Branch, Error, time};
+use archive::{Branch, Error, Moment, time};
 use datadir::url::same_but_for_scheme;
 use node::Node;
 use objects::Store;
@@ -17,6 +17,8 @@ pub(super) struct Marks {
     branch: Branch,
     /// The newest end, and when this member last made sure that the store has it.
     end: (End, Instant),
+    /// When this member last looked for the ends of others.
+    listed_at: Instant,
     /// Older ends that are still in the store.
     outdated: Vec<Mark>,
     removing: JoinSet<()>,
@@ -32,12 +34,13 @@ pub(super) struct Writer<'a> {
 }
 
 impl Marks {
-    /// Writes the marks that a branch lacks. `found` are those that it has.
+    /// Writes the marks that a branch lacks. `found` are those that it has. `since`: the first known moment of its data.
     pub(super) async fn open(
         writer: Writer<'_>,
         branch: Branch,
         found: &[Mark],
         origin: Origin,
+        since: Option<Moment>,
     ) -> Result<Self> {
         let mut outdated: Vec<Mark> =
             found.iter().filter(|mark| mark.fact.end().is_some()).copied().collect();
@@ -47,15 +50,34 @@ impl Marks {
             writer.save(branch, Fact::End(first_end)).await?;
         }
         if found.iter().all(|mark| mark.fact.origin().is_none()) {
-            let start = Start { revision: writer.node.reader().view().revision(), time: first_end.time };
+            let view = writer.node.reader().view();
+            let now = Start { revision: view.revision(), time: first_end.time };
+            let start = since.map_or(now, |first| Start { revision: first.revision, time: first.time });
             writer.save(branch, Fact::Origin(origin, start)).await?;
         }
         Ok(Self {
             branch,
             end: (end.unwrap_or(first_end), Instant::now()),
+            listed_at: Instant::now(),
             outdated,
             removing: JoinSet::new(),
         })
+    }
+
+    /// Returns false if another member has recorded a later end. A clone of the members' disks has the same branch, and must not
+    /// add its entries to ours. So this looks before each upload of changes, and otherwise after `refresh`.
+    pub(super) async fn are_own(
+        &mut self,
+        writer: Writer<'_>,
+        has_changes: bool,
+        refresh: Duration,
+    ) -> Result<bool> {
+        if !has_changes && self.listed_at.elapsed() < refresh {
+            return Ok(true);
+        }
+        let found = writer.list(self.branch).await?;
+        self.listed_at = Instant::now();
+        Ok(found.iter().filter_map(|mark| mark.fact.end()).all(|end| end <= self.end.0))
     }
 
     /// Records that the branch restores all entries of `place`, until the time `now`. An unchanged end is written again after

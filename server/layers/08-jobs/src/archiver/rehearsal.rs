@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use archive::marks::{End, Fact};
 use archive::{Branch, catalog, inspect, time};
+use observe::metrics::METRICS;
 use proto::command::Archived;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -30,6 +31,7 @@ pub(super) async fn run(writer: Writer<'_>, findings: &Findings) -> Infallible {
         let retry = error.as_ref().map(|_| Instant::now() + REPEATED_AFTER);
         // A leader reports its uploads.
         if let Some(error) = error.filter(|_| ledger::turn(writer.node).is_none()) {
+            METRICS.own.archive_failures.inc();
             warn!(error, "this member cannot use the archive: if it leads, the archive does not go on");
         }
         while findings.lock().era == era && retry.is_none_or(|retry| Instant::now() < retry) {

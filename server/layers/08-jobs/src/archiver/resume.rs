@@ -40,7 +40,7 @@ pub(super) async fn place(writer: Writer<'_>, moments: &RevisionTimes, term: Etc
     }
     let reason = match continued {
         Ok((place, gap)) => {
-            let marks = Marks::open(writer, branch, &found, Origin::Unknown).await?;
+            let marks = Marks::open(writer, branch, &found, Origin::Unknown, None).await?;
             gap.into_iter().for_each(report_gap);
             return Ok(Resumed { place, marks, suffix });
         }
@@ -70,7 +70,9 @@ async fn begin(
     check_owner(node, store).await?;
     let branch = Branch { cluster_id: node.cluster_id(), id: rand::random() };
     // The marks come before the record. Otherwise the next leader could continue a branch whose origin is lost.
-    let marks = Marks::open(writer, branch, &[], origin).await?;
+    // If the store was down, clients have used a new cluster for some time.
+    let since = moments.first().filter(|_| matches!(origin, Origin::Empty | Origin::Restore));
+    let marks = Marks::open(writer, branch, &[], origin, since).await?;
     info!(%branch, url = store.url(), "a new branch of the archive begins");
     let place = Place::begin(branch, moments.note(&node.linearizable_view().await?));
     ledger::write(node, term, branch, place.first_record()).await?;
@@ -145,7 +147,7 @@ pub(super) async fn check_owner(node: &Node, store: &Store) -> Result<()> {
     let own = node.cluster_id();
     if let Some(other) = owners.first().filter(|_| !owners.contains(&own)) {
         bail!(
-            "the archive belongs to the cluster {other:x}, and this is {own:x}: set --archive to another URL"
+            "the archive belongs to the cluster {other:x}, and this is {own:x}: set --archive to another URL, or, if you have just restored this cluster from it, repeat the restore with --archive"
         );
     }
     Ok(())

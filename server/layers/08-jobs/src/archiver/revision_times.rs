@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archive::{Moment, time};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use node::Node;
 use parking_lot::Mutex;
 use state::View;
@@ -16,8 +18,8 @@ use tokio::time::{MissedTickBehavior, timeout};
 
 /// The time between two notes. A restore needs one in each second, also if a busy host delays one.
 const INTERVAL: Duration = Duration::from_millis(400);
-/// A state that took longer to confirm may be too old for the precision of a restore, which is a second. A follower on a link
-/// of 300 ms needs 600 ms, and no sync.
+/// A state that took longer to confirm may be too old for the precision of a restore, which is a second. A follower needs two
+/// round trips. On a slow link the election timeout is longer than those, and counts instead.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(1);
 /// Notes for more than a day. When there are more, the oldest ones are dropped: then one can still go back to each
 /// revision, but not to each second.
@@ -32,12 +34,29 @@ impl RevisionTimes {
     pub(super) async fn follow(&self, node: &Node) -> Infallible {
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let limit = CONFIRMATION_MAX.max(node.settings().timeouts.election);
+        // A confirmation can take longer than the interval.
+        let mut confirming = FuturesUnordered::new();
         loop {
-            ticks.tick().await;
-            if let Ok(Ok(view)) = timeout(CONFIRMATION_MAX, node.linearizable_view()).await {
-                self.note(&view);
+            tokio::select! {
+                _ = ticks.tick() => confirming.push(timeout(limit, node.linearizable_view())),
+                Some(confirmed) = confirming.next() => {
+                    if let Ok(Ok(view)) = confirmed {
+                        self.note(&view);
+                    }
+                }
             }
         }
+    }
+
+    /// The oldest note.
+    pub(super) fn first(&self) -> Option<Moment> {
+        self.0.lock().front().copied()
+    }
+
+    /// The newest note.
+    pub(super) fn last(&self) -> Option<Moment> {
+        self.0.lock().back().copied()
     }
 
     /// Notes the revision of a current view, and returns it.

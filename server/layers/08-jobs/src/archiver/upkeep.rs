@@ -86,6 +86,11 @@ impl Upkeep {
         ended(&self.findings, Task::Check, checked)?
     }
 
+    /// Makes the next check due, because an object is missing.
+    pub(super) fn check_soon(&mut self) {
+        self.next_check = Instant::now();
+    }
+
     /// Begins a check if one is due. The newest state is read when this leader first sees it, when the store describes it
     /// in another way, and after each base interval. `stored` is that state with its description.
     pub(super) fn check(&mut self, place: Place, stored: Option<(Base, Object)>) {

@@ -39,6 +39,8 @@ pub enum Cause {
     Copy,
     /// It continues a branch that the earlier one had replaced.
     Outdated,
+    /// It continues the earlier one, but from before its end.
+    Behind,
     /// It begins below the last revision of the earlier one.
     LowerRevision,
 }
@@ -66,6 +68,9 @@ impl fmt::Display for Suspect {
             Cause::EmptyStart => "its members started without data",
             Cause::Copy => "its members run at other peer URLs, so they may be a copy",
             Cause::Outdated => "its members ran on data that a later branch had replaced",
+            Cause::Behind => {
+                "its members ran on older copies of their disks, or a copy of the cluster went on without them"
+            }
             Cause::LowerRevision => "its members may have lost data",
         };
         let began = time::show(start.time);
@@ -88,7 +93,8 @@ impl fmt::Display for Rival {
             f,
             "another cluster has written this archive too: its branch is {other}, and this one is {own}. So this cluster \
              deletes nothing, and a restore needs --branch. If this cluster is a copy, restart it without --archive. If it is the \
-             real one, stop the other one, and delete the folders named {other}, or set --archive to a new folder"
+             real one, stop the other one. Then set --archive to a new folder; or, if you need nothing of \
+             the other branch, delete {other} from the folders base, branch, hash and log"
         )
     }
 }
@@ -98,7 +104,15 @@ impl Listing {
     pub fn suspect(&self, branch: Branch) -> Option<Suspect> {
         let start = self.bases_of(branch).first()?.name.at;
         let mut doubts = self.doubts(branch);
-        let (_, cause) = *doubts.first()?;
+        let Some(&(_, cause)) = doubts.first() else {
+            let lost = self.lost_before(branch, start)?;
+            return Some(Suspect {
+                branch,
+                start,
+                cause: Cause::EmptyStart,
+                earlier: vec![(lost, self.last_revision(lost))],
+            });
+        };
         // A branch without a doubt has replaced all branches before it.
         if let Some(at) = doubts.iter().position(|(other, _)| self.doubts(*other).is_empty()) {
             doubts.truncate(at + 1);
@@ -120,8 +134,10 @@ impl Listing {
             let branch = branch_of(other);
             branch != own && branch.cluster_id == own.cluster_id && (is_later(other) || goes_on(branch))
         });
-        let mut forks =
-            self.doubts(own).into_iter().filter(|(_, cause)| matches!(cause, Cause::Copy | Cause::Outdated));
+        let mut forks = self
+            .doubts(own)
+            .into_iter()
+            .filter(|(_, cause)| matches!(cause, Cause::Copy | Cause::Outdated | Cause::Behind));
         let other = others.next_back().map(branch_of).or_else(|| Some(forks.next()?.0))?;
         Some(Rival { own, other })
     }
@@ -154,6 +170,18 @@ impl Listing {
         }
     }
 
+    /// A branch before an empty start whose marks show that it had a state, although the store has none.
+    fn lost_before(&self, branch: Branch, start: Moment) -> Option<Branch> {
+        let (lineage, Origin::Empty) = self.lineage(branch) else { return None };
+        self.marks.iter().map(|mark| mark.name.branch).find(|other| {
+            let had_state = self.end_of(*other).is_some_and(|end| end.index > 0 && end.time < start.time);
+            had_state
+                && other.cluster_id == branch.cluster_id
+                && !lineage.contains(other)
+                && self.bases_of(*other).is_empty()
+        })
+    }
+
     /// The earlier branches whose data this one may lack, the newest first. The branch must have a state.
     fn doubts(&self, branch: Branch) -> Vec<(Branch, Cause)> {
         let (lineage, origin) = self.lineage(branch);
@@ -169,7 +197,7 @@ impl Listing {
             let last = self.last_revision(other);
             let cause = if lineage.contains(&other) {
                 let later = std::mem::replace(&mut start, states[0].name.at);
-                (last > later.revision).then_some(Cause::LowerRevision)
+                (last > later.revision).then_some(Cause::Behind)
             } else if Some(at) > oldest {
                 Some(Cause::Outdated)
             } else {
@@ -206,7 +234,7 @@ mod tests {
 
     use super::*;
     use crate::marks::Origin::{After, CopyOf, Empty, Restore, Unknown};
-    use crate::marks::{Fact, Mark, Start};
+    use crate::marks::{End, Fact, Mark, Start};
     use crate::{Log, Suffix};
 
     fn branch(id: u64) -> Branch {
@@ -271,7 +299,7 @@ mod tests {
                 &[(Empty, 1, 50), (Empty, 1, 60), (After(2), 60, 70)],
                 Some((Cause::EmptyStart, &[1])),
             ),
-            ("old disks", &[(Empty, 1, 50), (After(1), 20, 30)], Some((Cause::LowerRevision, &[1]))),
+            ("old disks", &[(Empty, 1, 50), (After(1), 20, 30)], Some((Cause::Behind, &[1]))),
             (
                 "an outdated copy",
                 &[(Empty, 1, 50), (Restore, 20, 30), (After(1), 50, 60)],
@@ -288,9 +316,21 @@ mod tests {
             let found =
                 found.map(|it| (it.cause, Vec::from_iter(it.earlier.iter().map(|(branch, _)| branch.id))));
             assert_eq!(found, expected.map(|(cause, ids)| (cause, ids.to_vec())), "{name}");
-            let is_copy = matches!(expected, Some((Cause::Copy | Cause::Outdated, _)));
+            let is_copy = matches!(expected, Some((Cause::Copy | Cause::Outdated | Cause::Behind, _)));
             assert_eq!(listing.rival(newest).is_some(), is_copy, "{name}");
         }
+    }
+
+    /// Regression: a job had deleted the base backup of the real data, so the empty branch counted as sound.
+    #[test]
+    fn an_empty_start_is_suspect_after_a_branch_that_has_lost_its_states() {
+        let mut listing = listing(&[(Empty, 1, 50), (Empty, 1, 1)]);
+        listing
+            .marks
+            .push(listed(Mark { branch: branch(1), fact: Fact::End(End { index: 200, time: 90_000 }) }, 90));
+        listing.bases.remove(0);
+        assert_eq!(listing.suspect(branch(2)).and_then(|suspect| suspect.likeliest()), Some((branch(1), 50)));
+        assert_eq!(listing.outdated_records(branch(2), Duration::from_secs(60)), [""; 0]);
     }
 
     #[test]

@@ -42,10 +42,7 @@ impl Listing {
     /// are the same clock: see `limit`.
     pub fn expiry(&self, current: Branch, keep: Duration, damaged: &[Base]) -> Expiry {
         let mut expiry = Expiry::default();
-        let Some(newest) = self.bases_of(current).last() else { return expiry };
-        let by_member = UNIX_EPOCH.checked_add(Duration::from_millis(newest.name.at.time));
-        let now = by_member.map_or(newest.written, |time| time.min(newest.written));
-        let Some(limit) = self.limit(current, now, keep) else { return expiry };
+        let Some((now, limit)) = self.now_and_limit(current, keep) else { return expiry };
         // A branch has no state if its first leader ended before the state was complete.
         let branches =
             self.bases.iter().map(|base| base.name.branch).chain(self.logs.iter().map(|log| log.name.branch));
@@ -74,6 +71,13 @@ impl Listing {
             }
         }
         expiry
+    }
+
+    fn now_and_limit(&self, current: Branch, keep: Duration) -> Option<(SystemTime, SystemTime)> {
+        let newest = self.bases_of(current).last()?;
+        let by_member = UNIX_EPOCH.checked_add(Duration::from_millis(newest.name.at.time));
+        let now = by_member.map_or(newest.written, |time| time.min(newest.written));
+        Some((now, self.limit(current, now, keep)?))
     }
 
     /// The time that lies `keep` before `now`. A long pause between two objects of the cluster looks like a clock that has leapt
@@ -128,9 +132,11 @@ impl Listing {
 
     /// The marks and hashes of a cluster that say nothing about its remaining objects. Call this after the removal of those
     /// that [expire](Self::expiry).
-    pub fn outdated_records(&self, cluster_id: u64) -> Vec<String> {
+    pub fn outdated_records(&self, current: Branch, keep: Duration) -> Vec<String> {
+        let cluster_id = current.cluster_id;
+        let limit = self.now_and_limit(current, keep).map(|(_, limit)| limit);
         let marks = self.marks.iter().filter(|mark| mark.name.branch.cluster_id == cluster_id);
-        let marks = marks.filter(|mark| self.is_outdated(mark)).map(|mark| mark.name.to_string());
+        let marks = marks.filter(|mark| self.is_outdated(mark, limit)).map(|mark| mark.name.to_string());
         let mut names: Vec<String> = marks.collect();
         for hashes in self.hashes.chunk_by(|a, b| a.0 == b.0).filter(|all| all[0].0.cluster_id == cluster_id)
         {
@@ -144,12 +150,13 @@ impl Listing {
     }
 
     /// The marks of a branch without a state stay as long as an older state does: they link the branches before and after it.
-    fn is_outdated(&self, mark: &Listed<Mark>) -> bool {
+    /// They also stay until the branch has expired, because they show that its states were lost.
+    fn is_outdated(&self, mark: &Listed<Mark>, limit: Option<SystemTime>) -> bool {
         let branch = mark.name.branch;
         if self.bases_of(branch).is_empty() {
             let mut own = self.marks.iter().filter(|other| other.name.branch == branch);
             let oldest_state = self.bases.iter().map(|base| base.written).min();
-            return own.all(|other| Some(other.written) < oldest_state);
+            return oldest_state <= limit && own.all(|other| Some(other.written) < oldest_state);
         }
         matches!(mark.name.fact, Fact::End(end) if Some(end) < self.end_of(branch))
     }

@@ -26,7 +26,7 @@ impl Record {
 pub enum Break {
     /// The store has no state of the branch.
     #[error(
-        "the store has no state of it: the first one was never complete, it was deleted, or --archive has changed"
+        "the store has no base backup of it: the first one was never complete, it was deleted, or --archive has changed"
     )]
     NoState,
     /// The archive has entries that the member's log lacks.

@@ -6,7 +6,7 @@ use crate::catalog::{Listed, end_without_gap};
 use crate::clocks::is_after_start;
 use crate::marks::{Fact, Origin};
 use crate::restore::Target;
-use crate::{Base, Branch, Error, Log, Moment, Refusal, time};
+use crate::{Base, Branch, Error, Log, Moment, Refusal, Suffix, time};
 
 /// The beginning of a restore.
 #[derive(Debug, Clone)]
@@ -102,10 +102,19 @@ impl Listing {
         if self.recorded_end(branch) > reached {
             return Err(selected.stopped_at(end.revision, Error::EndLost { end }));
         }
-        if self.origin_of(branch).is_some() && self.end_of(branch).is_none() {
+        if self.has_had_marks(selected) && self.end_of(branch).is_none() {
             return Err(selected.stopped_at(end.revision, Error::EndUnknown { end }));
         }
         if selected.is_named { Ok(()) } else { self.check_later_branches(selected, end) }
+    }
+
+    /// Returns false only for a branch that looks like one of release 1.0.0-rc.2 or earlier. A base backup alone proves nothing.
+    fn has_had_marks(&self, selected: &Selected) -> bool {
+        let branch = selected.base().branch;
+        let is_bare = selected.logs.is_empty() && self.recorded_end(branch) == 0;
+        is_bare
+            || self.origin_of(branch).is_some()
+            || selected.logs.iter().any(|log| log.name.suffix == Suffix::Entries)
     }
 
     /// The last entry that the cluster is known to have archived in a branch.
@@ -124,7 +133,7 @@ impl Listing {
         let mut refusal = Refusal::from(error);
         for branch in branches {
             let states = self.bases_of(branch);
-            let first = states[0].name.at;
+            let Some(first) = states.first().map(|state| state.name.at) else { continue };
             let last = self.last_revision(branch);
             let nearest = match target {
                 _ if state_before(states, target).is_none() => Target::Revision(first.revision),
@@ -134,6 +143,7 @@ impl Listing {
             let began = time::show(first.time);
             let meaning =
                 format!("the branch that begins at {began}, with the revisions {} to {last}", first.revision);
+            let meaning = if nearest == target { meaning } else { format!("the nearest data in {meaning}") };
             refusal = refusal.or(branch, nearest, meaning);
         }
         refusal
@@ -163,8 +173,12 @@ impl Listing {
             return Err(self.or_branches(Error::Overlap { earlier, later }, [earlier, later], target));
         }
         let Some(suspect) = self.suspect(later) else { return Ok(()) };
-        let branches: Vec<Branch> =
-            suspect.earlier.iter().rev().map(|(branch, _)| *branch).chain([later]).collect();
+        let mut branches: Vec<Branch> = suspect.earlier.iter().rev().map(|(branch, _)| *branch).collect();
+        if let Target::Revision(revision) = target {
+            let others = self.others_with(later, revision);
+            branches.extend(Vec::from_iter(others.into_iter().filter(|other| !branches.contains(other))));
+        }
+        branches.push(later);
         Err(self.or_branches(Error::Suspect(suspect), branches, target))
     }
 
@@ -172,7 +186,7 @@ impl Listing {
     fn check_later_starts(&self, states: States<'_>, target: Target) -> Result<(), Refusal> {
         let Base { branch: own, at: began } = states[0].name;
         for mark in self.marks.iter().filter(|mark| mark.name.branch.cluster_id == own.cluster_id) {
-            let Fact::Origin(_, start) = mark.name.fact else { continue };
+            let Fact::Origin(origin, start) = mark.name.fact else { continue };
             let branch = mark.name.branch;
             let theirs = self.bases_of(branch);
             let has_had_target = match target {
@@ -180,15 +194,15 @@ impl Listing {
                 Target::Time(time) => start.time <= time,
                 Target::Revision(revision) => start.revision < revision,
             };
-            // Such a branch has archived nothing yet, so the archive ends with the branch before it.
-            let has_only_begun = theirs.is_empty() && self.end_of(branch).is_some_and(|end| end.index == 0);
+            // Such a branch has archived nothing yet, so the archive ends with the branch before it. But a restore has dropped that one.
+            let has_no_state_yet = theirs.is_empty() && self.end_of(branch).is_some_and(|end| end.index == 0);
+            let has_only_begun = has_no_state_yet && origin != Origin::Restore;
             if start.time > began.time
                 && has_had_target
                 && !has_only_begun
                 && state_before(theirs, target).is_none()
             {
-                let choices = [own, branch].into_iter().filter(|branch| !self.bases_of(*branch).is_empty());
-                return Err(self.or_branches(Error::StartLost { branch, start }, choices, target));
+                return Err(self.or_branches(Error::StartLost { branch, start }, [own, branch], target));
             }
         }
         Ok(())

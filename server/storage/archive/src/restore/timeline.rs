@@ -39,13 +39,13 @@ pub(super) async fn find(
 ) -> Result<Found, Refusal> {
     let found = async {
         clocks::check_time(store, &selected.states, &selected.logs, time).await?;
-        let moment = last_moment(store, selected, time).await?;
+        let (moment, after) = moments_around(store, selected, time).await?;
         let end = selected.end_after(selected.base().at);
         if moment.index > end.index {
             listing.check_end(selected, end)?;
         }
         let is_after_end =
-            time - moment.time > PRECISION && !check_pause(store, selected, moment, time).await?;
+            time - moment.time > PRECISION && !check_pause(store, selected, moment, after, time).await?;
         if is_after_end {
             listing.check_end(selected, end)?;
         }
@@ -57,45 +57,68 @@ pub(super) async fn find(
     })
 }
 
-/// The last moment before a time: that of the selected state, or a later one in the log.
+/// The last moment before a time: that of the selected state, or a later one in the log. And the next moment, if the same objects
+/// have one.
 ///
 /// The clocks of two leaders may differ a little. So the last known time before `time` counts, in the order of the log, and not the
-/// first one after it.
-async fn last_moment(store: &Store, selected: &Selected, time: u64) -> Result<Moment, Error> {
-    let state = selected.base().at;
+/// first one after it. Two leaders may have uploaded the same entries, each with the moments that it knew.
+async fn moments_around(
+    store: &Store,
+    selected: &Selected,
+    time: u64,
+) -> Result<(Moment, Option<Moment>), Error> {
     let logs = &selected.logs;
     let until = logs.iter().rposition(|log| log.name.end.time <= time).map_or(0, |at| at + 1);
     // The object after them may begin before that time.
-    for log in logs.iter().take(until + 1).rev().take_while(|log| log.name.end.index >= state.index) {
-        let part = read(store, &log.name).await?;
-        if let Some(&moment) = part.moments.iter().rfind(|moment| moment.time <= time) {
-            return Ok(std::cmp::max_by_key(state, moment, |moment| (moment.index, moment.time)));
+    let bound = logs.get(until).map_or(u64::MAX, |log| log.name.end.index);
+    let mut before = selected.base().at;
+    let mut later = Vec::new();
+    for log in logs.iter().rev().filter(|log| log.name.first <= bound) {
+        if log.name.end.index < before.index {
+            break;
+        }
+        for moment in read(store, &log.name).await?.moments {
+            match moment.time <= time {
+                true => before = std::cmp::max_by_key(before, moment, position),
+                false => later.push(moment),
+            }
         }
     }
-    Ok(state)
+    Ok((before, later.into_iter().filter(|moment| moment.index >= before.index).min_by_key(position)))
+}
+
+fn position(moment: &Moment) -> (u64, u64) {
+    (moment.index, moment.time)
 }
 
 /// Checks that no data has changed between `before` and the first moment after `time`. Returns false if the entries end before
-/// such a moment.
-async fn check_pause(store: &Store, selected: &Selected, before: Moment, time: u64) -> Result<bool, Refusal> {
+/// such a moment. `after` is that moment, if it is known.
+async fn check_pause(
+    store: &Store,
+    selected: &Selected,
+    before: Moment,
+    after: Option<Moment>,
+    time: u64,
+) -> Result<bool, Refusal> {
     let mut index = before.index;
     let mut has_changed = false;
-    let mut after =
+    let next_state =
         selected.states.get(selected.at + 1).map(|next| next.name.at).filter(|next| next.index == index);
-    while after.is_none()
+    let mut after = next_state.or(after);
+    while after.is_none_or(|after| index < after.index)
         && let Some(part) = parts::after(store, &selected.logs, index, &mut Vec::new()).await?
     {
         if !part.marks_pauses && !has_changed {
             return Ok(true);
         }
-        after = part.moments.iter().find(|moment| moment.time > time).copied();
+        after = after.or_else(|| part.moments.iter().find(|moment| moment.time > time).copied());
         let unknown = index + 1..=after.map_or(u64::MAX, |after| after.index);
         let mut entries = part.entries.iter().filter(|entry| unknown.contains(&entry.log_id.index.get()));
         has_changed = has_changed || entries.any(changes_data);
         index = part.last();
     }
     if !has_changed {
-        return Ok(after.is_some());
+        return Ok(after.is_some_and(|after| after.index <= index));
     }
     let after = after.unwrap_or_else(|| selected.end_after(before));
     let [earlier, later] = match before.revision == after.revision {

@@ -65,6 +65,7 @@ fn lose_objects(rng: &mut StdRng, cluster: &mut Cluster) -> bool {
         0 => names.iter().filter(|name| name.starts_with("log/")).collect(),
         1 => of_newest.filter(|name| name.starts_with("base/")).take(rng.random_range(1..3)).collect(),
         2 => Vec::from_iter(of_newest.skip(1)).into_iter().rev().take(rng.random_range(1..6)).collect(),
+        4 => of_newest.filter(|name| !name.starts_with("base/")).collect(),
         3 => names.choose(rng).into_iter().collect(),
         _ => Vec::new(),
     };
