@@ -147,6 +147,8 @@ pub struct HttpContext {
     pub page: Option<Arc<dyn Page>>,
     /// Whether the port serves `/debug/pprof/`.
     has_profiles: bool,
+    /// Whether the client port refuses callers without a certificate. They get no names here either.
+    needs_certificate: bool,
 }
 
 impl HttpContext {
@@ -163,6 +165,7 @@ impl HttpContext {
             hosts: listed(&config.flags.host_whitelist.0),
             serves_json: port == Port::Client && config.flags.enable_grpc_gateway,
             page: None,
+            needs_certificate: config.flags.client_cert_auth || !config.flags.trusted_ca_file.is_empty(),
             has_profiles: port == Port::Client && config.has_profiles(),
         }
     }
@@ -308,7 +311,8 @@ async fn route<B>(request: &Request<B>, context: &HttpContext, visitor: &Visitor
     match (path, context.port) {
         ("/metrics", _) => {
             let may_read_keys = context.port == Port::Client && !health.needs_login();
-            let shows_names = may_read_keys || visitor.may_see_names(request.headers());
+            let is_admitted = visitor.has_certificate || !context.needs_certificate;
+            let shows_names = may_read_keys || is_admitted && visitor.may_see_names(request.headers());
             let health = Arc::clone(&context.health);
             let body = render_on_thread(move || scrape(&*health, shows_names)).await;
             METRICS.process.scrapes.with_label_values(&["200"]).inc();

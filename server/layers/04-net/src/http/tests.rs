@@ -256,14 +256,15 @@ async fn refused_profiles_have_an_explanation() {
 /// Regression: the labels of prefix quotas told everybody who reached the port the names of tenants.
 #[tokio::test]
 async fn only_the_own_host_sees_prefixes_in_the_metrics() {
-    let before_scrape = || METRICS.own.prefix_keys.with_label_values(&["/jane/"]).set(1);
-    let member = Member { before_scrape: Some(Box::new(before_scrape)), ..Member::default() };
-    let context = context(Port::Metrics, &[], member);
-    for (address, header, is_shown) in [
-        ("127.0.0.1:1", "accept", true),
-        ("127.0.0.1:1", "x-forwarded-for", false),
-        ("192.0.2.1:1", "accept", false),
+    for (flags, address, header, is_shown) in [
+        (&[][..], "127.0.0.1:1", "accept", true),
+        (&[], "127.0.0.1:1", "x-forwarded-for", false),
+        (&[], "192.0.2.1:1", "accept", false),
+        (&["--client-cert-auth"], "127.0.0.1:1", "accept", false),
     ] {
+        let before_scrape = || METRICS.own.prefix_keys.with_label_values(&["/jane/"]).set(1);
+        let member = Member { before_scrape: Some(Box::new(before_scrape)), ..Member::default() };
+        let context = context(Port::Metrics, flags, member);
         let request = Request::builder().uri("/metrics").header(header, "a").body(()).unwrap();
         let visitor = Visitor { address: address.parse().ok(), ..Visitor::default() };
         let body = handle(request, &context, &visitor).await.into_body().collect().await.unwrap().to_bytes();
