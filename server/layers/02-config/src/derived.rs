@@ -73,7 +73,7 @@ pub fn prefix_quotas(text: &str) -> Result<Vec<(String, i64)>, String> {
 fn prefix_quota(part: &str) -> Option<(&str, i64)> {
     let (prefix, bytes) = part.rsplit_once('=')?;
     let bytes = gotext::parse_size(bytes.strip_prefix('+').unwrap_or(bytes)).ok()?.try_into().ok()?;
-    Some((prefix.trim_end(), bytes)).filter(|(prefix, _)| !prefix.is_empty())
+    Some((prefix.trim_end(), bytes)).filter(|(prefix, _)| !prefix.is_empty() && !prefix.ends_with('='))
 }
 
 /// Returns true for a text such as `/a/=1kB;/b/`: a size follows an equals sign, and ends with no slash. A prefix such as
@@ -163,6 +163,7 @@ mod tests {
         for text in ["/a/=1KB /b/=1KB", "/a/=1000;/b/=1KB", "/a/ = 1 KB /b/ = 1 KB", "/a/=1KB/b/=1KB"] {
             assert!(prefix_quotas(text).unwrap_err().contains("several limits"), "{text}");
         }
+        assert!(prefix_quotas("/a/==1KB").is_err());
         assert!(prefix_quotas("'/a/'=1KB").unwrap_err().contains("quotes"));
         assert!(prefix_quotas("/a/=1KB,/a/=2KB").unwrap_err().contains("second limit"));
         assert_eq!(prefix_quotas("/zone=1/my keys/=5"), Ok(vec![("/zone=1/my keys/".to_owned(), 5)]));

@@ -118,6 +118,8 @@ pub fn load_with_sources(
         *sources = given.sources.only("config-file");
         let file = std::fs::read(&path)
             .map_err(|error| Stop::Refused(format!("open {path}: {}", gotext::io_error(&error))))?;
+        // From here on, an error is about the content of the file.
+        *sources = Sources::default();
         let in_file = |reason| Stop::Refused(format!("{path}: {reason}"));
         let text = gotext::decode(&file).map_err(|reason| in_file(reason.to_string()))?;
         given = parse::read_file(&text).map_err(in_file)?;

@@ -201,6 +201,12 @@ fn command_line(args: &[String]) -> Result<Given, Stop> {
                 .map(String::as_str)
                 .ok_or_else(|| Stop::Usage(format!("flag needs an argument: -{name}")))?,
         };
+        if name == "prefix-quotas" && !given.flags.prefix_quotas.is_empty() && !value.is_empty() {
+            // As with all flags, only the last one would count.
+            return Err(Stop::Refused(
+                "--prefix-quotas is given twice: separate the limits with commas".to_owned(),
+            ));
+        }
         given.sources.add(meant(name), value, Source::CommandLine);
         given.set(name, value).map_err(|reason| {
             Stop::Usage(if boolean {
