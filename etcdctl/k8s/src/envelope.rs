@@ -108,7 +108,9 @@ fn plain(value: &[u8]) -> Result<Decoded, DecodeError> {
 /// Decodes `runtime.Unknown`, the message that contains every object.
 fn unknown(envelope: &[u8]) -> Result<Decoded, DecodeError> {
     let type_meta = wire::last_bytes(envelope, 1)?;
-    let text = |message, number| Ok(String::from_utf8_lossy(wire::last_bytes(message, number)?).into_owned());
+    let text = |message, number| {
+        wire::last_bytes(message, number).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+    };
     let api_version = text(type_meta, 1)?;
     let kind = text(type_meta, 2)?;
     let raw = wire::last_bytes(envelope, 2)?;

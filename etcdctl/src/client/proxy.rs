@@ -3,6 +3,7 @@
 //! grpc-go uses `HTTPS_PROXY` for all endpoints, with and without TLS. It connects to the proxy without TLS, even if
 //! the proxy's URL begins with `https://`, and sends `CONNECT`.
 
+use std::io;
 use std::net::IpAddr;
 
 use base64::Engine as _;
@@ -12,7 +13,7 @@ use http::Uri;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
-use tower::{ServiceExt as _, service_fn};
+use tower::{Service as _, service_fn};
 
 use super::connector::causes;
 
@@ -78,12 +79,15 @@ impl Proxy {
         let uri: Uri = target.parse().map_err(|error| causes(&error))?;
         let stream = dns::connect(&self.host, self.port, None).await;
         let mut stream = Some(TokioIo::new(stream.map_err(|error| gotext::io_error(&error))?));
-        let connected = service_fn(move |_| std::future::ready(stream.take().ok_or("it is used once")));
+        let connected = service_fn(move |_| {
+            std::future::ready(stream.take().ok_or(io::Error::from(io::ErrorKind::NotConnected)))
+        });
         let mut tunnel = Tunnel::new(Uri::default(), connected);
         if let Some(authorization) = &self.authorization {
             tunnel = tunnel.with_auth(authorization.parse().expect("base64 fits into a header"));
         }
-        let opened = tunnel.oneshot(uri).await.map(TokioIo::into_inner);
+        let opening = tunnel.call(uri);
+        let opened = opening.await.map(TokioIo::into_inner);
         opened.map_err(|error| format!("refused to connect to {target}: {}", causes(&error)))
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use numbering::LogPosition;
 
 use crate::record::{u32_at, u64_at};
-use crate::{File, LogId, Options};
+use crate::{File, LogId};
 
 const FORMAT: u32 = 1;
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::storage::{Filters, Storage};
-use crate::{EntryHash, Fault, LogId, auth, members, mvcc, zstd};
+use crate::{EntryHash, Fault, LogId, members, mvcc};
 
 /// The member's own database is open too.
 pub(crate) const OPEN_FILES_MAX: i32 = 16;

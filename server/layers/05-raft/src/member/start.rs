@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use base::shutdown::fatal;
 use base::threads;
-use datadir::Format;
 use numbering::ClusterId;
 use parking_lot::Mutex;
 use raftformat::log_options;

@@ -8,7 +8,6 @@ use observe::metrics::METRICS;
 use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
-use tokio::sync::Notify;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 

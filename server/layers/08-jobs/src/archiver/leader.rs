@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use archive::plan::{Entries, Place, Step};
 use archive::{Base, Log, Moment, Part, Suffix, save, time};
-use futures::TryFutureExt as _;
 use node::Node;
 use numbering::{EtcdTerm, LogIndex};
 use observe::metrics::METRICS;
@@ -70,13 +69,12 @@ impl<'a> Archiver<'a> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // `None`: this member does not lead, or must first find out where to continue.
         let mut work = None;
-        let mut status = self.node.raft().status_watch();
         let mut turn = None;
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
                 // A restored cluster must begin its branch before a restore takes the old one for the newest.
-                Ok(()) = status.wait_for(|status| ledger::turn_in(self.node, status) != turn).map_ok(drop) => {}
+                () = self.until_other_turn(turn) => {}
                 finish = &mut finishing => {
                     if finish.is_ok() && ledger::turn(self.node).is_some() && let Err(error) = self.upload_last(&mut work).await {
                         let error = format!("{error:#}");
@@ -123,6 +121,13 @@ impl<'a> Archiver<'a> {
                     self.set_failure(Some(error));
                 }
             }
+        }
+    }
+
+    /// Polls, because the status changes with each write.
+    async fn until_other_turn(&self, turn: Option<EtcdTerm>) {
+        while ledger::turn(self.node) == turn {
+            tokio::time::sleep(self.node.settings().timeouts.heartbeat).await;
         }
     }
 

@@ -16,11 +16,7 @@ use proto::command::{Archived, command::Op};
 
 /// The term in which this member uploads; always 0 if the log cannot record the progress. `None`: it does not upload.
 pub(super) fn turn(node: &Node) -> Option<EtcdTerm> {
-    turn_in(node, &node.status())
-}
-
-/// The same for this status of the member.
-pub(super) fn turn_in(node: &Node, status: &raft::Status) -> Option<EtcdTerm> {
+    let status = node.status();
     match node.raft().is_mixed() {
         _ if status.is_fenced => None,
         true => (status.applied > LogIndex::NONE).then_some(EtcdTerm::default()),

@@ -3,6 +3,7 @@
 //! The state machine counts the whole response if the command asks for it (`state::response_limit`). etcd's members do not
 //! count. So in a mixed cluster, this member counts before it proposes the command.
 
+use node::{Encoded, Failure, Node, read_failure};
 use proto::command::Caller;
 use proto::etcdserverpb as pb;
 use proto::peer::MESSAGE_BYTES_MAX;
