@@ -32,7 +32,7 @@ exec chroot root "$@"
 /// Shell functions that read the installed unit.
 const UNIT: &str = include_str!("packaging/unit.sh");
 
-/// Installs the package and the settings as `server/docs/three-hosts.md` does. Then runs the commands of the unit.
+/// Installs the package and the settings as `server/docs/install.md` does. Then runs the commands of the unit.
 const INSTALL_AND_START: &str = r#"set -e
 dpkg --install --no-triggers --force-unsafe-io /mnt/quorate.deb
 cp /mnt/settings/* /etc/etcd
@@ -97,7 +97,7 @@ fn make_package(dir: &Path, kind: &str, programs: &Path, native: &Path) -> Resul
     Ok(package)
 }
 
-/// Writes certificates and an `etcd.env` like those of `server/docs/three-hosts.md`. Only root can read the keys.
+/// Writes certificates and an `etcd.env` like those of `server/docs/install.md`. Only root can read the keys.
 fn write_settings(settings: &Path, client_port: u16) -> Result<tests::KeyPair> {
     let files = Authority::new(settings)?.issue("server")?;
     let peer_port = free_port();
@@ -168,7 +168,7 @@ async fn the_debian_package_runs_a_member_as_its_own_user() -> Result<()> {
         ("usr/share/man/man1/etcd.1.gz", "root root 644"),
         ("usr/share/man/man1/etcdctl-snapshot-save.1.gz", "root root 644"),
         ("usr/share/bash-completion/completions/etcdctl", "root root 644"),
-        ("usr/share/quorate/server/docs/emergencies.md", "root root 644"),
+        ("usr/share/quorate/server/docs/runbooks.md", "root root 644"),
         ("usr/share/quorate/server/docs/images/ui-disk.png", "root root 644"),
         ("etc/etcd", "root etcd 2750"),
         ("var/lib/etcd/default", "etcd etcd 700"),

@@ -64,7 +64,7 @@ impl Site {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Repeats step 1 until the exported snapshot has this key.
+    /// Repeats the export until the exported snapshot has this key.
     async fn export_with(&self, key: &str, member: &Member) -> Result<()> {
         eventually("the archive has the key", || async {
             if self.snapshot().exists() {

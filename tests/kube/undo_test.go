@@ -104,7 +104,7 @@ func fillShop(t *testing.T, s *undoSite) {
 
 // manualCommands returns the five commands of the manual for a namespace, without their comments.
 func manualCommands(t *testing.T) []string {
-	page, err := os.ReadFile("../../server/docs/emergencies.md")
+	page, err := os.ReadFile("../../server/docs/undo.md")
 	must(t, err)
 	comment := regexp.MustCompile(` +# .*`)
 	for _, paragraph := range strings.Split(string(page), "\n\n") {

@@ -46,13 +46,13 @@ func guide(t *testing.T) {
 
 	t.Log("a restore with a typo founds no empty cluster")
 	r.refused(upgrade+"--set restore.url=/store/a.db", "fills only new volumes")
-	r.run(r.block("helm get values") + "\n" + r.block("s3://bucket", "s3://bucket/a.db", "/store/typo.db", " --wait", ""))
+	r.run(r.restoreBlock("helm get values") + "\n" + r.restoreBlock("restore.url=", "s3://bucket/a.db", "/store/typo.db", " --wait", ""))
 	r.waits(0, "typo.db")
 	r.run(upgrade + "--set restore.url=")
 	r.waits(0, "shows an unfinished restore")
 
 	t.Log("a restore keeps the spread, and survives a rollback")
-	r.run(r.block("helm get values") + "\n" + r.block("s3://bucket", "s3://bucket", "file:///store"))
+	r.run(r.restoreBlock("helm get values") + "\n" + r.restoreBlock("restore.url=", "s3://bucket", "file:///store"))
 	r.acknowledged = saved
 	r.check()
 	if nodes := r.run("kubectl get pods " + members + " -o jsonpath={..nodeName} | xargs -n 1 | sort -u"); len(strings.Fields(nodes)) != 3 {
@@ -169,7 +169,7 @@ func fromEtcd(t *testing.T) {
 	r.settle()
 	r.await("kubectl exec shop-etcd-0 -- etcdctl finish-adoption --yes")
 	r.check()
-	r.run(r.block("helm get values"))
+	r.run(r.restoreBlock("helm get values"))
 
 	t.Log("all at once, as from another chart")
 	start()

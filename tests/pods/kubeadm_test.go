@@ -35,6 +35,16 @@ func (s *stacked) block(text string, changes ...string) string {
 	return block(s.t, "kubernetes.md", text, changes...)
 }
 
+func (s *stacked) migration(text string) string {
+	s.t.Helper()
+	return block(s.t, "migrate.md", text)
+}
+
+func (s *stacked) restore(text string, changes ...string) string {
+	s.t.Helper()
+	return block(s.t, "backups.md", text, changes...)
+}
+
 func (s *stacked) on(host string) shell {
 	return shell{s.t, host, s.block("export ETCDCTL_CACERT", "etcdctl endpoint health --cluster", "")}
 }
@@ -129,19 +139,19 @@ func TestKubeadmMove(t *testing.T) {
 	s := startStacked(t, "")
 	move := func(host string) {
 		t.Log("move", host)
-		s.on(host).run(s.block("--adopt-reversibly") + "\n" + s.block("grep ^quorate_"))
+		s.on(host).run(s.migration("--adopt-reversibly") + "\n" + s.migration("grep ^quorate_"))
 		s.runsQuorate(host)
 	}
 	move("n3")
 	s.check(3)
 	t.Log("go back")
-	s.on("n3").run(s.block("undo-adoption"))
+	s.on("n3").run(s.migration("--timeout=2m"))
 	s.check(3)
 	for _, host := range allHosts {
 		move(host)
 	}
 	s.check(3)
-	s.on("n1").run(s.block("finish-adoption") + "\n" + s.block("kubeadm-config"))
+	s.on("n1").run(s.migration("    etcdctl finish-adoption") + "\n" + s.block("kubeadm-config"))
 	s.upgrade("kubeadm", image)
 }
 
@@ -152,14 +162,15 @@ func TestKubeadmMoveBySnapshot(t *testing.T) {
 			s.on(host).run(script)
 		}
 	}
-	everywhere(s.block("mkdir -p /root/stopped"))
-	s.on("n1").run(s.block("snapshot save") + "\ncp /root/backup.db /srv")
-	everywhere("cp /srv/backup.db /root\n" + s.block("mv -T /var/lib/etcd /var/lib/etcd.old"))
-	everywhere(s.block("snapshot restore", "cp1", "n1", "cp2", "n2", "cp3", "n3", "10.0.0.", "10.77.0."))
+	everywhere(s.restore("mkdir -p /root/stopped"))
+	s.on("n1").run("etcdctl snapshot save /root/backup.db\ncp /root/backup.db /srv")
+	everywhere("cp /srv/backup.db /root\n" + s.restore("mv -T /var/lib/etcd /var/lib/etcd.old"))
+	everywhere(s.restore("all=cp1", "cp1", "n1", "cp2", "n2", "cp3", "n3", "10.0.0.", "10.77.0."))
+	everywhere(s.migration("cp /root/stopped/etcd.yaml"))
 	// The blocks end with a check that the reader repeats.
-	everywhere(s.block("until all members are healthy", "etcdctl", ":"))
+	everywhere(s.restore("until all members are healthy", "etcdctl", ":"))
 	s.on("n1").await("etcdctl endpoint health --cluster")
-	everywhere(s.block("until it prints ok", "kubectl", ":"))
+	everywhere(s.restore("until it prints ok", "kubectl", ":"))
 	s.check(3)
 	s.runsQuorate("n1")
 }

@@ -142,6 +142,6 @@ func (o operator) restore() {
 		o.run(o.block("/dev/stdout") + "\ncp backup.db store/a.db")
 		source = "--set restore.url=file:///store/a.db --set-json 'restore.flags=[]'"
 	}
-	o.run(o.block("helm get values"))
+	o.run(o.restoreBlock("helm get values"))
 	o.run(fmt.Sprint("helm install shop server/packaging/helm -f values.yaml ", source, " --set replicas=", 1+o.IntN(5)))
 }

@@ -68,6 +68,12 @@ func (r *release) block(text string, changes ...string) string {
 	return block(r.t, "helm.md", text, append(changes, "IMAGE", image, "PASSWORD", "secret")...)
 }
 
+// restoreBlock returns a block of the guide for backups.
+func (r *release) restoreBlock(text string, changes ...string) string {
+	r.t.Helper()
+	return block(r.t, "backups.md", text, changes...)
+}
+
 func (r *release) replicas() int {
 	replicas, err := strconv.Atoi(r.run("kubectl get statefulset shop-etcd -o jsonpath={.spec.replicas}"))
 	must(r.t, err)

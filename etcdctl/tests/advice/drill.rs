@@ -1,5 +1,5 @@
 //! The drill of an operator on call, with TLS and authentication. Each step follows the doctor to a chapter of
-//! `emergencies.md`, and runs the blocks of that chapter. After each emergency, all data must be there.
+//! `runbooks.md`, and runs the blocks of that chapter. After each emergency, all data must be there.
 
 use crate::guide::Guide;
 use crate::hosts::Hosts;
@@ -30,11 +30,11 @@ fn the_printed_advice_brings_the_cluster_back_with_all_its_data() {
 }
 
 impl Drill {
-    /// Starts the cluster, and turns authentication on as `access.md` does.
+    /// Starts the cluster, and turns authentication on as `security.md` does.
     fn begin() -> Self {
         let mut hosts = Hosts::install("ETCD_ARCHIVE=file:///archive\nETCD_ARCHIVE_INTERVAL=1s\n");
-        let guide = Guide::read("emergencies.md");
-        let access = Guide::read("access.md");
+        let guide = Guide::read("runbooks.md");
+        let security = Guide::read("security.md");
         hosts.run(1, "mkdir /archive");
         hosts.profile = guide.block("before-you-begin", 0);
         // The machine of the tests may be busy.
@@ -48,8 +48,8 @@ impl Drill {
             let block = block.replace("user add root", "user add root:PASSWORD");
             block.replace("add alice", "add alice:PASSWORD").replace("USER=alice", "USER=alice:PASSWORD")
         };
-        hosts.run(1, &typed(access.block("turn-authentication-on", 0)));
-        hosts.run(1, &typed(access.block("give-an-application-its-own-keys", 0)));
+        hosts.run(1, &typed(security.block("turn-authentication-on", 0)));
+        hosts.run(1, &typed(security.block("give-an-application-its-own-keys", 0)));
         hosts.profile += &guide.block("before-you-begin", 1);
         Self { hosts, guide, data: String::new() }
     }
@@ -100,9 +100,9 @@ impl Drill {
               printf '\0\377\n\n' | etcdctl put /shop/bytes; etcdctl put /shop/price 2",
         );
         self.data = self.hosts.run(1, DATA);
-        let chapter = "keys-were-deleted-by-mistake";
+        let undo = Guide::read("undo.md");
         let mistake = "etcdctl put /shop/price 1; etcdctl del --prefix /shop/; etcdctl put /shop/price 2";
-        let lines = |number| self.guide.block(chapter, number).lines().map(str::to_owned).collect::<Vec<_>>();
+        let lines = |chapter| undo.block(chapter, 0).lines().map(str::to_owned).collect::<Vec<_>>();
         let run_last_line = |output: &str, like: &str| {
             let printed = output.lines().last().expect("a command");
             let without_numbers = |line: &str| line.replace(|c: char| c.is_ascii_digit(), "");
@@ -113,14 +113,14 @@ impl Drill {
             self.hosts.run(1, printed)
         };
 
-        let from_history = lines(0);
+        let from_history = lines("put-a-prefix-back");
         self.hosts.run(1, mistake);
         let listing = self.hosts.run(1, &from_history[0]);
         let plan = run_last_line(&listing, &from_history[1]);
         run_last_line(&plan, &from_history[2]);
         self.check(3);
 
-        let from_archive = lines(1);
+        let from_archive = lines("take-the-keys-from-a-backup");
         self.hosts.run(1, &format!("etcdctl put /shop/new new; {mistake}; etcdctl put /shop/new mark"));
         self.hosts.repeat(1, "etcdutl snapshot get file:///archive /shop/new --to-time=now | grep -q mark");
         self.hosts.run(1, &format!("etcdctl del /shop/new; {}", from_archive[0]));
@@ -130,7 +130,8 @@ impl Drill {
         self.check(3);
 
         // `TestUndo` in `tests/kube` runs these commands.
-        lines(2);
+        lines("put-a-namespace-of-kubernetes-back");
+        assert!(undo.left_out().is_empty(), "{:#?}", undo.left_out());
     }
 
     fn lose_all_members(&mut self) {
@@ -149,7 +150,7 @@ impl Drill {
         self.hosts
             .run(1, "systemctl kill etcd; rm /root/restore.db /var/lib/etcd/member/snap/state/*/MANIFEST-*");
         // Without the manifest, the tool cannot know that it has all table files.
-        let salvage = self.guide.block("a-file-is-damaged", 1);
+        let salvage = self.guide.block("the-last-copy-is-damaged", 0);
         self.hosts.run(1, &format!("{} --accept-loss", salvage.trim_end()));
         self.restore();
     }
@@ -195,7 +196,7 @@ impl Drill {
         let fill = "head -c 400000 /dev/urandom | etcdctl put large";
         self.hosts.run(1, "etcdctl quota set 1MiB");
         self.hosts.until(1, fill, |ran| ran.stderr.contains("database space exceeded"));
-        let chapter = self.follow_the_doctor(1, "no-space-is-left");
+        let chapter = self.follow_the_doctor(1, "the-quota-is-full");
         self.hosts.run(1, "etcdctl del large");
         self.hosts.run(1, &self.guide.block(chapter, 1));
         self.hosts.run(1, &self.guide.block(chapter, 0));

@@ -1,4 +1,4 @@
-//! Three hosts, installed by the blocks of `three-hosts.md`.
+//! Three hosts, installed by the blocks of `install.md`.
 //!
 //! A host is a directory and two loopback addresses. A command runs in bash, after its paths, addresses and ports were
 //! replaced by those of the host. Its `PATH` has our programs, and stand-ins for `systemctl` and `journalctl`.
@@ -77,7 +77,7 @@ impl Hosts {
             fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755)).expect("executable");
         }
         let hosts = Self { dir, ports: [(); 3].map(|()| free_port()), profile: String::new() };
-        let block = Guide::read("three-hosts.md").block("block-1-make-certificates-and-settings", 0);
+        let block = Guide::read("install.md").block("make-the-certificates-and-settings", 0);
         // The settings keep the paths of the guide until they are copied to a host. The certificates get the real addresses.
         let made = hosts.shell(0, &block.replace("10.0.0.", "127.0.1."));
         assert_eq!(made.status, Some(0), "{made:?}");
@@ -221,11 +221,11 @@ impl Report {
             .collect()
     }
 
-    /// The chapter of `emergencies.md` that the first trouble names. Empty if there is none.
+    /// The chapter of `runbooks.md` that the first trouble names. Empty if there is none.
     pub fn chapter(&self) -> &str {
         let guide = self.troubles().first().and_then(|finding| finding["guide"].as_str());
         guide
-            .and_then(|guide| guide.strip_prefix("/usr/share/quorate/server/docs/emergencies.md#"))
+            .and_then(|guide| guide.strip_prefix("/usr/share/quorate/server/docs/runbooks.md#"))
             .unwrap_or("")
     }
 

@@ -4,11 +4,13 @@
 //!   guide    reads the chapters and blocks of a guide
 //!   hosts    three hosts as directories, installed by the guide, with stand-ins for systemd
 //!   drill    the emergencies, with TLS and authentication
+//!   examples the README's transcript, and the steps for Patroni
 //!   printed  the commands of the doctor and of errors
 //!   texts    all commands in guides and messages exist, and none removes data
 //! ```
 
 mod drill;
+mod examples;
 mod guide;
 mod hosts;
 mod printed;

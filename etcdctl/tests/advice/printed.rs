@@ -6,10 +6,10 @@ use crate::hosts::Hosts;
 const FLAGS: &str = "--endpoints=https://10.0.0.1:2379 --cacert=/etc/etcd/ca.crt --cert=/etc/etcd/client.crt --key=/etc/etcd/client.key";
 
 /// Host 1 as a cluster of its own. The shells have the variables of the guide.
-fn one_member() -> Hosts {
+pub fn one_member() -> Hosts {
     let mut hosts = Hosts::install("ETCD_INITIAL_CLUSTER=n1=https://10.0.0.1:2380\n");
     hosts.run(1, "systemctl start etcd");
-    hosts.profile = Guide::read("emergencies.md").block("before-you-begin", 0);
+    hosts.profile = Guide::read("runbooks.md").block("before-you-begin", 0);
     hosts.profile += "export ETCDCTL_ENDPOINTS=https://10.0.0.1:2379 ETCDCTL_DIAL_TIMEOUT=10s\n";
     hosts
 }
@@ -95,7 +95,7 @@ fn a_member_that_runs_is_never_called_dead() {
 /// Regression: the refusal advised to remove the directory of a removed member, and `--force-new-cluster` failed on it.
 #[test]
 fn the_directory_of_a_learner_or_of_a_removed_member_becomes_a_cluster() {
-    let force = Guide::read("emergencies.md").block("the-majority-is-lost", 1);
+    let force = Guide::read("runbooks.md").block("the-majority-is-lost", 1);
     for is_removed in [false, true] {
         let mut hosts = one_member();
         hosts.run(1, "etcdctl put k precious");
@@ -116,7 +116,7 @@ fn the_directory_of_a_learner_or_of_a_removed_member_becomes_a_cluster() {
         // The next start needs no flag, and the member can have peers again.
         hosts.run(2, "systemctl kill etcd; systemctl start etcd");
         assert_eq!(hosts.repeat(2, "etcdctl get k --print-value-only"), "precious\n");
-        hosts.repeat(3, &Guide::read("emergencies.md").block("add-the-member-again", 0));
+        hosts.repeat(3, &Guide::read("runbooks.md").block("add-the-member-again", 0));
         hosts.wait_for_health(2, 2);
     }
 }

@@ -127,7 +127,7 @@ fn no_text_advises_to_remove_a_directory() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// The package has `server/docs` under `/usr/share/quorate`.
+/// The package has `server/docs` under `/usr/share/quorate`. A link must name a chapter, because a guide has many.
 #[test]
 fn each_guide_that_a_message_names_has_its_chapter() {
     for (path, text) in
@@ -138,7 +138,7 @@ fn each_guide_that_a_message_names_has_its_chapter() {
             let (file, chapter) = link.split_once('#').unwrap_or((link, ""));
             let guide = fs::read_to_string(root().join(file)).unwrap_or_else(|_| panic!("{path:?}: {link}"));
             let mut headings = guide.lines().filter(|line| line.starts_with('#'));
-            assert!(chapter.is_empty() || headings.any(|line| anchor(line) == chapter), "{path:?}: {link}");
+            assert!(headings.any(|line| anchor(line) == chapter), "{path:?}: {link}");
         }
     }
 }

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. `server/docs/monitoring.md` explains how to load them.
+# Alerts for Prometheus. `server/docs/monitor.md#set-up-prometheus` explains how to load them.
 #
 # The alerts of the group `etcd` have the names and severities of etcd's own alerts, so that existing routes and
 # silences apply to them. All alerts select the targets by a job name that contains `etcd`.

@@ -63,7 +63,7 @@ pub fn crash() -> ! {
 
 /// Advice for a member that has stopped following etcd.
 pub fn if_not_following() -> String {
-    format!("see {}/server/docs/beside-etcd.md#if-the-member-stops", diagnosis::GUIDES)
+    format!("see {}/server/docs/runbooks.md#a-member-stops-following-etcd", diagnosis::GUIDES)
 }
 
 /// Ends the process, because the member cannot follow its cluster of etcd. All acknowledged entries are on disk.

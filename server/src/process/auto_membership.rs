@@ -84,7 +84,7 @@ pub async fn found_or_join(
                 let reason = format!("{reason:#}");
                 if logged.allow(&reason) {
                     warn!(
-                        "this member has no data, and waits: {reason}; see {GUIDES}/server/docs/helm.md#lost-volumes"
+                        "this member has no data, and waits: {reason}; see {GUIDES}/server/docs/helm.md#a-volume-is-lost"
                     );
                     if survivor::is_named(config) {
                         warn!("--survivor names this member, which has no data: name a member that has data");

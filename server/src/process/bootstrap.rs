@@ -83,7 +83,7 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
     let known = fetch_members(members, &flags.name, dialer, Asking::ToJoin)
         .await
         .map_err(|reason| {
-            format!("cannot fetch cluster info from peer urls: {reason}; the warnings above name the causes; if all members have lost their data, see {GUIDES}/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new")
+            format!("cannot fetch cluster info from peer urls: {reason}; the warnings above name the causes; if all members have lost their data, see {GUIDES}/server/docs/runbooks.md#no-member-runs; a new cluster needs --initial-cluster-state=new")
         })?;
     let member_id = match_members(members, &known.members, &flags.name).map_err(|reason| {
         format!("error validating peerURLs {}: {reason}{LIST_ADVICE}", go_format(&known))
@@ -112,7 +112,7 @@ async fn join(config: &Config, members: &Named, dialer: &Dialer) -> Result<Found
 /// The error for a member that has run before, but has an empty data directory.
 fn bootstrapped(member_id: u64, config: &Config) -> String {
     format!(
-        "member {member_id:x} has already been bootstrapped, but {} has no data: first check --data-dir, and that its disk is mounted; a member that lost its data directory must be removed from the cluster and added as a new one: see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member",
+        "member {member_id:x} has already been bootstrapped, but {} has no data: first check --data-dir, and that its disk is mounted; a member that lost its data directory must be removed from the cluster and added as a new one: see {GUIDES}/server/docs/runbooks.md#replace-a-dead-member",
         config.data_dir.display()
     )
 }
@@ -416,11 +416,11 @@ mod tests {
             ),
             (
                 "--initial-cluster-state=existing --initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:2",
-                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see /usr/share/quorate/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
+                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see /usr/share/quorate/server/docs/runbooks.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
             ),
             (
                 "--initial-cluster-state=existing",
-                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see /usr/share/quorate/server/docs/emergencies.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
+                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see /usr/share/quorate/server/docs/runbooks.md#no-member-runs; a new cluster needs --initial-cluster-state=new",
             ),
         ] {
             assert_eq!(start(line).await.unwrap_err(), text, "{line}");

@@ -92,7 +92,7 @@ fn check_forced(founding: &Founding, stored: &Stored) -> anyhow::Result<()> {
     let has_joined = !founding.peers.is_empty() && !founding.follows_etcd;
     let last_resort = match founding.adopted {
         Some(_) => format!(
-            "go back to etcd's files in the folder member.etcd: see {GUIDES}/server/docs/moving-from-etcd.md#move-in-place"
+            "go back to etcd's files in the folder member.etcd: see {GUIDES}/server/docs/migrate.md#move-in-place"
         ),
         None => format!("restore a backup: see {GUIDES}/server/docs/backups.md#restore"),
     };

@@ -89,7 +89,7 @@ pub(super) async fn settle(node: &Node, dir: &DataDir, dialer: &Dialer) -> anyho
         warn!("this member does not start again on its data directory: {IF_REMOVED}");
         return dir.mark_removed();
     }
-    let guide = format!("{GUIDES}/server/docs/emergencies.md#a-member-stops-as-removed");
+    let guide = format!("{GUIDES}/server/docs/runbooks.md#a-member-stops-as-removed");
     if let Verdict::HasOtherEntries(peer) = verdict {
         tell_of_other_entries(node, peer, dialer).await;
         error!(

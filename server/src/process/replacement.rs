@@ -65,7 +65,7 @@ pub(super) async fn retire(
         let obstacle = format!("{obstacle:#}");
         if logged.allow(&obstacle) {
             warn!(
-                "this member has not repaired itself: {obstacle}; if the others serve the data that counts, replace this member, see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member; {IF_MAJORITY_LOST}; if it has the last copy, stop it and run `{salvage}`"
+                "this member has not repaired itself: {obstacle}; if the others serve the data that counts, replace this member, see {GUIDES}/server/docs/runbooks.md#replace-a-dead-member; {IF_MAJORITY_LOST}; if it has the last copy, stop it and run `{salvage}`"
             );
         }
         sleep(PAUSE).await;

@@ -97,6 +97,6 @@ impl FencedRestore {
 fn steps() -> String {
     format!(
         "to take the whole cluster back, restore and start them in the same way, and then start this one again if it has \
-         exited; to keep their data, replace this member; see {GUIDES}/server/docs/emergencies.md#members-have-different-histories"
+         exited; to keep their data, replace this member; see {GUIDES}/server/docs/runbooks.md#members-have-different-histories"
     )
 }

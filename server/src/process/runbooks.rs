@@ -132,7 +132,7 @@ fn finding(dir: &DataDir) -> String {
 
 fn steps() -> String {
     format!(
-        "if its cluster goes on, remove this member and add it again, see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member; \
+        "if its cluster goes on, remove this member and add it again, see {GUIDES}/server/docs/runbooks.md#replace-a-dead-member; \
          to give up all data of the cluster, stop all members, and move all files out of their data directories"
     )
 }

@@ -34,7 +34,7 @@ pub(super) async fn check(cluster: &PeerView, config: &Config, dialer: &Dialer) 
     let twins = urls.map(|url| async move { is_twin_at(url, cluster, dialer).await.then_some(url) });
     if let Some(url) = join_all(twins).await.into_iter().flatten().next() {
         bail!(
-            "{data_dir} is a copy of the data directory of member {own:x}, which runs at {url}: start {name} on its own directory; if that is lost, see {GUIDES}/server/docs/emergencies.md#replace-a-dead-member"
+            "{data_dir} is a copy of the data directory of member {own:x}, which runs at {url}: start {name} on its own directory; if that is lost, see {GUIDES}/server/docs/runbooks.md#replace-a-dead-member"
         );
     }
     Ok(())

@@ -274,7 +274,7 @@ FAULT    b does not answer at http://h:1: connection refused
          replace it.
            $ systemctl start --no-block etcd
            $ journalctl -u etcd -n 50 --no-pager
-         All steps: /usr/share/quorate/server/docs/emergencies.md#replace-a-dead-member
+         All steps: /usr/share/quorate/server/docs/runbooks.md#replace-a-dead-member
 
 1 fault: 2 of 3 members answer, a leads
 Not checked: the clock of a

@@ -1,4 +1,4 @@
-//! Brings a deleted namespace of Kubernetes back. `server/docs/undo.md` has the rules, and the harm that each prevents.
+//! Brings a deleted namespace of Kubernetes back. `server/docs/reference/undo-rules.md` has the rules, and the harm that each prevents.
 
 mod evidence;
 mod manager;

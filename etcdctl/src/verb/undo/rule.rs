@@ -1,6 +1,6 @@
 //! The rules that protect Kubernetes. A build with mutants breaks the one that [`mutants::VARIABLE`] names.
 
-/// A rule of `server/docs/undo.md`.
+/// A rule of `server/docs/reference/undo-rules.md`.
 #[derive(Debug, Clone, Copy)]
 pub enum Rule {
     /// `--prefix` writes no object of Kubernetes.

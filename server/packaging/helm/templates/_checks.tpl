@@ -22,7 +22,7 @@
 {{- $isRepeated := eq $restore ($installed.ETCD_INITIAL_RESTORE | default "") }}
 {{- $claims := include "quorate.claims" (dict "chart" . "from" 0) }}
 {{- if and $restore $claims (not $isRepeated) }}
-{{- fail (printf "restore.url fills only new volumes, but these claims exist: %s. To keep their data, set restore.url to nothing. To replace it by the backup, see server/docs/helm.md#restore" $claims) }}
+{{- fail (printf "restore.url fills only new volumes, but these claims exist: %s. To keep their data, set restore.url to nothing. To replace it by the backup, see server/docs/backups.md#restore-under-helm" $claims) }}
 {{- end }}
 
 {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}

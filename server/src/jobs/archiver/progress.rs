@@ -102,7 +102,7 @@ pub(super) async fn follow(
             warn!(
                 duty = duty.name,
                 seconds = duty.seconds,
-                "a duty of the archive is overdue: the store is slow, or does not answer"
+                "a task of the archive is overdue: the store is slow, or does not answer"
             );
         }
         if settings.is_some() {

@@ -21,7 +21,7 @@ pub(in crate::node) async fn describe(
         error!(
             removed_member_id = hex(request.member_id),
             "a removed member has writes that this member lacks; decide which data counts, \
-             see {GUIDES}/server/docs/emergencies.md#a-member-stops-as-removed"
+             see {GUIDES}/server/docs/runbooks.md#a-member-stops-as-removed"
         );
     }
     let removal = node.reader().removal(request.member_id);

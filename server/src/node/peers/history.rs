@@ -64,7 +64,7 @@ impl History {
                 "the leader belongs to another history: its entry {} has term {}, but this member has applied entry {} in \
                  term {}. Either this member or the leader has started on a restore, an old copy or an empty disk, or the leader \
                  was elected by such a member. Keep all directories, and see \
-                 {GUIDES}/server/docs/emergencies.md#members-have-different-histories",
+                 {GUIDES}/server/docs/runbooks.md#members-have-different-histories",
                 other.index,
                 EtcdTerm::from_consensus(other.term),
                 applied.index,

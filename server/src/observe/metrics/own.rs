@@ -21,8 +21,8 @@ metrics! {
         archive_damaged: counter "quorate_archive_damaged_states_total" "Base backups in the archive that this member found damaged or deleted.";
         archive_failing: gauge "quorate_archive_failing" "Whether this member leads and cannot write to the archive: 1 yes, 0 no.";
         archive_failures: counter "quorate_archive_failures_total" "Failed uploads to the archive.";
-        archive_overdue: gauges "quorate_archive_overdue_seconds" ["Duty"] "On the leader: for how long a duty of the archive has been due, if it has failed or takes too long. Otherwise 0.";
-        archive_error: gauges "quorate_archive_error" ["Duty", "Error"] "1 for an overdue duty of the archive, with the code of the store's last error.";
+        archive_overdue: gauges "quorate_archive_overdue_seconds" ["Duty"] "On the leader: for how long a task of the archive has been due, if it has failed or takes too long. Otherwise 0.";
+        archive_error: gauges "quorate_archive_error" ["Duty", "Error"] "1 for an overdue task of the archive, with the code of the store's last error.";
         archive_gaps: counter "quorate_archive_gaps_total" "Gaps in the archive, because the object store was away for too long, or has lost entries.";
         log_bytes: gauge "quorate_log_size_in_bytes" "Size of the Raft log's files.";
         missing_entries: gauges "quorate_peer_missing_entries" ["To"] "Entries of the Raft log that a peer has not stored yet. Only the leader knows this.";

@@ -1,7 +1,7 @@
 //! Metrics about the log, the disk, the keys and the leases.
 //!
 //! Some of etcd's metrics measure parts that do not exist here, such as bbolt's rebalancing and the v2 store. These
-//! metrics exist with the value 0, because dashboards use them. `server/docs/monitoring.md` lists them.
+//! metrics exist with the value 0, because dashboards use them. `server/docs/reference/metrics.md` lists them.
 
 use std::time::Duration;
 

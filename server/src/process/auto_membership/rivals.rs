@@ -30,7 +30,7 @@ pub async fn until_none(config: &Config, node: &Node, dialer: &Dialer, http: &Pe
             if logged.allow(name) {
                 warn!(
                     "this member serves no clients, because {name} serves another cluster: remove the data of the wrong \
-                     one; see {GUIDES}/server/docs/helm.md#volumes-of-two-clusters"
+                     one; see {GUIDES}/server/docs/helm.md#the-volumes-belong-to-two-clusters"
                 );
             }
             sleep(PAUSE).await;

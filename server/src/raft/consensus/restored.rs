@@ -58,7 +58,7 @@ impl RestoreCheck {
                 candidate = format!("{:x}", request.vote.unwrap_or_default().candidate),
                 "this member refuses to vote after its restore: it has run in the candidate's cluster, and has forgotten those \
                  writes. To go back to the snapshot, stop all members and restore each one. To keep the data of the others, \
-                 see {GUIDES}/server/docs/emergencies.md#members-have-different-histories"
+                 see {GUIDES}/server/docs/runbooks.md#members-have-different-histories"
             );
         }
         refuses

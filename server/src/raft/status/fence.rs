@@ -219,7 +219,7 @@ impl Fence {
         self.raise(Cause::LostLog, &reason);
         fatal(&format_args!(
             "this member is fenced: {reason}; check --data-dir; if you have restored a snapshot here, see \
-             {GUIDES}/server/docs/emergencies.md#members-have-different-histories first; \
+             {GUIDES}/server/docs/runbooks.md#members-have-different-histories first; \
              the next start on this directory says how the member can rejoin; {IF_MAJORITY_LOST}"
         ))
     }

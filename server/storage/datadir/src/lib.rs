@@ -96,7 +96,7 @@ pub use steps::killed_after;
 pub const IF_REMOVED: &str = "to join again, rename the data directory, add a new member with `etcdctl member add`, and start it with --initial-cluster-state=existing; if the cluster is lost and this is the last copy of its data, start once with --force-new-cluster";
 
 /// Advice for a member that has lost a part of its log.
-pub const IF_MAJORITY_LOST: &str = "a repair needs a majority without this member: if most members have such a fault, start the sound member with the longest log once with --force-new-cluster, see /usr/share/quorate/server/docs/emergencies.md#the-majority-is-lost";
+pub const IF_MAJORITY_LOST: &str = "a repair needs a majority without this member: if most members have such a fault, start the sound member with the longest log once with --force-new-cluster, see /usr/share/quorate/server/docs/runbooks.md#the-majority-is-lost";
 
 const IDENTITY_FILE: &str = "quorate-format";
 /// The file that records how far the Raft log is on disk. [`Format::with_records`] has its folder.

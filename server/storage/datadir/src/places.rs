@@ -101,7 +101,7 @@ impl Places {
         format!(
             "if a file is damaged or lost, and this is the last copy of the data, keep the directory, stop the member, and save \
              its data with `{}`: see \
-             /usr/share/quorate/server/docs/emergencies.md#a-file-is-damaged",
+             /usr/share/quorate/server/docs/runbooks.md#the-last-copy-is-damaged",
             self.salvage_command()
         )
     }

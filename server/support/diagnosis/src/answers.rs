@@ -11,17 +11,17 @@ use crate::{Cluster, Finding, Member, State, Unchecked};
 /// After this time without an answer, a member is probably lost, in seconds.
 pub const GONE_SECONDS: f64 = 3600.0;
 
-pub(crate) const DEAD_MEMBER: &str = "server/docs/emergencies.md#replace-a-dead-member";
-pub(crate) const NO_MAJORITY: &str = "server/docs/emergencies.md#the-majority-is-lost";
-pub(crate) const NO_MEMBER: &str = "server/docs/emergencies.md#no-member-runs";
-const RENEWAL: &str = "server/docs/three-hosts.md#renew-the-certificates";
+pub(crate) const DEAD_MEMBER: &str = "server/docs/runbooks.md#replace-a-dead-member";
+pub(crate) const NO_MAJORITY: &str = "server/docs/runbooks.md#the-majority-is-lost";
+pub(crate) const NO_MEMBER: &str = "server/docs/runbooks.md#no-member-runs";
+const RENEWAL: &str = "server/docs/security.md#renew-the-certificates";
 const RESTORE: &str = "server/docs/backups.md#restore";
-const SETTINGS: &str = "server/docs/emergencies.md#before-you-begin";
-pub(crate) const CORRUPTION: &str = "server/docs/emergencies.md#a-member-reports-corruption";
-const DAMAGE: &str = "server/docs/emergencies.md#a-file-is-damaged";
+const SETTINGS: &str = "server/docs/runbooks.md#before-you-begin";
+pub(crate) const CORRUPTION: &str = "server/docs/runbooks.md#a-member-reports-corruption";
+const DAMAGE: &str = "server/docs/runbooks.md#a-file-is-damaged";
 /// A repair is worth a warning for this long.
 const DAY_SECONDS: u64 = 24 * 60 * 60;
-pub(crate) const NEW_MEMBER: &str = "server/docs/three-hosts.md#one-more-member";
+pub(crate) const NEW_MEMBER: &str = "server/docs/operate.md#add-a-member";
 pub(crate) const LOG: &str = "journalctl -u etcd -n 50 --no-pager";
 /// Without `--no-block`, the command waits until a majority of the members is up.
 pub(crate) const START: &str = "systemctl start --no-block etcd";

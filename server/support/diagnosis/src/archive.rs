@@ -5,10 +5,10 @@ use proto::insight::{Archive, OverdueDuty};
 use crate::text::{list, time};
 use crate::{Cluster, Finding, Member};
 
-const GUIDE: &str = "server/docs/archive.md";
-const PROGRESS: &str = "server/docs/archive.md#watch-the-progress";
-const BRANCHES: &str = "server/docs/archive.md#branches";
-const KEYS: &str = "server/docs/archive.md#encrypt-with-your-own-keys";
+const GUIDE: &str = "server/docs/backups.md#turn-the-archive-on";
+const PROGRESS: &str = "server/docs/runbooks.md#the-archive-fails";
+const BRANCHES: &str = "server/docs/runbooks.md#the-archive-has-a-suspect-branch";
+const KEYS: &str = "server/docs/backups.md#encrypt-the-backups";
 
 /// A member that has reported on the archive.
 type Reported<'a> = (&'a Member, &'a Archive);
@@ -127,8 +127,8 @@ fn behind(with: &[Reported<'_>]) -> Option<Finding> {
         _ => Finding::fault(
             "archive",
             format!("the archive is behind: its newest restorable second is {lag} old"),
-            "Later writes have no backup. The leader's log names the cause, unless the store is only slow. Beside \
-             etcd, read the log of the member with --archive.",
+            "Later writes have no backup. The leader's log names the cause, unless the store is only slow. In a \
+             mixed cluster, read the log of the member with --archive.",
         ),
     };
     Some(finding.see(PROGRESS))

@@ -25,7 +25,7 @@ fn waiting(member: &Member) -> Option<Finding> {
     Some(
         Finding::warning("request-memory", fact, advice)
             .of(member)
-            .see("server/docs/limits.md#limit-the-memory-for-requests"),
+            .see("server/docs/runbooks.md#too-many-requests"),
     )
 }
 
@@ -51,7 +51,7 @@ fn peer_ports(cluster: &Cluster) -> impl Iterator<Item = Finding> {
             "The peer port knows no users: a client that reaches it can read and change everything. {mend}"
         );
         (!open.is_empty()).then(|| {
-            Finding::warning("peer-port", fact, &advice).see("server/docs/access.md#close-the-peer-port")
+            Finding::warning("peer-port", fact, &advice).see("server/docs/security.md#close-the-peer-port")
         })
     })
 }

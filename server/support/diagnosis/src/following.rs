@@ -5,8 +5,8 @@ use proto::insight::Following;
 use crate::text::time;
 use crate::{Cluster, Finding, Member};
 
-const GUIDE: &str = "server/docs/beside-etcd.md";
-const MOVING: &str = "server/docs/moving-from-etcd.md#one-member-at-a-time";
+const GUIDE: &str = "server/docs/migrate.md#try-quorate-as-a-learner";
+const MOVING: &str = "server/docs/migrate.md#move-one-member-at-a-time";
 
 /// The stage of a move, and the results of the comparisons with etcd.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {

@@ -20,8 +20,8 @@ const CERTIFICATE_ENDS_SOON: i64 = 30 * DAY;
 /// A certificate that ends within this time, or within a fiftieth of its whole validity, is a fault.
 const CERTIFICATE_ENDS_NOW: i64 = 2 * DAY;
 
-pub(crate) const NO_SPACE: &str = "server/docs/emergencies.md#no-space-is-left";
-const CERTIFICATES: &str = "server/docs/three-hosts.md#renew-the-certificates";
+const NO_SPACE: &str = "server/docs/runbooks.md#a-disk-is-full";
+const CERTIFICATES: &str = "server/docs/security.md#renew-the-certificates";
 
 /// Checks the hosts.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {

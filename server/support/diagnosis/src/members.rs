@@ -13,8 +13,8 @@ const LEADER_CHANGES_MAX: u64 = 3;
 /// In seconds.
 const LEADER_TIME_MIN: f64 = 3600.0;
 
-const REMOVED: &str = "server/docs/emergencies.md#a-member-stops-as-removed";
-const UPGRADE: &str = "server/docs/upgrades.md#upgrade";
+const REMOVED: &str = "server/docs/runbooks.md#a-member-stops-as-removed";
+const UPGRADE: &str = "server/docs/operate.md#upgrade";
 
 /// Checks the members.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {

@@ -16,9 +16,9 @@ pub fn adapt(cluster: &Cluster, finding: &mut Finding) {
             format!("kubectl -n {namespace} logs {pod} --tail=50"),
             format!("kubectl -n {namespace} describe pod {pod}"),
             [
-                "server/docs/helm.md#lost-volumes",
+                "server/docs/helm.md#a-volume-is-lost",
                 "server/docs/helm.md#the-majority-is-lost",
-                "server/docs/helm.md#restore",
+                "server/docs/backups.md#restore-under-helm",
             ],
         ),
         None if certificates.any(|it| it.file.starts_with(KUBEADM_CERTIFICATES)) => (
@@ -81,7 +81,7 @@ mod tests {
     fn commands_and_guides_fit_the_place() {
         let chart = finding("a-etcd-N.a-etcd-headless.shop.svc.cluster.local", "");
         assert_eq!(chart.commands[1], "kubectl -n shop logs a-etcd-2 --tail=50");
-        assert!(chart.guide.ends_with("helm.md#lost-volumes"), "{chart:?}");
+        assert!(chart.guide.ends_with("helm.md#a-volume-is-lost"), "{chart:?}");
         let kubeadm = finding("10.0.0.N", "/etc/kubernetes/pki/etcd/server.crt");
         assert_eq!(kubeadm.commands[0], "systemctl start kubelet");
         assert!(kubeadm.guide.ends_with("kubernetes.md#replace-a-dead-member"), "{kubeadm:?}");

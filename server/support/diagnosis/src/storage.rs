@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use proto::etcdserverpb::{AlarmMember, AlarmType, StatusResponse};
 
 use crate::answers::CORRUPTION;
-use crate::host::NO_SPACE;
 use crate::text::{at_endpoint, list, size, time};
 use crate::{Cluster, Finding, Hash, Member};
 
@@ -16,7 +15,8 @@ const UNUSED_BYTES_MIN: i64 = 512 << 20;
 /// The time after which a backup is old.
 const BACKUP_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 
-const BACKUPS: &str = "server/docs/backups.md";
+const BACKUPS: &str = "server/docs/backups.md#save-a-snapshot-every-day";
+const FULL_QUOTA: &str = "server/docs/runbooks.md#the-quota-is-full";
 
 /// Checks the data of the members.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
@@ -136,7 +136,7 @@ fn full(cluster: &Cluster) -> Option<Finding> {
             (fact, advice + " Then disarm the alarm.", commands)
         }
     };
-    let mut finding = Finding::fault("quota", fact + ". All members refuse writes", &advice).see(NO_SPACE);
+    let mut finding = Finding::fault("quota", fact + ". All members refuse writes", &advice).see(FULL_QUOTA);
     finding.commands = commands;
     finding.commands.push("etcdctl alarm disarm".to_owned());
     finding.member = member;
@@ -157,7 +157,7 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
     let (fact, member) = reached(&share, labels, Some(fullest))?;
     let (advice, commands) = make_room(cluster);
     let fact = fact + ". At 100 %, the cluster refuses writes";
-    let mut finding = Finding::warning("quota", fact, &advice).see(NO_SPACE);
+    let mut finding = Finding::warning("quota", fact, &advice).see(FULL_QUOTA);
     finding.commands = commands;
     finding.member = member;
     Some(finding)
@@ -182,7 +182,7 @@ fn lower_quota(cluster: &Cluster) -> Option<Finding> {
         size(lowest)
     );
     let advice = "Give all members and replicas the same --quota-backend-bytes.";
-    let mut finding = Finding::warning("quota", fact, advice).see(NO_SPACE);
+    let mut finding = Finding::warning("quota", fact, advice).see(FULL_QUOTA);
     if let [label] = &labels[..] {
         finding.member.clone_from(label);
     }

@@ -18,7 +18,7 @@ const STEP_MS: u64 = 500;
 /// … between etcd's default and the most that a member accepts.
 const ELECTION_MS: (u64, u64) = (1_000, 50_000);
 
-const SITES: &str = "server/docs/sites.md#choose-the-flags";
+const SITES: &str = "server/docs/operate.md#choose-the-timeouts";
 
 /// The measured times of a cluster, and the flags that fit them.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -82,7 +82,7 @@ fn too_short(timing: Timing) -> Option<Finding> {
     );
     if timing.sync.is_some_and(|sync| sync > timing.round_trip) {
         advice.push_str(
-            " If only one disk is so slow, mend that disk instead: each failover takes an election timeout.",
+            " If only one disk is so slow, fix that disk instead: each failover takes an election timeout.",
         );
     }
     (timing.fitting() != timing.flags).then(|| Finding::warning("timing", fact, &advice).see(SITES))
