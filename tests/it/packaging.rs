@@ -32,6 +32,9 @@ exec chroot root "$@"
 /// Shell functions that read the installed unit.
 const UNIT: &str = include_str!("packaging/unit.sh");
 
+/// Runs the guide's commands for the backup timer.
+const BACKUP: &str = include_str!("packaging/backup.sh");
+
 /// Installs the package and the settings as `server/docs/install.md` does. Then runs the commands of the unit.
 const INSTALL_AND_START: &str = r#"set -e
 dpkg --install --no-triggers --force-unsafe-io /mnt/quorate.deb
@@ -135,11 +138,12 @@ fn access(system: &Path, file: &str) -> Result<String> {
     Ok(format!("{user} {group} {:o}", metadata.mode() & 0o7777))
 }
 
-/// The member of the package runs as the user `etcd`, and writes only to its own directories.
+/// The member of the package runs as the user `etcd`, and writes only to its own directories. The unit of the backup
+/// timer saves its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_debian_package_runs_a_member_as_its_own_user() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    if !can_install(dir.path(), "the Debian package", "dpkg dpkg-shlibdeps")? {
+    if !can_install(dir.path(), "the Debian package", "dpkg dpkg-shlibdeps systemd-analyze")? {
         return Ok(());
     }
     let programs = link_programs(dir.path())?;
@@ -181,6 +185,11 @@ async fn the_debian_package_runs_a_member_as_its_own_user() -> Result<()> {
     for text in ["Jason Evans", "The LevelDB Authors", "Yann Collet", ": NOTICE", "==== tonic-prost "] {
         assert!(licences.contains(text), "the licences lack {text}");
     }
+
+    let mut backup = Command::new("chroot");
+    backup.arg(&system).args(["sh", "-xc", &format!("{UNIT}\n{BACKUP}")]);
+    let output = backup.env("CLIENT_PORT", client_port.to_string()).output()?;
+    ensure!(output.status.success(), "the backup timer: {}", String::from_utf8_lossy(&output.stderr));
 
     let pid = Pid::from_raw(member.0.id().try_into()?).context("a process")?;
     kill_process(pid, Signal::TERM)?;

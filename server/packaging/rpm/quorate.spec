@@ -30,7 +30,7 @@ systemd-sysusers etcd.conf
 if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 
 %preun
-if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl disable --now etcd; fi
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl disable --now etcd-backup.timer etcd; fi
 
 %postun
 if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
@@ -50,6 +50,8 @@ end
 /usr/bin/*
 /usr/lib/quorate
 /usr/lib/systemd/system/etcd.service
+/usr/lib/systemd/system/etcd-backup.service
+/usr/lib/systemd/system/etcd-backup.timer
 /usr/lib/sysusers.d/etcd.conf
 /usr/share/bash-completion/completions/*
 /usr/share/doc/quorate

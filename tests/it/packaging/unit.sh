@@ -1,7 +1,8 @@
 # shellcheck shell=sh
 # Does what systemd would do with the installed unit.
 
-unit() { sed -n "s/^$1=//p" /usr/lib/systemd/system/etcd.service; }
+unit_file=etcd.service
+unit() { sed -n "s/^$1=//p" "/usr/lib/systemd/system/$unit_file"; }
 
 # Exports the variables of the unit.
 load_settings() {
