@@ -13,6 +13,8 @@ const SOURCE_EXTENSIONS: [&str; 5] = [".rs", ".md", ".go", ".proto", ".toml"];
 const CRATE_FOLDERS: [&str; 2] = ["src", "docs"];
 /// The files that are searched for names of pages.
 const CODE_EXTENSIONS: [&str; 2] = [".rs", ".yml"];
+/// All files in this folder are searched too: units, scripts and the chart print links.
+const PACKAGING: &str = "server/packaging/";
 /// Packages install the pages below this folder.
 const INSTALLED: &str = "usr/share/quorate/";
 /// This file has dead paths as examples.
@@ -100,7 +102,8 @@ impl Repository {
 }
 
 fn is_code(name: &str) -> bool {
-    name != THIS_FILE && CODE_EXTENSIONS.iter().any(|extension| name.ends_with(extension))
+    let has_extension = CODE_EXTENSIONS.iter().any(|extension| name.ends_with(extension));
+    name != THIS_FILE && (has_extension || name.starts_with(PACKAGING))
 }
 
 fn is_path_char(c: char) -> bool {
@@ -176,6 +179,18 @@ fn all_links_and_paths_exist() {
     assert!(dead.is_empty(), "dead links and paths:\n{}", dead.join("\n"));
 }
 
+/// `all_links_and_paths_exist` checks that these sections exist.
+#[test]
+fn each_alert_names_the_installed_path_of_its_runbook() {
+    let repository = Repository::tracked();
+    let alerts = &repository.files["server/packaging/monitoring/alerts.yml"];
+    let runbook = format!("runbook: /{INSTALLED}server/docs/runbooks.md#");
+    // An alert with a second severity refers to the annotations of its first one.
+    let lacks_runbook = |alert: &&str| !alert.contains(&runbook) && !alert.contains("annotations: *");
+    let without: Vec<&str> = alerts.split("- alert: ").skip(1).filter(lacks_runbook).collect();
+    assert!(alerts.contains(&runbook) && without.is_empty(), "{without:#?}");
+}
+
 #[test]
 fn only_dead_links_and_paths_are_reported() {
     let dead = |file, text: &str| {
@@ -210,6 +225,7 @@ fn only_dead_links_and_paths_are_reported() {
         ("server/src/lib.rs", "//! (`docs/decisions/gone.md`).", "docs/decisions/gone.md"),
         ("server/src/lib.rs", "see /usr/share/quorate/server/docs/gone.md", "server/docs/gone.md"),
         ("alerts.yml", "runbook: server/docs/a.md#gone", "server/docs/a.md#gone"),
+        ("server/packaging/a.service", "file:/usr/share/quorate/server/docs/gone.md", "server/docs/gone.md"),
     ] {
         assert_eq!(dead(file, text), [format!("{file}: {reference}")]);
     }

@@ -1,7 +1,8 @@
 # Alerts for Prometheus. `server/docs/monitor.md#set-up-prometheus` explains how to load them.
 #
 # The alerts of the group `etcd` have the names and severities of etcd's own alerts, so that existing routes and
-# silences apply to them. All alerts select the targets by a job name that contains `etcd`.
+# silences apply to them. All alerts select the targets by a job name that contains `etcd`. The annotation
+# `runbook` is the path at which the packages and images have the alert's runbook.
 groups:
   - name: etcd
     rules:
@@ -20,6 +21,7 @@ groups:
           severity: warning
         annotations:
           summary: Members are down or cannot be reached.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#replace-a-dead-member
           description: >-
             {{ $value }} members of {{ $labels.job }} are down or cannot be reached by the others. Start them again,
             or replace them.
@@ -33,6 +35,7 @@ groups:
           severity: critical
         annotations:
           summary: The cluster has no majority.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-majority-is-lost
           description: >-
             Only {{ $value }} members of {{ $labels.job }} run, which is no majority. The cluster accepts no writes.
 
@@ -43,6 +46,7 @@ groups:
           severity: critical
         annotations:
           summary: A member knows no leader.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-majority-is-lost
           description: >-
             The member {{ $labels.instance }} of {{ $labels.job }} knows no leader. It answers only serializable
             reads.
@@ -57,6 +61,7 @@ groups:
           severity: warning
         annotations:
           summary: The leader changes often.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             The leader of {{ $labels.job }} changed {{ $value | humanize }} times in 15 minutes. Check the disks, the
             CPUs and the network of the members.
@@ -77,6 +82,7 @@ groups:
           severity: warning
         annotations: &failed_requests_text
           summary: Many requests fail.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#requests-fail
           description: >-
             {{ $value | humanize }} % of the requests {{ $labels.grpc_method }} to {{ $labels.instance }} of
             {{ $labels.job }} fail.
@@ -108,6 +114,7 @@ groups:
           severity: critical
         annotations:
           summary: Requests are slow.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             1 % of the requests {{ $labels.type }} to {{ $labels.instance }} of {{ $labels.job }} take longer than
             {{ $value | humanizeDuration }}.
@@ -120,6 +127,7 @@ groups:
           severity: warning
         annotations:
           summary: The network between members is slow.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             1 % of the round trips from {{ $labels.instance }} of {{ $labels.job }} to the member {{ $labels.To }}
             take longer than {{ $value | humanizeDuration }}.
@@ -131,6 +139,7 @@ groups:
           severity: warning
         annotations:
           summary: Writes fail.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             {{ $value | humanize }} writes through {{ $labels.instance }} of {{ $labels.job }} failed in 15 minutes,
             because the cluster did not commit them in time.
@@ -143,6 +152,7 @@ groups:
           severity: warning
         annotations: &slow_disk
           summary: The disk of the Raft log is slow.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             1 % of the syncs of the Raft log on {{ $labels.instance }} of {{ $labels.job }} take longer than
             {{ $value | humanizeDuration }}. Every write waits for such a sync on a majority of the members.
@@ -163,6 +173,7 @@ groups:
           severity: warning
         annotations:
           summary: Writes are applied slowly.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             1 % of the groups of writes take longer than {{ $value | humanizeDuration }} until {{ $labels.instance }}
             of {{ $labels.job }} has applied them.
@@ -177,6 +188,7 @@ groups:
           severity: critical
         annotations:
           summary: The database almost reaches its quota.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-quota-is-full
           description: >-
             The database of {{ $labels.instance }} of {{ $labels.job }} uses {{ $value | humanize }} % of its quota.
             Above it, the cluster refuses writes. Delete and compact keys, or raise --quota-backend-bytes.
@@ -191,6 +203,7 @@ groups:
           severity: warning
         annotations:
           summary: The database grows fast.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-quota-is-full
           description: >-
             If the database of {{ $labels.instance }} of {{ $labels.job }} continues to grow as in the last four
             hours, it exceeds its quota within the next four.
@@ -205,6 +218,7 @@ groups:
           severity: warning
         annotations:
           summary: Most of the database on the disk is deleted data.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             Only {{ $value | humanizePercentage }} of the database of {{ $labels.instance }} of {{ $labels.job }} is
             in use. The server removes deleted data by itself. To do this now, run `etcdctl defrag`.
@@ -217,9 +231,10 @@ groups:
           severity: critical
         annotations:
           summary: A member has other data than its leader or the majority.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#a-member-reports-corruption
           description: >-
             The data of {{ $labels.instance }} of {{ $labels.job }} differs from its leader's or from the majority's.
-            The member is fenced, and answers no clients. If its log names a majority, it also names the next step.
+            The member refuses clients. If its log names a majority, it also names the next step.
 
       - alert: quorateDataDamaged
         expr: quorate_data_damaged{job=~".*etcd.*"} > 0
@@ -227,9 +242,10 @@ groups:
           severity: critical
         annotations:
           summary: A member has a damaged file.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#a-file-is-damaged
           description: >-
-            A checksum of {{ $labels.instance }} of {{ $labels.job }} has failed. The member is fenced, unless no other one
-            can serve clients. It repairs itself, or its log says why it does not.
+            A checksum of {{ $labels.instance }} of {{ $labels.job }} has failed. The member refuses clients, unless no
+            other one can serve them. It repairs itself, or its log says why it does not.
 
       - alert: quorateMemberRepaired
         expr: increase(quorate_repairs_total{job=~".*etcd.*"}[1h]) > 0
@@ -237,6 +253,7 @@ groups:
           severity: warning
         annotations:
           summary: A member has repaired itself.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#a-file-is-damaged
           description: >-
             {{ $labels.instance }} of {{ $labels.job }} has found damaged data, and got its data from the other members.
             Check its disk.
@@ -247,6 +264,7 @@ groups:
           severity: critical
         annotations:
           summary: Members have different stored data.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#a-member-reports-corruption
           description: >-
             The background check of {{ $labels.job }} has found a row that differs between members. The leader's log
             names the members and the row. Without a majority there is no alarm until all voters answer.
@@ -260,6 +278,7 @@ groups:
           severity: critical
         annotations:
           summary: The cluster has an alarm.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#requests-fail
           description: >-
             The member {{ $labels.server_id }} of {{ $labels.job }} has the alarm {{ $labels.alarm_type }}. Until the
             cause is removed and `etcdctl alarm disarm` was called, the cluster refuses writes.
@@ -271,6 +290,7 @@ groups:
           severity: warning
         annotations:
           summary: The log cannot be archived.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-archive-fails
           description: >-
             For 10 minutes, {{ $labels.instance }} of {{ $labels.job }} could not write to the archive. Its log has the
             reason. The Raft log keeps the missing entries until it has 1 GiB.
@@ -284,6 +304,7 @@ groups:
           severity: critical
         annotations:
           summary: The archive makes no progress.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-archive-fails
           description: >-
             For {{ $labels.instance }} of {{ $labels.job }}, the newest second in the archive is
             {{ $value | humanizeDuration }} old. Later writes have no backup. `etcdctl doctor` names the cause.
@@ -294,9 +315,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A duty of the archive is overdue.
+          summary: A task of the archive is overdue.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-archive-fails
           description: >-
-            The duty {{ $labels.Duty }} of {{ $labels.job }} has been due for {{ $value | humanizeDuration }}.
+            The task {{ $labels.Duty }} of {{ $labels.job }} has been due for {{ $value | humanizeDuration }}.
             {{ with printf "quorate_archive_error{job=%q,namespace=%q,Duty=%q}" $labels.job $labels.namespace $labels.Duty | query }}The
             last error is: {{ . | first | label "Error" }}.{{ end }} `etcdctl doctor` has the details.
 
@@ -306,6 +328,7 @@ groups:
           severity: critical
         annotations:
           summary: The cluster may have lost its data.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-archive-has-a-suspect-branch
           description: >-
             {{ $labels.instance }} of {{ $labels.job }} has begun a branch of the archive that may lack data of an earlier
             one, and nobody has restored it. `etcdctl doctor` names the branch that has the data.
@@ -316,6 +339,7 @@ groups:
           severity: warning
         annotations:
           summary: A base backup in the archive is damaged or deleted.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-archive-fails
           description: >-
             {{ $labels.instance }} of {{ $labels.job }} has found the newest base backup damaged or deleted, and replaces
             it. Check the object store and the rules of the bucket, and run `etcdutl snapshot verify` on the archive.
@@ -326,6 +350,7 @@ groups:
           severity: warning
         annotations:
           summary: The archive has a gap.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-archive-fails
           description: >-
             The object store has lost log entries, or was away for so long that {{ $labels.instance }} of {{ $labels.job }}
             no longer had them. One cannot go back to the time of the gap. `etcdutl snapshot list` shows it.
@@ -336,6 +361,7 @@ groups:
           severity: critical
         annotations:
           summary: The disk of a member is full.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#a-disk-is-full
           description: >-
             The disk of {{ $labels.instance }} of {{ $labels.job }} is full. The member refuses writes until the disk
             has free space again.
@@ -346,6 +372,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of the Raft log hangs.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             Within the last 10 minutes, the disk of the Raft log of {{ $labels.instance }} of {{ $labels.job }} did
             not answer for more than two seconds. Such a member hands the leadership over, if the disks of a majority
@@ -358,6 +385,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of the state is too slow for the writes.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             The member {{ $labels.instance }} of {{ $labels.job }} delays writes, because its disk is behind with
             flushes and compactions.
@@ -369,6 +397,7 @@ groups:
           severity: warning
         annotations:
           summary: Requests wait for memory.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#too-many-requests
           description: >-
             Requests of the class {{ $labels.Class }} wait at {{ $labels.instance }} of {{ $labels.job }}. A client sends
             many large requests, or does not read its responses.
@@ -380,6 +409,7 @@ groups:
           severity: warning
         annotations:
           summary: A member does not catch up.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-cluster-is-slow
           description: >-
             The member {{ $labels.To }} of {{ $labels.job }} lacks {{ $value }} entries of the Raft log. It is down,
             or its disk or network is too slow.
