@@ -1,6 +1,5 @@
 //! Builds the parts of a member from its configuration.
 
-use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
