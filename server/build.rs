@@ -8,9 +8,7 @@ use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-env-changed=QUORATE_GIT_SHA");
-    if env::var_os("QUORATE_GIT_SHA").is_some()
-        || !env::var("PROFILE").is_ok_and(|profile| profile == "release")
-    {
+    if env::var_os("QUORATE_GIT_SHA").is_some() || env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
         return;
     }
     // An unpacked archive may lie in another project's repository.

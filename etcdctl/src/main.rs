@@ -25,6 +25,7 @@ use gocli::{API_VERSION, failure, log};
 use replies as output;
 
 fn main() -> ExitCode {
+    gocli::exit_on_panic();
     #[cfg(unix)]
     gocli::process_1::exit_on_signals();
     etcdutl::log_retries();

@@ -4,9 +4,13 @@
 # All cargo commands select the whole workspace with its tests. Another selection can change the features of a dependency,
 # and then cargo compiles it again.
 build() {
-    local features=()
-    [[ ${plan:?} != *faults* ]] || features=(--features jepsen/faults)
-    cargo build --workspace --bins --tests --locked "${features[@]}" --message-format=json-render-diagnostics \
+    local selection=()
+    [[ ${plan:?} != *faults* ]] || selection=(--features jepsen/faults)
+    # `ci` tests the benchmarks and the fault harness.
+    if [[ $plan = "build quick" && ${ONLY:-} != @(benches|jepsen|sim)* ]]; then
+        selection=("--exclude="{benches,jepsen,sim,fuzz})
+    fi
+    cargo build --workspace --bins --tests --locked "${selection[@]}" --message-format=json-render-diagnostics \
         >"${logs:?}/messages.json"
 }
 

@@ -3,9 +3,11 @@
 #
 # Many of these tests need root, /dev/net/tun and /dev/fuse.
 
-count() { count_tests jepsen/tests/{disk,faults,track_record}; }
+count() { count_tests jepsen/tests/it/{disk,faults,track_record}{,.rs}; }
 
 run() {
     use_etcd || echo "cannot install etcd"
-    programs_with_faults | each --jobs 2 --parts "$FAULT_PARTS" rust
+    local chosen=("${fault_tests[@]/#/--only=}") fault_tests=()
+    [ -z "${ONLY:-}" ] || chosen=()
+    programs | each "${chosen[@]}" --jobs 2 --parts "$FAULT_PARTS" rust
 }

@@ -1,8 +1,6 @@
 //! The commands `etcdctl snapshot status` and `restore`, as in guides for older releases.
 
-#[path = "../utl/tests/offline/sample.rs"]
-mod sample;
-
+use crate::sample;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

@@ -1,8 +1,6 @@
 //! Tests of `snapshot get`, on snapshot files from our own writer.
 
-#[path = "../utl/tests/offline/sample.rs"]
-mod sample;
-
+use crate::sample;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

@@ -5,8 +5,6 @@
 mod buckets;
 mod connections;
 mod member;
-#[path = "../../utl/tests/offline/sample.rs"]
-mod sample;
 mod save;
 mod terminal;
 

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    gocli::exit_on_panic();
     gocli::process_1::exit_on_signals();
     etcdutl::log_retries();
     gocli::failure::report(etcdutl::cli::run(std::env::args_os().collect()))

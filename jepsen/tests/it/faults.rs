@@ -3,9 +3,6 @@
 //! The members are Quorate's. A few tests also run etcd's, if `REAL_ETCD_BIN`
 //! is set.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod clocks;
 mod disks;
 mod links;
@@ -22,7 +19,7 @@ use rand::rngs::StdRng;
 use tests::{Program, eventually, skipped};
 use tokio::sync::MutexGuard;
 
-use common::{TURN, has_all, has_recovered, start};
+use crate::common::{TURN, has_all, has_recovered, start};
 
 /// Waits for its turn, then starts a Quorate cluster.
 async fn cluster(members: usize) -> Result<(MutexGuard<'static, ()>, Cluster)> {

@@ -9,9 +9,6 @@
 //! The comment of each test describes its bug. A number such as #13766 names an
 //! issue or a pull request at <https://github.com/etcd-io/etcd>.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod crashes;
 mod divergence;
 mod leaders;
@@ -34,7 +31,7 @@ use jepsen::net::Link;
 use tests::{Client, Program, eventually, skipped};
 use tokio::time::timeout;
 
-use common::{has_all, has_recovered, start};
+use crate::common::{has_all, has_recovered, start};
 
 /// The timeout of one request, after which the scenario continues without its response.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

@@ -49,6 +49,12 @@ struct Cli {
     /// Runs only the tests whose names contain this text. Can be repeated. Each text must match a test.
     #[arg(long)]
     only: Vec<String>,
+    /// Leaves out the tests whose names contain this text. Can be repeated.
+    #[arg(long)]
+    except: Vec<String>,
+    /// Prints a line for each test. Otherwise only failures and the progress are printed.
+    #[arg(long)]
+    verbose: bool,
     /// Divides the tests into this many parts, and runs the part that the seed chooses.
     #[arg(long, default_value = "1")]
     parts: NonZeroU64,
@@ -89,8 +95,9 @@ fn main() -> Result<ExitCode> {
         ensure!(tests.iter().any(|test| test.name.contains(text)), "no test has `{text}` in its name");
     }
     tests.retain(|test| cli.only.is_empty() || cli.only.iter().any(|text| test.name.contains(text)));
+    tests.retain(|test| !cli.except.iter().any(|text| test.name.contains(text)));
 
-    let mut report = Report::new(&cli.logs, cli.quick)?;
+    let mut report = Report::new(&cli.logs, cli.quick, cli.verbose)?;
     let mut chosen: Vec<Test> = Vec::new();
     for (number, test) in (cli.seed % cli.parts..).zip(tests) {
         if test.is_ignored {
@@ -103,6 +110,7 @@ fn main() -> Result<ExitCode> {
             chosen.push(test);
         }
     }
+    report.expect(chosen.len());
     let schedule = Schedule { jobs_max: cli.jobs, limit: Duration::from_secs(cli.limit), exceptions };
     schedule.run(&chosen, &mut report)?;
     Ok(if report.finish() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -1,10 +1,10 @@
-//! Prints a line for each test, keeps the logs of failures, and counts.
+//! Prints the progress and each failure, keeps the logs of failures, and counts.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
@@ -13,6 +13,8 @@ use crate::test::{Test, Verdict};
 
 /// How much of a failed test's log is printed.
 const LINES_SHOWN: usize = 40;
+/// The time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The try that has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,14 +33,36 @@ pub struct Report {
     counts: BTreeMap<&'static str, usize>,
     /// Counts skipped tests as left to the next tier.
     leaves_skipped: bool,
+    is_verbose: bool,
+    progress: Progress,
+}
+
+#[derive(Debug)]
+struct Progress {
+    ended: usize,
+    total: usize,
+    printed_at: Instant,
 }
 
 impl Report {
-    pub fn new(folder: &Path, leaves_skipped: bool) -> Result<Self> {
+    pub fn new(folder: &Path, leaves_skipped: bool, is_verbose: bool) -> Result<Self> {
         let open = || File::options().create(true).append(true).open(folder.join("results.tsv"));
         let results = fs::create_dir_all(folder).and_then(|()| open());
         let results = results.with_context(|| format!("cannot write into {}", folder.display()))?;
-        Ok(Self { folder: folder.to_owned(), results, counts: BTreeMap::new(), leaves_skipped })
+        let progress = Progress { ended: 0, total: 0, printed_at: Instant::now() };
+        Ok(Self {
+            folder: folder.to_owned(),
+            results,
+            counts: BTreeMap::new(),
+            leaves_skipped,
+            is_verbose,
+            progress,
+        })
+    }
+
+    /// Sets the number of tests that will run.
+    pub fn expect(&mut self, total: usize) {
+        self.progress.total = total;
     }
 
     /// A name for the log of a try. It never replaces another log.
@@ -70,7 +94,12 @@ impl Report {
         };
         let took = process.began.elapsed();
         let colon = if reason.is_empty() { "" } else { ": " };
-        println!("{word:7} {:6.1} s  {}{colon}{reason}", took.as_secs_f64(), process.test.name);
+        if self.is_verbose || !["ok", "left"].contains(&word) {
+            println!("{word:7} {:6.1} s  {}{colon}{reason}", took.as_secs_f64(), process.test.name);
+        }
+        if attempt != Try::FirstOfTwo {
+            self.progress.advance();
+        }
         let log = process.output()?;
         // A test can report something that is neither a failure nor a skipped part.
         let notes: Vec<_> = log.lines().filter_map(|line| Some(line.split_once("NOTE ")?.1)).collect();
@@ -104,5 +133,15 @@ impl Report {
         *self.counts.entry(word).or_default() += 1;
         let line = format!("{word}\t{:.2}\t{}\t{reason}\n", took.as_secs_f64(), test.name);
         Ok(self.results.write_all(line.as_bytes())?)
+    }
+}
+
+impl Progress {
+    fn advance(&mut self) {
+        self.ended += 1;
+        if self.printed_at.elapsed() >= PROGRESS_INTERVAL {
+            println!("{} of {} tests have ended", self.ended, self.total);
+            self.printed_at = Instant::now();
+        }
     }
 }

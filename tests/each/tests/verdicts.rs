@@ -30,7 +30,7 @@ fn each(exceptions: &str, flags: &[&str], input: &str) -> Run {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("exceptions"), exceptions).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_each"));
-    command.args(["--logs=logs", "--exceptions=exceptions"]).args(flags).current_dir(&dir);
+    command.args(["--logs=logs", "--exceptions=exceptions", "--verbose"]).args(flags).current_dir(&dir);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     // `each` reads nothing if it refuses the exceptions.
     child.stdin.take().unwrap().write_all(input.as_bytes()).ok();

@@ -28,15 +28,16 @@ skip() {
     exit 77
 }
 
+# The slow tests of the stage `faults`. Other stages leave them out.
+fault_tests=("jepsen/it "{disk,faults,track_record}::)
+
 each() {
     "${target:?}/debug/each" --logs "$logs" --exceptions "${exceptions:-${checkout:?}/tests/exceptions.txt}" --seed "$SEED" \
-        ${ONLY:+--only "$ONLY"} "$@"
+        ${ONLY:+--only "$ONLY" --verbose} "${fault_tests[@]/#/--except=}" "$@"
 }
 
-# The test programs that the stage `build` has made: the slow ones for the stage `faults`, and the others.
-fault_tests='"executable":"[^"]*/deps/(disk|faults|track_record)-'
-programs_with_faults() { grep -E "$fault_tests|\"build-finished\"" "${all_logs:?}/build/messages.json"; }
-programs() { grep -vE "$fault_tests" "$all_logs/build/messages.json"; }
+# The test programs that the stage `build` has made.
+programs() { cat "${all_logs:?}/build/messages.json"; }
 
 # go_tests FOLDER: compiles the tests of one of our Go packages, and prints a line for each of them, for `each go`.
 go_tests() {

@@ -1,8 +1,8 @@
 //! The drill of an operator on call, with TLS and authentication. Each step follows the doctor to a chapter of
 //! `runbooks.md`, and runs the blocks of that chapter. After each emergency, all data must be there.
 
-use crate::guide::Guide;
-use crate::hosts::Hosts;
+use crate::advice::guide::Guide;
+use crate::advice::hosts::Hosts;
 
 /// All keys with their values, without revisions.
 const DATA: &str = "etcdctl get --prefix '' --hex";

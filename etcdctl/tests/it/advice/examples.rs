@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::guide::{Guide, root};
-use crate::printed::one_member;
+use crate::advice::guide::{Guide, root};
+use crate::advice::printed::one_member;
 
 #[test]
 fn the_transcript_of_the_readme_is_real_output() {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tests::{Program, free_port};
 
-use crate::guide::Guide;
+use crate::advice::guide::Guide;
 
 /// The longest wait for a result.
 const PATIENCE: Duration = Duration::from_secs(90);

@@ -1,7 +1,7 @@
 //! The states that the doctor tells apart, and the commands that it and the errors print.
 
-use crate::guide::Guide;
-use crate::hosts::Hosts;
+use crate::advice::guide::Guide;
+use crate::advice::hosts::Hosts;
 
 const FLAGS: &str = "--endpoints=https://10.0.0.1:2379 --cacert=/etc/etcd/ca.crt --cert=/etc/etcd/client.crt --key=/etc/etcd/client.key";
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tests::Program;
 
-use crate::guide::{anchor, root};
+use crate::advice::guide::{anchor, root};
 
 /// The flags whose variables the guides export. A flag together with its variable is an error.
 const EXPORTED: [&str; 5] = ["--endpoints", "--cacert", "--cert", "--key", "--user"];

@@ -10,8 +10,8 @@ use rustls::crypto::ring;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
-use crate::member::{End, Member};
-use crate::{TOOL, error};
+use crate::trouble::member::{End, Member};
+use crate::trouble::{TOOL, error};
 
 fn run(line: &str, environment: &[(&str, &str)]) -> Output {
     let mut command = Command::new(TOOL);

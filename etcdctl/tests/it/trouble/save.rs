@@ -9,8 +9,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use crate::member::{self, End, Member};
-use crate::{TOOL, error};
+use crate::trouble::member::{self, End, Member};
+use crate::trouble::{TOOL, error};
 
 /// The size of an image that needs many messages.
 const IMAGE: usize = 10 * 1024 * 1024;

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use crate::TOOL;
+use crate::trouble::TOOL;
 
 /// A shell on a new pseudoterminal.
 struct Terminal {

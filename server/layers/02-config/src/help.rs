@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     /// This test fails when a flag changes. To accept the change:
-    /// `UPDATE_GOLDEN=1 cargo test -p server --lib help`.
+    /// `UPDATE_GOLDEN=1 cargo test -p config golden`.
     #[test]
     fn help_is_golden() {
         base::golden::assert_equals("testdata/help.txt", &flags());

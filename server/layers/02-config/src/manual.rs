@@ -35,7 +35,7 @@ const OWN: [&str; 27] = [
 ];
 
 const INTRODUCTION: &str = "\
-<!-- Generated from server/src/config/flags.rs: UPDATE_GOLDEN=1 cargo test -p server --lib golden -->
+<!-- Generated from server/layers/02-config/src/flags.rs: UPDATE_GOLDEN=1 cargo test -p config -p observe golden -->
 # Flags
 
 Each flag is also an environment variable: `--data-dir` is `ETCD_DATA_DIR`. With `--config-file`, the member reads a YAML

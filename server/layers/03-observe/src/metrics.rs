@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     /// The golden file contains names, types and labels, without values. To accept a change:
-    /// `UPDATE_GOLDEN=1 cargo test -p server --lib metrics`.
+    /// `UPDATE_GOLDEN=1 cargo test -p observe golden`.
     #[test]
     fn names_are_golden() {
         let metrics = Metrics::new();

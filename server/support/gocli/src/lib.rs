@@ -44,3 +44,12 @@ pub struct Tool {
     /// help text lists the global flags itself. If it is empty, there are none.
     pub options_hint: Option<&'static str>,
 }
+
+/// Lets a panic in any thread or task end the process, with the status of a Go program.
+pub fn exit_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        std::process::exit(2)
+    }));
+}

@@ -11,8 +11,6 @@
 //! Assumptions: the clocks are right, and each branch keeps at least one of its objects.
 
 mod cluster;
-#[path = "../../../state/tests/support/mod.rs"]
-mod support;
 
 use archive::marks::Origin;
 use archive::restore::{self, Request, Restored, Target};

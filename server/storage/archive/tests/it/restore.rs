@@ -1,12 +1,11 @@
 //! Archives a random history, and compares restored states with the states that the history had.
 
-#[path = "../../state/tests/support/mod.rs"]
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use crate::support::generate::Generator;
+use crate::support::world::World;
 use archive::restore::{self, Request, Target};
 use archive::{Branch, Error, Moment, Part, Suffix, catalog, save, time};
 use objects::Store;
@@ -17,8 +16,6 @@ use rand::RngExt;
 use snapshot::bbolt::Database;
 use snapshot::schema::Bucket;
 use state::{EntryBody, Reader};
-use support::generate::Generator;
-use support::world::World;
 
 const BRANCH: Branch = Branch { cluster_id: 7, id: 9 };
 

@@ -3,13 +3,11 @@
 //! After a passing fault, the result must be right. A lasting fault must end the operation with the store's error. The
 //! clock is paused, so the real time limits apply, and cost no time.
 
-#[path = "../../state/tests/support/mod.rs"]
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::support::world::World;
 use archive::restore::{self, Request, Target};
 use archive::{Branch, Error, Moment, Part, Suffix, inspect, save};
 use objects::Store;
@@ -17,7 +15,6 @@ use prost::Message as _;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::PutRequest;
 use state::EntryBody;
-use support::world::World;
 use tests::bucket::{Bucket, Fault, Objects, Ranges, When};
 use tokio::time::Instant;
 

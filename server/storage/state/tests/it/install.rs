@@ -1,20 +1,18 @@
 //! Replaces a state by another one, also with a crash during the replacement.
 
-mod support;
-
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support::digest::Digest;
+use crate::support::generate::Generator;
+use crate::support::world::{End, World, check_range, crash_image};
 use numbering::{LeaseId, LogIndex};
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::PutRequest;
 use rand::RngExt;
 use state::{Checkpoint, Entry, EntryBody, KeyRange, LogId, Options, Query, Reader, State};
-use support::digest::Digest;
-use support::generate::Generator;
-use support::world::{End, World, check_range, crash_image};
 
 /// Regression: no scan reads the filters, so their damage went unnoticed.
 #[test]

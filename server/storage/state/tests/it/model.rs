@@ -1,12 +1,10 @@
 //! Compares the state machine with a simple model: all kinds of commands, compactions, groups of any size, crashes and
 //! restarts.
 
-mod support;
-
+use crate::support::generate::Generator;
+use crate::support::world::{End, World, check_range};
 use numbering::{LeaseId, LogIndex};
 use rand::RngExt;
-use support::generate::Generator;
-use support::world::{End, World, check_range};
 
 /// So little that index pages and rows are evicted and loaded again all the time.
 const LITTLE_MEMORY: usize = 256 << 10;

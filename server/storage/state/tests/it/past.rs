@@ -1,10 +1,12 @@
 //! Reads old revisions while keys are written, compacted, and held by views.
 
-mod support;
-
+use crate::support;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support::digest::Digest;
+use crate::support::generate::Generator;
+use crate::support::world::{End, World, check_range};
 use bytes::Bytes;
 use numbering::LogIndex;
 use prost::Message;
@@ -13,9 +15,6 @@ use proto::etcdserverpb::{self as pb, request_op::Request};
 use proto::mvccpb::KeyValue;
 use rand::RngExt;
 use state::{Entry, EntryBody, KeyRange, LogId, Query, Reader, Refusal, View};
-use support::digest::Digest;
-use support::generate::Generator;
-use support::world::{End, World, check_range};
 
 /// Longer than any compaction in these tests takes.
 const LONG: Duration = Duration::from_secs(300);

@@ -1,9 +1,9 @@
 //! Members with the same log have equal pieces, whatever their stored rows look like.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::generate::Generator;
+use crate::support::world::{End, World};
 use bytes::Bytes;
 use prost::Message;
 use proto::command::{Command, command::Op};
@@ -11,8 +11,6 @@ use proto::data_check::{Part, Span, Table};
 use proto::etcdserverpb as pb;
 use rand::RngExt;
 use state::{EntryBody, PinnedRows};
-use support::generate::Generator;
-use support::world::{End, World};
 
 const TABLES: [Table; 4] = [Table::Records, Table::Index, Table::Leases, Table::Users];
 /// The compaction of a member with this pause stands still after its first step.

@@ -1,15 +1,13 @@
 //! The same log gives the same state, for any grouping of its entries and after crashes at any point.
 
-mod support;
-
+use crate::support::digest::Digest;
+use crate::support::generate::Generator;
+use crate::support::naive::Naive;
+use crate::support::world::{End, World};
 use numbering::LogIndex;
 use rand::RngExt;
 use state::apply::FINGERPRINT_INTERVAL;
 use state::{Entry, EntryBody, LogId, Options, RowSum, State};
-use support::digest::Digest;
-use support::generate::Generator;
-use support::naive::Naive;
-use support::world::{End, World};
 
 /// Applies a log in groups of at most `group_max` entries, and sometimes ends and reopens the state.
 fn replay(

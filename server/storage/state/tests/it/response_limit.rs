@@ -1,15 +1,13 @@
 //! The limit for the length of an answer.
 
-mod support;
-
+use crate::support::generate::Generator;
+use crate::support::world::World;
 use numbering::LogIndex;
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response as Done};
 use state::response_limit::{BYTES_MAX, ENVELOPE_BYTES_MAX, len_after, may_be_too_long_in};
 use state::{Entry, EntryBody, LogId, Refusal, Reply, Response};
-use support::generate::Generator;
-use support::world::World;
 
 const MIB: usize = 1 << 20;
 

@@ -1,12 +1,12 @@
 //! Saves a state as etcd's database file and restores it: keys, history, leases, alarms and hashes must stay the same.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support::generate::{Generator, MEMBERS};
+use crate::support::world::{End, World, options};
 use bytes::Bytes;
 use numbering::{LeaseId, LogIndex};
 use proptest::prelude::*;
@@ -18,8 +18,6 @@ use snapshot::bbolt::{Database, Plan, Source, Unwritable, Visitor};
 use snapshot::schema::{Bucket, Complete, Lease, RevisionKey};
 use state::snapshot::{ExportError, Restore, Restored, restore};
 use state::{Entry, EntryBody, KeyRange, LogId, Node, Query, Reader, State};
-use support::generate::{Generator, MEMBERS};
-use support::world::{End, World, options};
 
 /// So long that a compaction, once started, does not end during the test.
 const FOR_EVER: Duration = Duration::from_secs(3600);

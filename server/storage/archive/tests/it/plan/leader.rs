@@ -4,7 +4,7 @@ use archive::plan::{Entries, Place, Record, Step, Survey};
 use archive::{Base, Branch, Log, Suffix};
 use rand::RngExt;
 
-use crate::{BASE_INTERVAL, KEEP, World};
+use crate::plan::{BASE_INTERVAL, KEEP, World};
 
 /// The state that a leader keeps only in memory.
 pub struct Leader {

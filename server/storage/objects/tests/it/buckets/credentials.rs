@@ -7,8 +7,8 @@ use std::time::Duration;
 use objects::{Error, Store};
 use serde_json::json;
 
-use crate::mock::{Request, Server};
-use crate::open;
+use crate::buckets::mock::{Request, Server};
+use crate::buckets::open;
 
 /// A store in the mock, without keys. The mock is also the service on its host.
 fn s3_without_keys(server: &Server, source: &[(&'static str, &str)]) -> Store {

@@ -2,8 +2,8 @@
 
 use objects::{Error, Store};
 
-use crate::mock::Server;
-use crate::{azure, google, refusal, s3};
+use crate::buckets::mock::Server;
+use crate::buckets::{azure, google, refusal, s3};
 
 /// Names as they stand in XML. No client of this crate can have written them.
 const FOREIGN: [&str; 14] = [

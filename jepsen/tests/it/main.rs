@@ -1,0 +1,13 @@
+//! The integration tests of the fault harness. They are one program, because each program takes seconds to link.
+
+#[cfg(feature = "faults")]
+mod common;
+#[cfg(feature = "faults")]
+mod disk;
+#[cfg(feature = "faults")]
+mod faults;
+mod matrix;
+mod porcupine;
+mod runs;
+#[cfg(feature = "faults")]
+mod track_record;
