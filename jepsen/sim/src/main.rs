@@ -38,6 +38,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use mutant::Mutant;
 use plan::{Fault, Plan, Wanted};
@@ -104,10 +106,12 @@ fn main() -> anyhow::Result<ExitCode> {
 /// Runs one seed in this process, and prints the result as `name=value` pairs for the parent process.
 fn run_here(options: &Options) -> anyhow::Result<ExitCode> {
     if options.trace {
-        let level = tracing_subscriber::EnvFilter::try_from_default_env();
-        let level = level
-            .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("sim=debug,server=info,openraft=warn"));
-        tracing_subscriber::fmt().with_env_filter(level).with_writer(std::io::stderr).with_ansi(false).init();
+        let levels = std::env::var("RUST_LOG").unwrap_or_else(|_| "info,sim=debug,openraft=warn".to_owned());
+        let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+        tracing_subscriber::registry()
+            .with(levels.parse::<Targets>().context("RUST_LOG")?)
+            .with(lines)
+            .init();
     }
     let seed = options.seeds[0].start;
     let members = match options.members {

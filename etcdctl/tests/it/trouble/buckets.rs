@@ -7,8 +7,9 @@ use std::process::{Command, Output, Stdio};
 use objects::{Created, Store};
 use tests::S3;
 
+use crate::sample;
 use crate::trouble::member::{End, Member};
-use crate::trouble::{TOOL, error, sample};
+use crate::trouble::{TOOL, error};
 
 /// The size of a snapshot whose first half is already uploaded in several parts.
 const LARGE: usize = 18 << 20;

@@ -24,6 +24,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use config::Config;
 use datadir::url::Url;
+use futures::future::BoxFuture;
 use http::{Response, Uri};
 use hyper_util::client::legacy::connect;
 use hyper_util::rt::TokioIo;
@@ -225,12 +226,14 @@ impl Dialer {
     ///
     /// # Errors
     /// If the connection fails, or the response is too long.
-    pub async fn get(&self, url: &str, path: &str) -> anyhow::Result<Response<Bytes>> {
-        let url = Url::parse(url).map_err(anyhow::Error::msg)?;
-        let stream = self.connect_http1(&url).await.with_context(|| format!("connect to {url}"))?;
-        let host = if url.is_unix() { "localhost" } else { url.address() };
-        let response = http1::get(stream, host, path, BODY_BYTES_MAX).await;
-        response.map_err(anyhow::Error::from_boxed).with_context(|| format!("GET {path} from {url}"))
+    pub fn get<'a>(&'a self, url: &'a str, path: &'a str) -> BoxFuture<'a, anyhow::Result<Response<Bytes>>> {
+        Box::pin(async move {
+            let url = Url::parse(url).map_err(anyhow::Error::msg)?;
+            let stream = self.connect_http1(&url).await.with_context(|| format!("connect to {url}"))?;
+            let host = if url.is_unix() { "localhost" } else { url.address() };
+            let response = http1::get(stream, host, path, BODY_BYTES_MAX).await;
+            response.map_err(anyhow::Error::from_boxed).with_context(|| format!("GET {path} from {url}"))
+        })
     }
 
     /// The same dialer, for connections that may be silent for any time.
@@ -252,27 +255,29 @@ impl Dialer {
     ///
     /// # Errors
     /// When the other side cannot be reached, or the TLS handshake fails.
-    pub async fn connect(&self, url: &Url, protocol: Protocol) -> io::Result<Stream> {
-        let changed = |other: &&Url| other.address() == url.address() && other.is_tls() != url.is_tls();
-        let wire = match self.configured.iter().find(changed) {
-            None => self.wire(url, protocol).await?,
-            // The peer may have the old settings or the new ones. Only a handshake tells.
-            Some(other) => {
-                let (tls, plain) = if url.is_tls() { (url, other) } else { (other, url) };
-                match self.wire(tls, protocol).await {
-                    Ok(wire) => wire,
-                    Err(_) => self.wire(plain, protocol).await?,
+    pub fn connect<'a>(&'a self, url: &'a Url, protocol: Protocol) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            let changed = |other: &&Url| other.address() == url.address() && other.is_tls() != url.is_tls();
+            let wire = match self.configured.iter().find(changed) {
+                None => self.wire(url, protocol).await?,
+                // The peer may have the old settings or the new ones. Only a handshake tells.
+                Some(other) => {
+                    let (tls, plain) = if url.is_tls() { (url, other) } else { (other, url) };
+                    match self.wire(tls, protocol).await {
+                        Ok(wire) => wire,
+                        Err(_) => self.wire(plain, protocol).await?,
+                    }
                 }
-            }
-        };
-        let http2 = protocol == Protocol::Http2;
-        let first = Some(FirstRead {
-            connection_errors: self.connection_errors.clone(),
-            url: url.to_string(),
-            http2,
-            abandoned: None,
-        });
-        Ok(Stream { wire, first, progress: None })
+            };
+            let http2 = protocol == Protocol::Http2;
+            let first = Some(FirstRead {
+                connection_errors: self.connection_errors.clone(),
+                url: url.to_string(),
+                http2,
+                abandoned: None,
+            });
+            Ok(Stream { wire, first, progress: None })
+        })
     }
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use base::error::Unavailable;
 use base::threads;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 pub use history::LogSummary;
 use numbering::{EtcdTerm, LogIndex};
 use openraft::async_runtime::WatchReceiver;
@@ -247,16 +248,18 @@ impl Raft {
     ///
     /// # Errors
     /// When this member does not lead, or the other one does not become the leader in time.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), Unavailable> {
-        self.service().elections.hand_over(to).await?;
-        // The new leader reports itself only when a quorum has answered it.
-        let answers = async {
-            while self.status().leader == to && self.read_index().await.is_err() {
-                sleep(self.timeouts().linger()).await;
-            }
-        };
-        timeout(self.service().elections.transfer_time(), answers).await.ok();
-        Ok(())
+    pub fn transfer_leader(&self, to: u64) -> BoxFuture<'_, Result<(), Unavailable>> {
+        Box::pin(async move {
+            self.service().elections.hand_over(to).await?;
+            // The new leader reports itself only when a quorum has answered it.
+            let answers = async {
+                while self.status().leader == to && self.read_index().await.is_err() {
+                    sleep(self.timeouts().linger()).await;
+                }
+            };
+            timeout(self.service().elections.transfer_time(), answers).await.ok();
+            Ok(())
+        })
     }
 
     /// On the leader: the voter that should lead next.

@@ -45,7 +45,7 @@ pub fn start(dir: &Path, members: &[u64], state: Opened, sink: impl ApplySink) -
     };
     let disk = Arc::new(raftlog::RealDisk::for_inspection(&config.wal_dir, true));
     let log = raftlog::Inspection::read(disk, Some(MEMBER), None).expect("no log");
-    Raft::start(config, None, log, state, sink).expect("a log")
+    Raft::start(config, None, log, state, Box::new(sink)).expect("a log")
 }
 
 /// One of three members, without a leader.

@@ -24,6 +24,7 @@ use base::clock::unix_time;
 use change_lock::ChangeLock;
 use datadir::ids::{self, hex};
 use datadir::url::Url;
+use futures::future::BoxFuture;
 use numbering::LogIndex;
 use observe::metrics::METRICS;
 use prost::Message;
@@ -46,74 +47,85 @@ const IDS_TRIED: u64 = 10_000;
 ///
 /// # Errors
 /// The reason why the member cannot be added now.
-pub async fn add(node: &Node, mut request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, Failure> {
-    let urls: Result<Vec<Url>, String> = request.peer_ur_ls.iter().map(|url| Url::parse(url)).collect();
-    let mut urls = urls.map_err(|_| Reconfiguration::BadUrls)?;
-    if urls.is_empty() {
-        return Err(Reconfiguration::BadUrls.into());
-    }
-    urls.sort();
-    request.peer_ur_ls = urls.iter().map(Url::to_string).collect();
-    let strict = node.settings().strict_reconfig;
-    let method = if strict { Method::MemberAdd } else { Method::MemberAddUnchecked };
-    let here = || add_here(node, &request, method);
-    let mut answer: pb::MemberAddResponse = decide(node, method, &request, here).await?;
-    answer.members = members_now(node, answer.members).await;
-    answer.header = Some(node.header(0));
-    Ok(answer)
+pub fn add(
+    node: &Node,
+    mut request: pb::MemberAddRequest,
+) -> BoxFuture<'_, Result<pb::MemberAddResponse, Failure>> {
+    Box::pin(async move {
+        let urls: Result<Vec<Url>, String> = request.peer_ur_ls.iter().map(|url| Url::parse(url)).collect();
+        let mut urls = urls.map_err(|_| Reconfiguration::BadUrls)?;
+        if urls.is_empty() {
+            return Err(Reconfiguration::BadUrls.into());
+        }
+        urls.sort();
+        request.peer_ur_ls = urls.iter().map(Url::to_string).collect();
+        let strict = node.settings().strict_reconfig;
+        let method = if strict { Method::MemberAdd } else { Method::MemberAddUnchecked };
+        let here = || add_here(node, &request, method);
+        let mut answer: pb::MemberAddResponse = decide(node, method, &request, here).await?;
+        answer.members = members_now(node, answer.members).await;
+        answer.header = Some(node.header(0));
+        Ok(answer)
+    })
 }
 
 /// Removes a member for good.
 ///
 /// # Errors
 /// The reason why the member cannot be removed now.
-pub async fn remove(
+pub fn remove(
     node: &Node,
     request: pb::MemberRemoveRequest,
-) -> Result<pb::MemberRemoveResponse, Failure> {
-    let strict = node.settings().strict_reconfig;
-    if strict && request.id == node.status().leader {
-        let members = node.reader().members();
-        let checked = ClusterView::of(node, &members).may_lose_leader(request.id);
-        checked.inspect_err(|why| log_refused_removal(request.id, *why))?;
-    }
-    let method = if strict { Method::MemberRemove } else { Method::MemberRemoveUnchecked };
-    let here = || remove_here(node, &request, strict);
-    let answer: pb::MemberRemoveResponse = decide(node, method, &request, here).await?;
-    let members = match request.id == node.member_id() {
-        // A removed member gets no more entries.
-        true => answer.members,
-        false => members_now(node, answer.members).await,
-    };
-    Ok(pb::MemberRemoveResponse { header: Some(node.header(0)), members })
+) -> BoxFuture<'_, Result<pb::MemberRemoveResponse, Failure>> {
+    Box::pin(async move {
+        let strict = node.settings().strict_reconfig;
+        if strict && request.id == node.status().leader {
+            let members = node.reader().members();
+            let checked = ClusterView::of(node, &members).may_lose_leader(request.id);
+            checked.inspect_err(|why| log_refused_removal(request.id, *why))?;
+        }
+        let method = if strict { Method::MemberRemove } else { Method::MemberRemoveUnchecked };
+        let here = || remove_here(node, &request, strict);
+        let answer: pb::MemberRemoveResponse = decide(node, method, &request, here).await?;
+        let members = match request.id == node.member_id() {
+            // A removed member gets no more entries.
+            true => answer.members,
+            false => members_now(node, answer.members).await,
+        };
+        Ok(pb::MemberRemoveResponse { header: Some(node.header(0)), members })
+    })
 }
 
 /// Changes the peer URLs of a member.
 ///
 /// # Errors
 /// The reason why the URLs cannot be changed.
-pub async fn update(
+pub fn update(
     node: &Node,
     request: pb::MemberUpdateRequest,
-) -> Result<pb::MemberUpdateResponse, Failure> {
-    let here = || update_here(node, &request);
-    let answer: pb::MemberUpdateResponse = decide(node, Method::MemberUpdate, &request, here).await?;
-    let members = members_now(node, answer.members).await;
-    Ok(pb::MemberUpdateResponse { header: Some(node.header(0)), members })
+) -> BoxFuture<'_, Result<pb::MemberUpdateResponse, Failure>> {
+    Box::pin(async move {
+        let here = || update_here(node, &request);
+        let answer: pb::MemberUpdateResponse = decide(node, Method::MemberUpdate, &request, here).await?;
+        let members = members_now(node, answer.members).await;
+        Ok(pb::MemberUpdateResponse { header: Some(node.header(0)), members })
+    })
 }
 
 /// Gives a learner a vote.
 ///
 /// # Errors
 /// The reason why the learner cannot get a vote now.
-pub async fn promote(
+pub fn promote(
     node: &Node,
     request: pb::MemberPromoteRequest,
-) -> Result<pb::MemberPromoteResponse, Failure> {
-    let here = || promote_here(node, &request);
-    let answer: pb::MemberPromoteResponse = decide(node, Method::MemberPromote, &request, here).await?;
-    let members = members_now(node, answer.members).await;
-    Ok(pb::MemberPromoteResponse { header: Some(node.header(0)), members })
+) -> BoxFuture<'_, Result<pb::MemberPromoteResponse, Failure>> {
+    Box::pin(async move {
+        let here = || promote_here(node, &request);
+        let answer: pb::MemberPromoteResponse = decide(node, Method::MemberPromote, &request, here).await?;
+        let members = members_now(node, answer.members).await;
+        Ok(pb::MemberPromoteResponse { header: Some(node.header(0)), members })
+    })
 }
 
 /// Lets the leader decide. In a cluster of etcd, each member decides for its own clients.

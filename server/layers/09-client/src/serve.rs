@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use base::shutdown::stopped;
 pub use connection::{is_grpc, serve_http};
+use futures::future::BoxFuture;
 use net::descriptors::Caller;
 use net::http::HttpContext;
 use net::listen::{self, AsyncListener};
@@ -114,38 +115,40 @@ impl Default for Transport {
 ///
 /// # Errors
 /// When a socket cannot be registered with the runtime, or a thread cannot be started.
-pub async fn run(
+pub fn run(
     listeners: Vec<Listener>,
     transport: Transport,
     node: Node,
     stop: watch::Receiver<bool>,
-) -> io::Result<()> {
-    let transport = Arc::new(transport);
-    let workers = (0..transport.threads.max(1))
-        .map(|number| {
-            let service = api::Service::new(node.for_thread());
-            worker::Worker::start(number, service, Arc::clone(&transport), stop.clone())
-        })
-        .collect::<io::Result<Vec<_>>>()?;
-    let workers = Arc::new(workers);
-    let mut accepting = Vec::new();
-    for listener in listeners {
-        let Listener { socket, tls, http, grpc } = listener;
-        let port = connection::Port { tls, http, grpc };
-        let socket = AsyncListener::new(socket, Caller::Client)?;
-        accepting.push(tokio::spawn(accept(socket, Arc::new(port), Arc::clone(&workers), stop.clone())));
-    }
-    for task in accepting {
-        if let Err(broken) = task.await {
-            error!(%broken, "the accept task of a listener panicked");
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(async move {
+        let transport = Arc::new(transport);
+        let workers = (0..transport.threads.max(1))
+            .map(|number| {
+                let service = api::Service::new(node.for_thread());
+                worker::Worker::start(number, service, Arc::clone(&transport), stop.clone())
+            })
+            .collect::<io::Result<Vec<_>>>()?;
+        let workers = Arc::new(workers);
+        let mut accepting = Vec::new();
+        for listener in listeners {
+            let Listener { socket, tls, http, grpc } = listener;
+            let port = connection::Port { tls, http, grpc };
+            let socket = AsyncListener::new(socket, Caller::Client)?;
+            accepting.push(tokio::spawn(accept(socket, Arc::new(port), Arc::clone(&workers), stop.clone())));
         }
-    }
-    let workers = Arc::into_inner(workers).expect("the acceptors have ended");
-    // All of them stop at the same time.
-    let threads: Vec<_> = workers.into_iter().map(worker::Worker::stop).collect();
-    tokio::task::spawn_blocking(move || threads.into_iter().for_each(worker::join))
-        .await
-        .map_err(io::Error::other)
+        for task in accepting {
+            if let Err(broken) = task.await {
+                error!(%broken, "the accept task of a listener panicked");
+            }
+        }
+        let workers = Arc::into_inner(workers).expect("the acceptors have ended");
+        // All of them stop at the same time.
+        let threads: Vec<_> = workers.into_iter().map(worker::Worker::stop).collect();
+        tokio::task::spawn_blocking(move || threads.into_iter().for_each(worker::join))
+            .await
+            .map_err(io::Error::other)
+    })
 }
 
 async fn accept(

@@ -5,9 +5,10 @@ use std::time::Instant;
 use datadir::DataDir;
 use net::dial::Dialer;
 use node::Node;
+use node::peers::port::PeerPort;
 use tracing::{info, warn};
 
-use super::{End, GRACE, PeerPort, PeerView, Survival, Tasks, removal, survivor, systemd};
+use super::{End, GRACE, PeerView, Survival, Tasks, removal, survivor, systemd};
 
 /// The parts of a running member that stop in order.
 pub(super) struct Running {

@@ -62,7 +62,7 @@ use observe::profile;
 use observe::spans;
 use opening::Opened;
 use peer_view::PeerView;
-use ports::{PeerPort, Sockets};
+use ports::Sockets;
 use raft::transport::http::PeerHttp;
 use signals::Signals;
 pub use signals::exit_on_early_signals;
@@ -173,7 +173,7 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     let health = Arc::new(health::MemberHealth::default());
     let ui = config.flags.enable_ui.then(|| Arc::new(Ui::new(&config)));
     ports::serve_metrics(&config, &sockets, &health, ui.clone())?;
-    let peers = PeerPort::open(&mut sockets, Limits::new(&config))?;
+    let peers = ports::open_peer_port(&mut sockets, Limits::new(&config))?;
     let dir = adoption::adopt(dir, &config, &dialer, &peers.http).await?;
 
     let Opened { mut dir, founding, stored, survival, is_restart } =
@@ -199,7 +199,8 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
         node.raft().clone().shutdown().await;
         return Err(error);
     }
-    peers.answer_for(&config, &node, cluster.clone());
+    peers.answer_for(&node, config.flags.replication_threads > 0);
+    peers.http.set(cluster.clone());
     let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
     if !dir.format().is_newest() {
         tasks.raise_format(&dir);

@@ -173,7 +173,7 @@ pub(super) fn start_node(
         etcd,
         usable.log,
         Opened { state, reader: reader.clone(), stands_in: usable.stands_in },
-        Sink::new(hub.clone(), lessor.clone(), auth.clone(), reader.clone(), prefixes.clone()),
+        Box::new(Sink::new(hub.clone(), lessor.clone(), auth.clone(), reader.clone(), prefixes.clone())),
     )
     .map_err(|error| with_advice(error.context(format!("Raft log in {}", dir.wal().display()))))?;
     let settings = Settings {

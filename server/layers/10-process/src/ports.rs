@@ -11,15 +11,10 @@ use net::http::{HttpContext, Page, Port, listener};
 use net::listen::{self, Listener};
 use net::timed::Limits;
 use net::tls::Acceptor;
-use node::Node;
-use node::peers::service::PeerService;
-use proto::peer::peer_server::PeerServer;
-use raft::transport;
-use raft::transport::http::PeerHttp;
-use raft::transport::listen::DeferredService;
-use tracing::{info, warn};
+use node::peers::port::PeerPort;
+use tracing::info;
 
-use super::{GRACE, PeerView, health};
+use super::{GRACE, health};
 
 /// A socket for clients, and the protocols that it serves.
 struct Bound {
@@ -80,41 +75,9 @@ impl Sockets {
     }
 }
 
-/// The open peer port.
-pub(super) struct PeerPort {
-    grpc: DeferredService<PeerServer<PeerService>>,
-    pub(super) http: PeerHttp,
-    stop: tokio::sync::watch::Sender<bool>,
-    thread: std::thread::JoinHandle<()>,
-}
-
-impl PeerPort {
-    pub(super) fn open(sockets: &mut Sockets, limits: Limits) -> anyhow::Result<PeerPort> {
-        let grpc = DeferredService::default();
-        let http = PeerHttp::default();
-        let (stop, stopping) = tokio::sync::watch::channel(false);
-        let peers = std::mem::take(&mut sockets.peers);
-        let thread =
-            transport::listen::serve(peers, sockets.peer_tls.clone(), &grpc, http.clone(), limits, stopping)?;
-        Ok(PeerPort { grpc, http, stop, thread })
-    }
-
-    /// From now on, the port answers calls for this node.
-    pub(super) fn answer_for(&self, config: &Config, node: &Node, cluster: PeerView) {
-        let service = PeerService::new(node.clone());
-        let stays_on_port = config.flags.replication_threads > 0 && !node.raft().is_mixed();
-        self.grpc.set(service.clone(), node.raft().runtime(), stays_on_port);
-        node.raft().offer_tunnels(service);
-        self.http.set(cluster);
-    }
-
-    pub(super) async fn close(self) {
-        self.stop.send_replace(true);
-        match tokio::task::spawn_blocking(|| self.thread.join()).await {
-            Ok(Ok(())) => {}
-            _ => warn!("the thread of the peer port panicked"),
-        }
-    }
+/// Opens the peer port. It answers calls once it has a node.
+pub(super) fn open_peer_port(sockets: &mut Sockets, limits: Limits) -> anyhow::Result<PeerPort> {
+    PeerPort::open(std::mem::take(&mut sockets.peers), sockets.peer_tls.clone(), limits)
 }
 
 pub(super) fn serve_metrics(

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -24,21 +25,23 @@ pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
 ///
 /// # Errors
 /// The same.
-pub async fn connect_or(
+pub fn connect_or(
     host: &str,
     last: Option<IpAddr>,
     port: u16,
     local: Option<IpAddr>,
-) -> io::Result<TcpStream> {
-    let last = last.map(|last| SocketAddr::new(last, port));
-    match (resolve(host, port, local).await, last) {
-        (Ok(mut addresses), _) => {
-            addresses.extend(last.filter(|last| !addresses.contains(last)));
-            first_connection(addresses, local).await
+) -> BoxFuture<'_, io::Result<TcpStream>> {
+    Box::pin(async move {
+        let last = last.map(|last| SocketAddr::new(last, port));
+        match (resolve(host, port, local).await, last) {
+            (Ok(mut addresses), _) => {
+                addresses.extend(last.filter(|last| !addresses.contains(last)));
+                first_connection(addresses, local).await
+            }
+            (Err(error), Some(last)) => attempt(last, local).await.map_err(|_| error),
+            (Err(error), None) => Err(error),
         }
-        (Err(error), Some(last)) => attempt(last, local).await.map_err(|_| error),
-        (Err(error), None) => Err(error),
-    }
+    })
 }
 
 /// The host's addresses, in the order of the attempts.

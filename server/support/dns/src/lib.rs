@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
+use futures::future::BoxFuture;
 use hickory_resolver::config::{NameServerConfig, ResolverOpts};
 use hickory_resolver::net::xfer::FirstAnswer;
 use hickory_resolver::net::{DnsError, DnsHandle, NetError};
@@ -50,8 +51,8 @@ pub struct Service {
 ///
 /// # Errors
 /// When no server answers, or there is no such name.
-pub async fn services(name: &str) -> anyhow::Result<Vec<Service>> {
-    services_at(&Settings::read()?, name).await
+pub fn services(name: &str) -> BoxFuture<'_, anyhow::Result<Vec<Service>>> {
+    Box::pin(async move { services_at(&Settings::read()?, name).await })
 }
 
 /// The client ports of a cluster, from the records of a domain: those with TLS, and those without.
@@ -80,12 +81,14 @@ fn record(service: &str, name: &str, domain: &str) -> String {
 ///
 /// # Errors
 /// When no server answers, or the address has no name.
-pub async fn names(address: IpAddr) -> anyhow::Result<Vec<String>> {
-    let own = names_in(&std::fs::read_to_string(HOSTS).unwrap_or_default(), address);
-    if !own.is_empty() {
-        return Ok(own);
-    }
-    names_at(&Settings::read()?, address).await
+pub fn names(address: IpAddr) -> BoxFuture<'static, anyhow::Result<Vec<String>>> {
+    Box::pin(async move {
+        let own = names_in(&std::fs::read_to_string(HOSTS).unwrap_or_default(), address);
+        if !own.is_empty() {
+            return Ok(own);
+        }
+        names_at(&Settings::read()?, address).await
+    })
 }
 
 /// The names of an address in a file like /etc/hosts. Unlike hickory's `Hosts`, it takes `::ffff:10.1.2.3` in the file for

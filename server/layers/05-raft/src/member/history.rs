@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::error::Unavailable;
+use futures::future::BoxFuture;
 use numbering::LogIndex;
 use openraft::async_runtime::WatchReceiver;
 use proto::peer::History;
@@ -41,39 +42,41 @@ impl Raft {
     }
 
     /// Describes the log.
-    pub async fn log_summary(&self) -> LogSummary {
-        let consensus = self.consensus();
-        let committed = self.last_committed();
-        let last = consensus.log.state().last.map(state_id).unwrap_or_default().max(committed);
-        let members = Arc::clone(&consensus.core().metrics().borrow_watched().membership_config);
-        let is_listed = members.membership().get_node(&consensus.config.member_id).is_some();
-        let mut history = consensus.history(committed.index).await;
-        let whole = consensus.history(last.index).await;
-        history
-            .samples
-            .extend(whole.samples.into_iter().filter(|sample| sample.index > committed.index.get()));
-        LogSummary {
-            committed,
-            last,
-            removal: members.log_id().as_ref().map(state_log_id).filter(|_| !is_listed),
-            voters: members.get_joint_config().clone(),
-            history,
-        }
+    pub fn log_summary(&self) -> BoxFuture<'_, LogSummary> {
+        Box::pin(async move {
+            let consensus = self.consensus();
+            let committed = self.last_committed();
+            let last = consensus.log.state().last.map(state_id).unwrap_or_default().max(committed);
+            let members = Arc::clone(&consensus.core().metrics().borrow_watched().membership_config);
+            let is_listed = members.membership().get_node(&consensus.config.member_id).is_some();
+            let mut history = consensus.history(committed.index).await;
+            let whole = consensus.history(last.index).await;
+            history
+                .samples
+                .extend(whole.samples.into_iter().filter(|sample| sample.index > committed.index.get()));
+            LogSummary {
+                committed,
+                last,
+                removal: members.log_id().as_ref().map(state_log_id).filter(|_| !is_listed),
+                voters: members.get_joint_config().clone(),
+                history,
+            }
+        })
     }
 
     /// Checks that another member's committed entries are those of this one, which must have all committed entries.
     ///
     /// # Errors
     /// When they are not.
-    pub async fn check_history(&self, theirs: History) -> Result<(), tonic::Status> {
-        self.consensus().check_history(theirs).await
+    pub fn check_history(&self, theirs: History) -> BoxFuture<'_, Result<(), tonic::Status>> {
+        Box::pin(async move { self.consensus().check_history(theirs).await })
     }
 
     /// The index of the first of another member's samples that this member's log contradicts.
     ///
     /// # Errors
     /// When the member stops.
-    pub async fn contradiction(&self, theirs: History) -> Result<Option<LogIndex>, Unavailable> {
-        self.consensus().contradiction(theirs).await
+    pub fn contradiction(&self, theirs: History) -> BoxFuture<'_, Result<Option<LogIndex>, Unavailable>> {
+        Box::pin(async move { self.consensus().contradiction(theirs).await })
     }
 }

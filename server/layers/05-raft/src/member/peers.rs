@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use numbering::LogIndex;
 use openraft::async_runtime::WatchReceiver;
@@ -136,13 +137,15 @@ impl Raft {
 
     /// The newest version of the log that another member knows. Asks the member only if it has not yet reported version
     /// `needed`. `None`: the member has not answered since this one started.
-    pub async fn log_version(&self, member: u64, needed: u32) -> Option<u32> {
-        let reported = self.reported_log_version(member);
-        if reported >= Some(needed) {
-            return reported;
-        }
-        let link = self.consensus().peers.link(member).ok()?;
-        self.consensus().transport().probe(&link).await.ok().map(|answer| answer.log_version).or(reported)
+    pub fn log_version(&self, member: u64, needed: u32) -> BoxFuture<'_, Option<u32>> {
+        Box::pin(async move {
+            let reported = self.reported_log_version(member);
+            if reported >= Some(needed) {
+                return reported;
+            }
+            let link = self.consensus().peers.link(member).ok()?;
+            self.consensus().transport().probe(&link).await.ok().map(|answer| answer.log_version).or(reported)
+        })
     }
 
     /// Like [`Raft::log_version`], but never asks the member.
@@ -154,7 +157,12 @@ impl Raft {
     ///
     /// # Errors
     /// When the other member refuses the request or cannot be reached.
-    pub async fn call(&self, member: u64, method: Method, body: Bytes) -> Result<Bytes, tonic::Status> {
-        self.consensus().transport().call(member, method, body).await
+    pub fn call(
+        &self,
+        member: u64,
+        method: Method,
+        body: Bytes,
+    ) -> BoxFuture<'_, Result<Bytes, tonic::Status>> {
+        Box::pin(async move { self.consensus().transport().call(member, method, body).await })
     }
 }

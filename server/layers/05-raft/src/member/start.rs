@@ -54,7 +54,7 @@ impl Raft {
         etcd: Option<etcd::Settings>,
         log: Inspection,
         state: Opened,
-        sink: impl ApplySink,
+        sink: Box<dyn ApplySink>,
     ) -> anyhow::Result<Self> {
         let machine = Persistent::new(state, etcd.as_ref().is_some_and(|etcd| etcd.waiting.is_some()));
         Self::start_machine(config, etcd, log, machine, sink)

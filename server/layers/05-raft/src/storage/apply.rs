@@ -60,6 +60,20 @@ pub trait ApplySink: Send + 'static {
     fn replaced(&mut self, applied: LogId);
 }
 
+impl ApplySink for Box<dyn ApplySink> {
+    fn applied(&mut self, blocks: Vec<Block>, lease_changes: Vec<LeaseChange>, applied: LogId) {
+        (**self).applied(blocks, lease_changes, applied);
+    }
+
+    fn tokens_changed(&mut self, changes: Vec<TokenChange>) {
+        (**self).tokens_changed(changes);
+    }
+
+    fn replaced(&mut self, applied: LogId) {
+        (**self).replaced(applied);
+    }
+}
+
 /// Entries, each with the receiver of its result, if any.
 pub(crate) type Batch = Vec<(state::Entry, Option<Waiter>)>;
 

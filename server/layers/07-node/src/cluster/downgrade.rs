@@ -7,6 +7,7 @@
 //! The order of the checks is etcd 3.7's: `version.Manager` and `EtcdServer.Downgrade`.
 
 use config::version::Version;
+use futures::future::BoxFuture;
 use proto::command::Downgrade;
 use proto::command::command::Op;
 use proto::etcdserverpb::downgrade_request::DowngradeAction as Action;
@@ -41,27 +42,33 @@ pub enum DowngradeError {
 ///
 /// # Errors
 /// When the request is refused, or the cluster does not answer. A failed cancel is only logged, as in etcd.
-pub async fn downgrade(node: &Node, action: i32, target: &str) -> Result<Version, Failure> {
-    match Action::try_from(action) {
-        Ok(Action::Validate) => {
-            let target = Version::parse_target(target).ok_or(DowngradeError::BadFormat)?;
-            // The response contains the version from before the check.
-            let version = cluster_version(node)?;
-            validate(node, target).await?;
-            Ok(version)
-        }
-        Ok(Action::Enable) => {
-            enable(node, target).await.inspect_err(|error| warn!(%error, "reject downgrade request"))?;
-            cluster_version(node)
-        }
-        Ok(Action::Cancel) => {
-            if let Err(error) = cancel(node).await {
-                warn!(%error, "failed to cancel downgrade");
+pub fn downgrade<'a>(
+    node: &'a Node,
+    action: i32,
+    target: &'a str,
+) -> BoxFuture<'a, Result<Version, Failure>> {
+    Box::pin(async move {
+        match Action::try_from(action) {
+            Ok(Action::Validate) => {
+                let target = Version::parse_target(target).ok_or(DowngradeError::BadFormat)?;
+                // The response contains the version from before the check.
+                let version = cluster_version(node)?;
+                validate(node, target).await?;
+                Ok(version)
             }
-            cluster_version(node)
+            Ok(Action::Enable) => {
+                enable(node, target).await.inspect_err(|error| warn!(%error, "reject downgrade request"))?;
+                cluster_version(node)
+            }
+            Ok(Action::Cancel) => {
+                if let Err(error) = cancel(node).await {
+                    warn!(%error, "failed to cancel downgrade");
+                }
+                cluster_version(node)
+            }
+            Err(_) => Err(DowngradeError::UnknownAction.into()),
         }
-        Err(_) => Err(DowngradeError::UnknownAction.into()),
-    }
+    })
 }
 
 async fn enable(node: &Node, target: &str) -> Result<(), Failure> {

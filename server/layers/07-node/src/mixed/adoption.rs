@@ -2,6 +2,7 @@
 //!
 //! The leader asks all members twice. So none closes its way back unless all were ready a moment before, and had the same data.
 
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use numbering::LogIndex;
 use prost::Message;
@@ -23,10 +24,15 @@ const IS_CLOSED: &str = "the way back to etcd is closed, but the step is not fin
 ///
 /// # Errors
 /// Names a member that is not ready, and the next step.
-pub async fn finish(node: Node, request: FinishAdoptionRequest) -> Result<FinishAdoptionResponse, Failure> {
-    let Some(etcd) = node.etcd() else { return Ok(FinishAdoptionResponse { was_finished: true }) };
-    let finished = finish_at_leader(&node, request).await;
-    finished.map_err(|failure| if etcd.is_sealed() { after_closing(failure) } else { failure })
+pub fn finish(
+    node: Node,
+    request: FinishAdoptionRequest,
+) -> BoxFuture<'static, Result<FinishAdoptionResponse, Failure>> {
+    Box::pin(async move {
+        let Some(etcd) = node.etcd() else { return Ok(FinishAdoptionResponse { was_finished: true }) };
+        let finished = finish_at_leader(&node, request).await;
+        finished.map_err(|failure| if etcd.is_sealed() { after_closing(failure) } else { failure })
+    })
 }
 
 async fn finish_at_leader(

@@ -13,6 +13,7 @@ use std::future::Future;
 use base::error::Unavailable;
 use bytes::Bytes;
 use datadir::Cause;
+use futures::future::BoxFuture;
 use numbering::LeaseId;
 use observe::metrics::METRICS;
 use prost::Message;
@@ -171,17 +172,22 @@ async fn time_to_live_here(
 ///
 /// # Errors
 /// When the revision is compacted or in the future.
-pub async fn hash_kv(node: &Node, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Failure> {
-    let hash = node.read_whole(move |reader| {
-        let _seconds = METRICS.storage.hash_rev_seconds.start_timer();
-        reader.hash_kv(request.revision)
-    });
-    let hash = hash.await??;
-    Ok(pb::HashKvResponse {
-        header: Some(node.header(hash.current)),
-        hash: hash.hash,
-        compact_revision: hash.compact_revision,
-        hash_revision: hash.hash_revision,
+pub fn hash_kv(
+    node: &Node,
+    request: pb::HashKvRequest,
+) -> BoxFuture<'_, Result<pb::HashKvResponse, Failure>> {
+    Box::pin(async move {
+        let hash = node.read_whole(move |reader| {
+            let _seconds = METRICS.storage.hash_rev_seconds.start_timer();
+            reader.hash_kv(request.revision)
+        });
+        let hash = hash.await??;
+        Ok(pb::HashKvResponse {
+            header: Some(node.header(hash.current)),
+            hash: hash.hash,
+            compact_revision: hash.compact_revision,
+            hash_revision: hash.hash_revision,
+        })
     })
 }
 
