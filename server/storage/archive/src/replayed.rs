@@ -31,7 +31,9 @@ impl Replayed {
     pub(crate) fn check_rows(&self) -> Result<u64, Error> {
         let unreadable = |error| Error::File { path: self.dir.clone(), error: io::Error::other(error) };
         let report = verify_rows(self).map_err(unreadable)?;
-        match report.findings.into_iter().find(|finding| finding.severity == Severity::Error) {
+        let mut errors = report.findings.into_iter().filter(|finding| finding.severity == Severity::Error);
+        // A restore replaces the members. Their log entries may name a removed ID again.
+        match errors.find(|finding| finding.bucket.as_deref() != Some(Bucket::MembersRemoved.name())) {
             Some(first) => Err(Error::Rows { first: first.text, count: report.errors }),
             None => Ok(report.live_keys),
         }

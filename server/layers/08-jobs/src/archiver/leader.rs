@@ -23,6 +23,8 @@ use super::{Findings, REPEATED_AFTER, RevisionTimes, Settings, changes_nothing, 
 
 /// The bytes of commands in one object, before the compression.
 const PART_BYTES: usize = 16 << 20;
+/// The longest pause after a failed upload.
+const RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Uploads while this member leads.
 pub(super) struct Archiver<'a> {
@@ -119,6 +121,9 @@ impl<'a> Archiver<'a> {
                         );
                     }
                     self.set_failure(Some(error));
+                    if self.settings.interval > RETRY_MAX {
+                        ticks.reset_after(RETRY_MAX);
+                    }
                 }
             }
         }
