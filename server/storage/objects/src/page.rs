@@ -47,6 +47,8 @@ struct Name {
 pub(crate) fn prepare(page: &[u8]) -> (String, End) {
     let page = String::from_utf8_lossy(page);
     let mut reader = Reader::from_str(&page);
+    // Some stores do not escape `&` in a name.
+    reader.config_mut().allow_dangling_amp = true;
     let mut end = End::default();
     let mut kept = String::with_capacity(page.len());
     let mut copied = 0;
