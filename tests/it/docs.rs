@@ -88,8 +88,10 @@ impl Repository {
     fn has_path(&self, from: &str, path: &str) -> bool {
         let (name, anchor) = split_anchor(path);
         let tail = format!("/{}", name.trim_end_matches('/'));
-        let is_match =
-            |known: &String| (*known == tail[1..] || known.ends_with(&tail)) && self.has(known, anchor);
+        let is_match = |known: &String| {
+            let is_named = *known == tail[1..] || known.ends_with(&tail) || in_layer(known) == tail[1..];
+            is_named && self.has(known, anchor)
+        };
         self.has_link(from, path) || self.files.keys().chain(&self.folders).any(is_match)
     }
 
@@ -99,6 +101,12 @@ impl Repository {
             None => anchor.is_empty() && self.folders.contains(name),
         }
     }
+}
+
+/// Shortens `server/layers/05-raft/src/log.rs` to `raft/log.rs`.
+fn in_layer(path: &str) -> String {
+    let after_number = path.strip_prefix("server/layers/").and_then(|rest| rest.split_once('-'));
+    after_number.map_or_else(String::new, |(_, rest)| rest.replacen("/src/", "/", 1))
 }
 
 fn is_code(name: &str) -> bool {

@@ -236,8 +236,8 @@ async fn a_new_leader_does_not_wait_for_the_upload_interval() -> Result<()> {
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
-    let shape = Shape::like(archiving(dir.path()).arg("--archive-interval=24h"), 3);
-    let mut cluster = Cluster::start(shape).await?;
+    let shape = Shape::new(program(), 3).arg(format!("--archive=file://{}", dir.path().display()));
+    let mut cluster = Cluster::start(shape.arg("--archive-interval=24h")).await?;
     archived(dir.path(), 1, 0).await?;
     // Only the old leader knows the time of this write.
     let leader = cluster.leader().await?;

@@ -118,8 +118,9 @@ async fn the_search_reports_a_gap() -> Result<()> {
     await_archive(&site).await?;
     site.member.kill().await?;
     site.run(&format!("rm {}", newest.last_line())).await?;
-    let cut = site.run(&format!("{} 2>&1 || true", search("cut.db"))).await?;
-    ensure!(cut.stdout.contains("are missing"), "{cut:#?}");
-    site.run(cut.last_line()).await?;
+    let cut = site.try_run(&search("cut.db")).await?;
+    ensure!(cut.status == 1 && cut.stderr.contains("are missing"), "{cut:#?}");
+    let choice = cut.stderr.lines().last().unwrap_or_default();
+    site.run(choice.trim()).await?;
     Ok(())
 }

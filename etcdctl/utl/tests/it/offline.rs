@@ -236,7 +236,9 @@ fn an_interrupted_restore_removes_its_temporary_directory() {
     let before = names();
     for signal in ["INT", "TERM"] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
-        command.args(["snapshot", "export", "archive", "new.db", "--to-time=now"]).current_dir(folder.path());
+        command
+            .args(["snapshot", "export", "archive", "new.db", "--to-revision=1"])
+            .current_dir(folder.path());
         let mut export = command.stderr(Stdio::null()).spawn().expect("the tool can be started");
         while names().len() == before.len() {
             assert!(export.try_wait().expect("a process").is_none(), "the export has ended");

@@ -167,15 +167,19 @@ mod tests {
         let leader = MEMBER + 3;
         raft.peers.add(leader, &format!("http://{}", port.local_addr().expect("an address")));
         let put = Command::from(Op::Put(PutRequest { key: "k".into(), ..Default::default() }));
-        let mut proposal = Box::pin(member.propose(put.encode_to_vec().into()));
+        let propose = || Box::pin(member.propose(put.encode_to_vec().into()));
+        let mut proposal = propose();
         let next = || raft.status.forwarded.0.lock().next;
         let number = next();
         let failure = loop {
             // The member notices repeatedly that this leader does not exist.
             raft.status.set_leader(crate::status::Leader { id: leader, term: 1 });
             raft.status.forwarded.entries_skipped();
-            if let Poll::Ready(applied) = poll!(&mut proposal) {
-                break applied.expect_err("no member applies it");
+            match poll!(&mut proposal) {
+                // It met a moment without a leader, and was not sent.
+                Poll::Ready(_) if next() == number => proposal = propose(),
+                Poll::Ready(applied) => break applied.expect_err("no member applies it"),
+                Poll::Pending => {}
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         };

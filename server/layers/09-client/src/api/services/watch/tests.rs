@@ -204,25 +204,23 @@ async fn fragments_begin_at_the_limit() {
 #[tokio::test]
 async fn fragments_of_a_long_history_are_one_response() {
     let mut client = Client::new(2000);
-    // Two of these fit into a message. A response has up to 7 revisions.
-    for _ in 0..16 {
+    // Two of these fit into a message. A response has up to 1,000 revisions.
+    for _ in 0..1003 {
         client.apply(&[("a", Some(900))]);
     }
     client.create(pb::WatchCreateRequest { fragment: true, start_revision: 2, ..of_all() });
     assert!(client.next().await.created);
     let mut next = 2;
-    for (events, fragment) in
-        [(2, true), (2, true), (2, true), (1, false), (2, true), (2, true), (2, true), (1, false), (2, false)]
-    {
+    for (events, fragment) in std::iter::repeat_n((2, true), 499).chain([(2, false), (2, true), (1, false)]) {
         let response = client.next().await;
-        assert_eq!((response.header, response.fragment), (header(17), fragment));
+        assert_eq!((response.header, response.fragment), (header(1004), fragment));
         let revisions: Vec<i64> =
             response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
         assert_eq!(revisions, (next..next + events).collect::<Vec<_>>());
         next += events;
     }
     client.apply(&[("a", Some(1))]);
-    assert_eq!(client.next().await.header, header(18));
+    assert_eq!(client.next().await.header, header(1005));
 }
 
 /// A client without fragments must get each revision in one response, however the events were read.
@@ -256,9 +254,9 @@ async fn a_long_history_comes_in_whole_revisions_with_and_without_memory() {
 #[tokio::test]
 async fn a_watch_ends_when_the_rest_of_its_response_is_compacted() {
     let mut client = Client::new(2000);
-    // Each event fills a piece. So the next one is read only after the client has received this one.
+    // Each event fills a read of the history. So the next one is read only after the client has received this one.
     for _ in 0..6 {
-        client.apply(&[("a", Some(PIECE_BYTES))]);
+        client.apply(&[("a", Some(256 << 10))]);
     }
     client.create(pb::WatchCreateRequest { fragment: true, start_revision: 2, ..of_all() });
     assert!(client.next().await.created);
