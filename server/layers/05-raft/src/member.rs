@@ -100,7 +100,7 @@ impl Raft {
     }
 
     /// The adapter for etcd's protocol, if this process has begun with it. Only `node::mixed` uses it. Other code asks
-    /// [`Raft::supports`].
+    /// [`Raft::is_mixed`].
     pub fn adapter(&self) -> Option<&Arc<Etcd>> {
         self.parts.adapter.as_ref()
     }

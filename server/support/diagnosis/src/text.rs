@@ -46,7 +46,7 @@ pub fn printable(text: &str) -> String {
 /// The command that adds a member. A name that needs quotes, or looks like a flag, comes last, after `--`.
 pub fn member_add(name: &str, peer_urls: &[String], is_learner: bool) -> String {
     let learner = if is_learner { " --learner" } else { "" };
-    let flags = format!("--peer-urls={}{learner}", shell_word(&peer_urls.join(",")));
+    let flags = format!("--peer-urls={}{learner}", shell_word(peer_urls.join(",")));
     match shell_word(name) {
         word if word == name && !name.starts_with('-') => format!("etcdctl member add {word} {flags}"),
         word => format!("etcdctl member add {flags} -- {word}"),

@@ -1,5 +1,7 @@
 //! Selects the branch and the state from which a restore begins, and judges the end of that branch.
 
+#![expect(clippy::result_large_err, reason = "a restore calls these functions once")]
+
 use super::Listing;
 use super::lineage::{States, branch_of};
 use crate::catalog::{Listed, end_without_gap};
