@@ -1,6 +1,6 @@
 //! A member in a mixed cluster: the work that needs the adapter for etcd's protocol.
 //!
-//! Other code asks whether the cluster [supports](raft::Raft::supports) a feature, or calls one of these methods.
+//! Other code asks whether the cluster [is mixed](raft::Raft::is_mixed), or calls one of these methods.
 
 pub mod adoption;
 pub mod comparison;
