@@ -47,7 +47,7 @@ pub use status::fence::Fence;
 pub use storage::apply::ApplySink;
 pub use storage::machine::Opened;
 #[cfg(feature = "simulation")]
-pub(crate) use storage::machine::{Checkpointer, Machine, Persistent, Verifier};
+pub use storage::machine::{Checkpointer, Machine, Persistent, Verifier};
 pub use transport::link::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 pub use transport::peers::{
     HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, is_refusal_of_removed, refusal_of_removed,

@@ -133,6 +133,7 @@ impl Rows {
             storage_version: "3.7.0".parse().ok(),
             scheduled_compact_rev: Some(2),
             finished_compact_rev: Some(2),
+            ..Meta::default()
         };
         meta.rows().into_iter().for_each(|(key, value)| put(Bucket::Meta, key.as_ref(), &value));
         put(Bucket::Lease, &schema::lease_key(9), &Lease { id: 9, ttl: 60, remaining_ttl: 0 }.to_bytes());

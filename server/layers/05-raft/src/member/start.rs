@@ -108,7 +108,7 @@ impl Raft {
 
     /// Like [`Raft::start`], but on the current runtime. Also returns the log, for the checks of the simulation.
     #[cfg(feature = "simulation")]
-    pub(crate) async fn start_simulated(
+    pub async fn start_simulated(
         config: RaftConfig,
         etcd: Option<etcd::Settings>,
         disk: (Inspection, Arc<dyn raftlog::Disk>, raftlog::Options),
