@@ -31,8 +31,11 @@ pub fn same(call: &Call, reference: &mut Outcome, ours: &mut Outcome, clocks_apa
 
 fn normalize(call: &Call, answer: &mut Answer) {
     match (call, answer) {
-        (Call::RangeStream(request), Answer::Chunks(chunks, _)) if request.limit < 0 => {
-            if let Some(mut all) = chunks.pop() {
+        (Call::RangeStream(request), Answer::Chunks(chunks, _)) => {
+            chunks.iter_mut().for_each(|chunk| forget_leases(request, chunk));
+            if request.limit < 0
+                && let Some(mut all) = chunks.pop()
+            {
                 all.kvs = chunks.drain(..).flat_map(|chunk| chunk.kvs).chain(all.kvs).collect();
                 chunks.push(all);
             }
@@ -74,14 +77,18 @@ fn order_equals_nested(ops: &[RequestOp], answers: &mut [ResponseOp]) {
     }
 }
 
+/// With `keys_only`, etcd 3.7 leaves the lease out, by mistake. The model of the crate `state` checks ours.
+fn forget_leases(request: &RangeRequest, answer: &mut RangeResponse) {
+    if request.keys_only && request.sort_target() != SortTarget::Value {
+        answer.kvs.iter_mut().for_each(|kv| kv.lease = 0);
+    }
+}
+
 /// Sorts equal rows by key, where Go's sort leaves their order open. If a limit cuts off some of the equal rows, keeps
 /// only the attribute by which they were sorted, because either server may choose other ones.
 fn order_equals(request: &RangeRequest, answer: &mut RangeResponse) {
+    forget_leases(request, answer);
     let target = request.sort_target();
-    if request.keys_only && target != SortTarget::Value {
-        // etcd 3.7 leaves the lease out, by mistake. The model of the crate `state` checks ours.
-        answer.kvs.iter_mut().for_each(|kv| kv.lease = 0);
-    }
     let by_key = target == SortTarget::Key;
     if by_key || answer.count <= STABLE_MAX {
         return;
