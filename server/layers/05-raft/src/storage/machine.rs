@@ -8,17 +8,17 @@ use recovery::Covered;
 use state::{Applied, Awaited, Checkpoint, Fault, Later, LogId};
 
 /// Creates a checkpoint: collects the files of the state in a new directory, and describes them.
-pub(crate) type Checkpointer = Box<dyn Fn(&Path) -> Result<Checkpoint, Fault> + Send + Sync>;
+pub type Checkpointer = Box<dyn Fn(&Path) -> Result<Checkpoint, Fault> + Send + Sync>;
 
 /// Compares the files of a checkpoint with their checksums.
-pub(crate) type Verifier = fn(&Path) -> Result<(), Fault>;
+pub type Verifier = fn(&Path) -> Result<(), Fault>;
 
 /// No further entry is applied once the replies together have this many bytes. This limits memory, also on followers,
 /// which produce the same replies.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The replicated state, owned by the apply thread.
-pub(crate) trait Machine: Send + 'static {
+pub trait Machine: Send + 'static {
     /// Applies entries in the order of the log: at least one, and further ones until the replies are too long. The rest
     /// stays in `entries`. When the call returns, readers see the applied entries.
     fn apply(
@@ -70,7 +70,7 @@ pub(crate) trait Machine: Send + 'static {
 }
 
 /// The state machine of the crate [`state`], with its data on disk.
-pub(crate) struct Persistent {
+pub struct Persistent {
     state: state::State,
     reader: state::Reader,
     awaits_import: bool,
@@ -89,6 +89,7 @@ pub struct Opened {
 }
 
 impl Persistent {
+    /// `awaits_import`: a database of etcd will replace the state.
     pub fn new(Opened { state, reader, stands_in }: Opened, awaits_import: bool) -> Self {
         Self { state, reader, awaits_import, stands_in }
     }
