@@ -11,7 +11,7 @@ run() {
     local sim=${UNDER_TEST:-${target:?}/debug/sim} seeds=$SEED..$((SEED + 5000))
     # Uses the dependencies that were built for the tests, and optimizes only the crates that need the most time. For long
     # runs there is the profile `simulation`, which optimizes everything.
-    for crate in server sim raftlog; do
+    for crate in base net raft node sim; do
         fast+=(--config "profile.dev.package.$crate.opt-level=1")
     done
     cargo build --workspace --bin sim --examples --features sim/simulation "${fast[@]}"

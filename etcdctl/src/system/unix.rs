@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs::{File, OpenOptions, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -85,13 +85,14 @@ pub fn word(bytes: Vec<u8>) -> Result<OsString, Failure> {
 /// Opens or creates a file for writing, and lets only its owner read it.
 pub fn open_private(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
-    file.set_permissions(Permissions::from_mode(0o600))?;
+    match file.set_permissions(Permissions::from_mode(0o600)) {
+        // A share may have one owner and one mode for all files. Elsewhere, another user may have put this file there.
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported)
+                && file.metadata()?.uid() == durable::parent(path).metadata()?.uid() => {}
+        changed => changed?,
+    }
     Ok(file)
-}
-
-/// Writes the names in a directory to disk.
-pub fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 /// Connects to a Unix socket.

@@ -87,11 +87,6 @@ pub fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(false).open(path)
 }
 
-/// Does nothing: a directory cannot be opened like a file.
-pub fn sync_directory(_: &Path) -> io::Result<()> {
-    Ok(())
-}
-
 /// Fails: tokio has no Unix sockets on Windows.
 pub async fn connect_socket(_: impl AsRef<Path>) -> io::Result<TcpStream> {
     Err(io::Error::other("Unix sockets are not supported on Windows: name a host and a port"))

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use datadir::{DataDir, Places};
+use datadir::{DataDir, Disk, Places};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use state::{Options, Reader, State};
@@ -34,14 +34,14 @@ impl Directory {
     /// A sentence with the reason.
     pub fn open(dir: &Path, timeout: Option<Duration>, command: &str) -> Result<Self, String> {
         datadir::make_files_private();
-        if DataDir::awaits_start(dir) {
+        let places = Places::in_data_dir(dir);
+        if places.awaits_start() {
             return Err(format!(
                 "{} has files of an earlier release, or its first start was interrupted: start the server on it first",
                 dir.display()
             ));
         }
-        let member = dir.join("member");
-        let db = member.join("snap").join("db");
+        let db = places.database();
         match fs::metadata(&db) {
             Ok(metadata) if metadata.len() > 0 && snapshot::directory::is_database(&db).unwrap_or(true) => {
                 return Err(format!(
@@ -51,16 +51,17 @@ impl Directory {
             }
             Ok(_) => {}
             // The member could not create its socket at this path. It works without it.
-            Err(_) if member.join("quorate-format").exists() => {}
+            Err(_) if places.record().exists() => {}
             Err(error) => return Err(format!("stat {}: {}", db.display(), gotext::io_error(&error))),
         }
-        wait_until_free(&member.join("lock"), timeout)
-            .map_err(|error| format!("lock {}: {}", member.display(), gotext::io_error(&error)))?;
-        // The tool does not use the Raft log. So it neither needs nor creates the directory of `--wal-dir`.
-        let data = DataDir::open(dir, &member).map_err(|error| format!("{error:#}"))?;
-        let places = Places::of(dir, &member.join("wal"));
-        let member_id = data.founding().map_or(0, |founding| founding.identity.member_id);
-        let state = recovery::inspect_state(&places, member_id, Options::new(data.state()))
+        wait_until_free(&places.lock(), timeout)
+            .map_err(|error| format!("lock {}: {}", places.member.display(), gotext::io_error(&error)))?;
+        let (data, disk) = DataDir::open(places.clone()).map_err(|error| format!("{error:#}"))?;
+        let member_id = match disk {
+            Disk::Own(founding) => founding.identity.member_id,
+            _ => return Err(format!("{} has no data of a member", dir.display())),
+        };
+        let state = recovery::inspect_state(&places, member_id, Options::new(&places.state))
             .map_err(|error| format!("{error:#}; {}", places.if_damaged()))?;
         let (state, reader) = state.open().map_err(|error| error.to_string())?;
         Ok(Self { reader, state, data })
@@ -68,7 +69,7 @@ impl Directory {
 
     /// The directory of the state.
     pub fn path(&self) -> PathBuf {
-        self.data.state()
+        self.data.places().state.clone()
     }
 
     /// Closes the state, then releases the lock.

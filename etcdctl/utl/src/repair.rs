@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use datadir::Repairs;
+use datadir::{Places, Repairs};
 use gocli::failure::Failure;
 use gocli::output;
 
@@ -31,14 +31,14 @@ impl Repair {
         let [dir] = &self.words[..] else {
             return Err(Failure::args("repair needs exactly one data directory"));
         };
-        let member = Path::new(dir).join("member");
+        let places = Places::in_data_dir(Path::new(dir));
         let dir = Path::new(dir).display();
-        if !member.is_dir() {
+        if !places.member.is_dir() {
             return Err(Failure::general(format!(
                 "{dir} is not a data directory: name the directory that contains the folder member"
             )));
         }
-        Repairs::request(&member).map_err(|error| Failure::general(format!("{error:#}")))?;
+        Repairs::request(&places).map_err(|error| Failure::general(format!("{error:#}")))?;
         output::print_line(format!(
             "The member with the directory {dir} may repair itself once, if other members have its data. Start it if it is stopped, and read its log."
         ))

@@ -49,7 +49,7 @@ impl Salvage {
         if to.exists() {
             return Err(Failure::general(format!("{} exists already", to.display())));
         }
-        let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = durable::parent(to);
         let saved = save(dir, self.wal_dir, parent)?;
         let file = saved.file();
         let recovery::Salvage { revision, keys, losses, root_password } = &saved.content;
@@ -65,7 +65,7 @@ impl Salvage {
         snapshot::file::append_digest(&file)
             .and_then(|()| File::open(&file)?.sync_all())
             .and_then(|()| fs::rename(&file, to))
-            .and_then(|()| File::open(parent)?.sync_all())
+            .and_then(|()| durable::sync_parent(to))
             .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))?;
         let advice = if losses.is_empty() {
             ""
@@ -99,9 +99,11 @@ impl Saved {
 /// Saves all that is left in a data directory, below the folder `parent`.
 pub(crate) fn save(dir: &Path, wal_dir: Option<PathBuf>, parent: &Path) -> Result<Saved, Failure> {
     // A repair or a removal sets the folder `member` aside under another name.
-    let is_set_aside = !dir.join("member").exists() && !dir.ends_with("member") && dir.join("snap").is_dir();
-    let member = if is_set_aside { dir.to_owned() } else { dir.join("member") };
-    let places = Places::in_folder(member.clone(), &wal_dir.unwrap_or_else(|| member.join("wal")));
+    let usual = Places::in_data_dir(dir);
+    let aside = Places::in_folder(dir.to_owned());
+    let is_set_aside = !usual.member.exists() && !dir.ends_with("member") && aside.snap().is_dir();
+    let mut places = if is_set_aside { aside } else { usual };
+    places.wal = wal_dir.unwrap_or(places.wal);
     let _lock = lock(dir, &places)?;
     let scratch = workspace(parent)?;
     let content = recovery::salvage(&places, scratch.path(), &scratch.path().join(SAVED))
@@ -115,16 +117,16 @@ fn lock(dir: &Path, places: &Places) -> Result<Option<File>, Failure> {
     if !places.member.is_dir() {
         return refusal("is not a data directory: name the directory that contains the folder member");
     }
-    let has_database = snapshot::directory::is_database(&places.snap().join("db")).unwrap_or(false);
+    let has_database = snapshot::directory::is_database(&places.database()).unwrap_or(false);
     if has_database && !places.has_files_of_state() {
         return refusal("has a database of etcd: restore member/snap/db with --skip-hash-check");
     }
-    if datadir::DataDir::awaits_start(dir) {
+    if places.awaits_start() {
         return refusal(
             "has files of an earlier release, or its first start was interrupted: start the server on a copy first",
         );
     }
-    let file = File::open(places.member.join("lock")).ok();
+    let file = File::open(places.lock()).ok();
     match file.as_ref().map(File::try_lock_shared) {
         Some(Err(fs::TryLockError::WouldBlock)) => {
             refusal("is in use by another process: stop the member first")

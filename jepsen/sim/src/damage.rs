@@ -1,10 +1,9 @@
 //! Damages one file of a log, and undoes that. Damages a state for good.
 
-use std::path::Path;
 use std::{fs, io};
 
 use anyhow::ensure;
-use datadir::{Cause, Fence, Format};
+use datadir::{Cause, Fence, Format, Places};
 use raftlog::Disk;
 use raftlog::fake::FakeDisk;
 use rand::RngExt;
@@ -54,11 +53,11 @@ impl Damage {
 }
 
 /// Damages the table files of a stopped member: removes them, or flips a bit that an entry has needed.
-pub fn state(member: &Path, random: &mut StdRng) -> anyhow::Result<()> {
+pub fn state(places: &Places, random: &mut StdRng) -> anyhow::Result<()> {
     let flips = random.random_bool(0.5);
-    let name = fs::read_to_string(member.join("db.current")).unwrap_or_else(|_| "db".to_owned());
+    let name = fs::read_to_string(places.states().join("db.current")).unwrap_or_else(|_| "db".to_owned());
     let mut tables: Vec<_> =
-        fs::read_dir(member.join(name.trim_end()))?.flatten().map(|file| file.path()).collect();
+        fs::read_dir(places.states().join(name.trim_end()))?.flatten().map(|file| file.path()).collect();
     tables.retain(|file| file.extension() == Some("sst".as_ref()));
     tables.sort();
     let Some(table) = tables.choose(random) else { return Ok(()) };
@@ -68,7 +67,7 @@ pub fn state(member: &Path, random: &mut StdRng) -> anyhow::Result<()> {
     if flips {
         bytes[0] ^= 1;
         fs::write(table, bytes)?;
-        Format::of(member)
+        Format::of(&places.member)
             .set_fence(&Fence { cause: Cause::Stuck, reason: "a simulated bad block".into() })?;
     }
     Ok(())

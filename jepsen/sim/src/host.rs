@@ -12,6 +12,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
+use datadir::url::Url;
+use datadir::{DataDir, Founding, Identity, Places};
 use numbering::LogIndex;
 use parking_lot::Mutex;
 use raftlog::fake::{End, FakeDisk, Fault};
@@ -23,6 +25,7 @@ use server::node::{Node, Prefixes, Settings};
 use server::process::simulated::{self, ApplyObserver, Member, Parts};
 use server::raft::{Fence, RaftConfig, Timeouts, etcd};
 use server::watch;
+use start::{Intent, List};
 use state::{Block, Entry, EntryBody, Fingerprint, LogId, Reply};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
@@ -143,8 +146,6 @@ impl Host {
     pub fn new(id: Id, dir: &Path, seed: u64, now: Nanos) -> std::io::Result<Self> {
         let dir = dir.join(format!("m{id}"));
         fs::create_dir_all(dir.join("0"))?;
-        // Only a fence would be stored there.
-        fs::write(dir.join("0/quorate-format"), "")?;
         Ok(Self {
             id,
             url: url(id),
@@ -199,13 +200,8 @@ impl Host {
         }
     }
 
-    /// Starts the process. It either founds a cluster with the members `founders`, or joins the cluster of `others`.
-    pub fn boot(
-        &mut self,
-        common: &Common,
-        founders: &[Id],
-        others: &[(Id, Vec<String>)],
-    ) -> anyhow::Result<()> {
+    /// Starts the process. Its flags name the `founders` if it is one of them, and otherwise the present members.
+    pub fn boot(&mut self, common: &Common, founders: &[Id]) -> anyhow::Result<()> {
         self.boots_at = None;
         self.armed = false;
         common.net.power(self.id);
@@ -213,15 +209,9 @@ impl Host {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         let origin = runtime.block_on(async { tokio::time::Instant::now() });
-        let mut parts = self.parts(common, founders, others);
-        if let Some((dir, rules)) = &parts.mixed {
-            let founders = std::mem::take(&mut parts.raft.initial_members);
-            if self.run == 0 && !founders.is_empty() {
-                let disk = Arc::new(self.disk.clone());
-                let observer = Arc::new(raftlog::NoObserver);
-                let log = raftlog::Log::open_manual(disk, parts.log.clone(), observer)?;
-                etcd::simulated::found(&log, dir, &founders, rules)?;
-            }
+        let mut parts = self.parts(common, founders);
+        if self.run == 0 && founders.contains(&self.id) && self.mixed {
+            self.replace_etcd(&parts, founders)?;
         }
         let member = Arc::new(Mutex::new(None));
         parts.observer.member = Arc::downgrade(&member);
@@ -252,16 +242,39 @@ impl Host {
         Ok(())
     }
 
-    fn parts(&self, common: &Common, founders: &[Id], others: &[(Id, Vec<String>)]) -> Parts<OracleWitness> {
-        let node = |id: &Id| state::Node {
-            id: *id,
-            name: format!("m{id}"),
-            peer_urls: vec![url(*id)],
-            learner: false,
-        };
-        let dir = self.member_dir();
-        let places = datadir::Places { state: dir.join("db"), wal: dir.join("wal"), member: dir.clone() };
-        let mut state = state::Options::new(dir.join("db"));
+    /// Makes the files of a member that has taken the place of an etcd in a new cluster.
+    fn replace_etcd(&self, parts: &Parts<OracleWitness>, founders: &[Id]) -> anyhow::Result<()> {
+        let Some((mixed_dir, rules)) = &parts.mixed else { return Ok(()) };
+        let founding = new_cluster(self.id, founders);
+        let nodes = raftformat::founders(&founding);
+        let known = Founding::of_joiner(founding.identity, founding.founders);
+        let dir = DataDir::lock(self.places())?;
+        dir.save_founding(Founding { follows_etcd: true, ..known })?;
+        dir.set_marker(true);
+        let disk = Arc::new(self.disk.clone());
+        let log = raftlog::Log::open_manual(disk, parts.log.clone(), Arc::new(raftlog::NoObserver))?;
+        etcd::simulated::found(&log, mixed_dir, &nodes, rules)
+    }
+
+    fn intent(&self, founders: &[Id]) -> Intent {
+        Intent {
+            name: name(self.id),
+            places: self.places(),
+            peer_urls: vec![self.url.clone()],
+            configured_urls: Vec::new(),
+            expects_cluster: !founders.contains(&self.id),
+            is_automatic: false,
+            restores_backup: false,
+            adopts: false,
+            forces: false,
+            survivor: None,
+            learners_max: usize::MAX,
+        }
+    }
+
+    fn parts(&self, common: &Common, founders: &[Id]) -> Parts<OracleWitness> {
+        let places = self.places();
+        let mut state = state::Options::new(&places.state);
         // RocksDB only writes to disk on request, because its own threads are not simulated.
         state.memory_budget = 1 << 30;
         state.rocksdb_compaction = false;
@@ -272,19 +285,19 @@ impl Host {
         };
         let raft = RaftConfig {
             member_id: self.id,
-            name: format!("m{}", self.id),
+            name: name(self.id),
             peer_urls: vec![self.url.clone()],
             cluster_id: CLUSTER,
-            initial_members: founders.iter().map(node).collect(),
+            initial_members: Vec::new(),
             force_new_cluster: false,
             first_term: None,
             pre_vote: common.plan.pre_vote,
             dialer: Dialer::over(common.net.of(self.id)),
-            known_peers: others.to_vec(),
-            receive_dir: dir.join("receive"),
+            known_peers: Vec::new(),
+            receive_dir: places.states().join("receive"),
             timeouts,
-            wal_dir: dir.join("wal"),
-            log_end_dir: Some(dir.clone()),
+            wal_dir: places.wal.clone(),
+            log_end_dir: Some(places.member.clone()),
             fence: Fence::default(),
             repairs: Some(datadir::Repairs::open(places.clone(), usize::MAX)),
             fsync: true,
@@ -336,8 +349,13 @@ impl Host {
         };
         let watches =
             watch::Options { queue_bytes_max: 4 << 10, inbox_bytes_max: 8 << 10, ..Default::default() };
-        let mixed = self.mixed.then(|| (dir.join("etcd"), mixed::rules(timeouts)));
-        Parts { raft, mixed, settings, state, places, disk, log, watches, observer }
+        let mixed = self.mixed.then(|| (places.mixed_dir(), mixed::rules(timeouts)));
+        let intent = self.intent(founders);
+        let id = self.id;
+        let founders = founders.to_vec();
+        let oracle = common.oracle.clone();
+        let list = Box::new(move || first_members(id, &founders, &oracle.lock()));
+        Parts { raft, intent, list, mixed, settings, state, disk, log, watches, observer }
     }
 
     /// Runs the process until the simulated time `now`. If the process has ended, gives the reason.
@@ -369,20 +387,19 @@ impl Host {
         simulation::ended().or_else(|| process.failed.lock().take())
     }
 
-    /// The folder with the member's files, but for its log.
-    pub fn member_dir(&self) -> PathBuf {
-        self.dir.join(self.run.to_string())
+    /// The places of the member's files. Its log is on the simulated disk instead.
+    pub fn places(&self) -> Places {
+        Places::in_data_dir(&self.dir.join(self.run.to_string()))
     }
 
     /// The number of its repairs.
     pub fn repairs(&self) -> u64 {
-        let places = datadir::Places::in_folder(self.member_dir(), &self.dir);
-        datadir::Repairs::open(places, 0).done().last().map_or(0, |repair| repair.number)
+        datadir::Repairs::open(self.places(), 0).done().last().map_or(0, |repair| repair.number)
     }
 
     /// Returns true if the file `log-end` covers every synced entry and vote. Otherwise a loss may go unnoticed.
     pub fn has_recorded_its_log(&self) -> bool {
-        let recorded = recovery::LogEnd::read(&self.member_dir(), self.id);
+        let recorded = recovery::LogEnd::read(&self.places().member, self.id);
         let synced = self.member_even_if_paused().and_then(|member| member.log.synced());
         !self.armed && recorded.is_some_and(|end| Some(end.synced) == synced)
     }
@@ -453,6 +470,32 @@ impl Host {
 /// The peer URL of a member.
 pub fn url(id: Id) -> String {
     format!("http://m{id}:2380")
+}
+
+fn name(id: Id) -> String {
+    format!("m{id}")
+}
+
+/// The record of a founder. Its ids are small numbers, and no hashes.
+fn new_cluster(member_id: Id, founders: &[Id]) -> Founding {
+    let members = founders.iter().map(|id| datadir::Member {
+        id: *id,
+        name: name(*id),
+        peer_urls: vec![url(*id)],
+        ..datadir::Member::default()
+    });
+    let identity = Identity { cluster_id: CLUSTER, member_id };
+    Founding { founders: members.collect(), ..Founding::of_joiner(identity, Vec::new()) }
+}
+
+/// The value of `--initial-cluster` for the member with this id.
+fn first_members(id: Id, founders: &[Id], oracle: &Oracle) -> List {
+    let members: Vec<(Id, String)> = match founders.contains(&id) {
+        true => founders.iter().map(|id| (*id, url(*id))).collect(),
+        false => oracle.membership.iter().map(|(id, member)| (*id, member.url.clone())).collect(),
+    };
+    let named = members.iter().map(|(id, url)| (name(*id), vec![Url::parse(url).expect("a simulated URL")]));
+    List { named: named.collect(), new_cluster: Ok(new_cluster(id, founders)), have_one_address: Url::eq }
 }
 
 /// Copies the files of an open database. Files that never change are hard links.

@@ -93,11 +93,8 @@ impl Part {
             format!("could not rename {from} to {to} (rename {from} {to}: {error})")
         })?;
         self.renamed = true;
-        let directory = match target.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        system::sync_directory(directory).map_err(|error| {
+        let directory = durable::parent(target);
+        durable::sync_parent(target).map_err(|error| {
             let target = target.display();
             let directory = directory.display();
             format!(

@@ -54,7 +54,7 @@ impl Export {
                 to.display()
             )));
         }
-        let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = durable::parent(to);
         let archive = file::path(archive);
         let keys = self.keys.read()?;
         let mut past = self.past;
@@ -70,7 +70,9 @@ impl Export {
         }
         let past = past.fetch(archive, parent, keys, Checks::unless(self.skip_hash_check))?;
         snapshot::file::append_digest(&past.content)
+            .and_then(|()| fs::File::open(&past.content)?.sync_all())
             .and_then(|()| fs::rename(&past.content, to))
+            .and_then(|()| durable::sync_parent(to))
             .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))?;
         subject.map_or(Ok(()), |subject| {
             print_line(format!("This shows the plan:\n{}", subject.undo_command(to)))

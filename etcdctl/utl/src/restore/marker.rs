@@ -18,7 +18,7 @@ pub(super) fn directory(path: &Path) -> Option<PathBuf> {
 /// Lets the request restore all data of a stopped member. The result holds the file with that data.
 #[cfg(feature = "state")]
 pub(super) fn redirect(dir: &Path, request: &mut Restore) -> Result<crate::salvage::Saved, Failure> {
-    let command = datadir::Places::of(dir, &dir.join("member/wal")).salvage_command();
+    let command = datadir::Places::in_data_dir(dir).salvage_command();
     let refusal = |reason: &str| {
         let marker = request.snapshot.display();
         Failure::general(format!(

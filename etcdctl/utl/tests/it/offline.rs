@@ -142,7 +142,7 @@ fn defragments_a_directory_and_checks_its_version() {
 /// Creates the data directory `d` of a member with the rows of `good.db`.
 fn member_directory(folder: &Path) {
     let dir = folder.join("d");
-    let mut data = DataDir::open(&dir, &dir.join("member").join("wal")).expect("a new directory");
+    let data = DataDir::lock(datadir::Places::in_data_dir(&dir)).expect("a new directory");
     let identity = Identity { cluster_id: 1, member_id: 2 };
     data.save_founding(Founding {
         identity,
@@ -158,7 +158,7 @@ fn member_directory(folder: &Path) {
         membership: Bytes::new(),
         nodes: vec![],
     };
-    state::snapshot::restore(state::Options::new(data.state()), &image, &begin, &mut |_| {})
+    state::snapshot::restore(state::Options::new(data.places().state.clone()), &image, &begin, &mut |_| {})
         .expect("taken over");
 }
 
@@ -289,7 +289,8 @@ fn help_is_golden() {
 fn a_copy_of_the_marker_is_called_no_backup() {
     let folder = folder();
     let dir = folder.path().join("d");
-    datadir::DataDir::open(&dir, &dir.join("member/wal")).expect("created").set_marker(true);
+    fs::create_dir_all(dir.join("member/snap")).expect("created");
+    DataDir::lock(datadir::Places::in_data_dir(&dir)).expect("locked").set_marker(true);
     fs::copy(dir.join("member/snap/db"), folder.path().join("copy.db")).expect("copied");
     for command in ["snapshot status", "snapshot verify", "snapshot restore --skip-hash-check", "hashkv"] {
         let (_, error) = refused(folder.path(), &format!("{command} copy.db"));

@@ -365,7 +365,7 @@ impl World<'_> {
         self.crash(id, Death::Kill)?;
         let down = self.random.random_range(10..500) * MS;
         self.host(id).boots_at = Some(self.now + down);
-        damage::state(&self.hosts[&id].member_dir(), &mut self.random).context("damage a state")?;
+        damage::state(&self.hosts[&id].places(), &mut self.random).context("damage a state")?;
         Ok(true)
     }
 

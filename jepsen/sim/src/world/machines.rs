@@ -21,15 +21,8 @@ impl World<'_> {
             .collect();
         for id in due {
             tracing::info!("m{id} boots");
-            let (founders, others) = match self.founders.contains(&id) {
-                true => (self.founders.clone(), Vec::new()),
-                false => {
-                    let members = self.common.oracle.lock().membership.clone();
-                    (Vec::new(), members.into_iter().map(|(id, member)| (id, vec![member.url])).collect())
-                }
-            };
             let host = self.hosts.get_mut(&id).expect("it is there");
-            host.boot(&self.common, &founders, &others)?;
+            host.boot(&self.common, &self.founders)?;
         }
         Ok(())
     }

@@ -6,9 +6,14 @@ use datadir::DataDir;
 use net::dial::Dialer;
 use node::Node;
 use node::peers::port::PeerPort;
+use start::Survival;
 use tracing::{info, warn};
 
-use super::{End, GRACE, PeerView, Survival, Tasks, removal, survivor, systemd};
+use crate::auto_membership::survivor;
+use crate::end::{End, GRACE};
+use crate::peer_view::PeerView;
+use crate::tasks::Tasks;
+use crate::{removal, systemd};
 
 /// The parts of a running member that stop in order.
 pub(super) struct Running {

@@ -1,8 +1,8 @@
 //! Starts a member from a checked configuration, and stops it in order.
 //!
 //! ```text
-//!   start  lock the data dir ─► bind sockets ─► open metrics and peer ports ─► find the member's id
-//!          ─► check the stored data ─► open the state ─► start Raft ─► publish name and URLs ─► open client ports
+//!   start  lock the data dir ─► bind sockets ─► open metrics and peer ports ─► survey, decide, step (`starting`)
+//!          ─► open the state ─► start Raft ─► publish name and URLs ─► open client ports
 //!   stop   hand over leadership ─► close client ports ─► end watches ─► flush Raft log and state ─► close peer port
 //! ```
 //!
@@ -12,45 +12,40 @@
 
 mod adoption;
 mod auto_membership;
-pub mod bootstrap;
+mod census;
 mod discovery;
+mod end;
 mod ending;
 mod health;
-mod join;
 mod missing;
-mod opening;
 mod parts;
 mod peer_view;
 mod ports;
 mod publish;
 mod removal;
-mod replacement;
-mod restored;
 mod root_user;
-mod runbooks;
 mod signals;
 #[cfg(feature = "simulation")]
 pub mod simulated;
+mod starting;
 pub mod systemd;
 pub mod tasks;
-mod twin;
 mod waiting;
 
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use auto_membership::survivor::{self, Survival};
-use auto_membership::{restore, rivals, scheme};
+use auto_membership::{growth, rivals, scheme, survivor};
 use base::{shutdown, threads};
 use client::ui::Ui;
 use config::Config;
 use config::gates::Gate;
 use config::help::{ETCD_VERSION, QUORATE_VERSION};
 use config::value::DbMarker;
-use datadir::Founding;
+use datadir::{DataDir, Founding, Places};
+use end::End;
 use jobs::integrity::corruption;
 use net::descriptors;
 use net::dial::Dialer;
@@ -60,12 +55,13 @@ use observe::logging;
 use observe::metrics::METRICS;
 use observe::profile;
 use observe::spans;
-use opening::Opened;
 use peer_view::PeerView;
 use ports::Sockets;
 use raft::transport::http::PeerHttp;
 use signals::Signals;
 pub use signals::exit_on_early_signals;
+use start::{Run, Survival};
+use starting::Ready;
 use tasks::Tasks;
 use tokio::runtime::{Handle, Runtime};
 use tracing::{info, warn};
@@ -74,9 +70,6 @@ use tracing::{info, warn};
 const FDS_MIN: i64 = 150;
 /// How long a stop waits for the threads of a runtime, if the member has an archive. Log and state are on disk by then.
 const ARCHIVE_THREADS_MAX: std::time::Duration = std::time::Duration::from_secs(2);
-
-/// How long open requests may still take when the member stops.
-const GRACE: Duration = Duration::from_secs(3);
 
 /// Runs the member until a signal stops it, or until it is removed from the cluster.
 ///
@@ -139,66 +132,40 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The reason why a member stops without an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// The process received this signal.
-    Signal(i32),
-    /// The member was removed from the cluster, or a peer says so.
-    Removed,
-    /// The member starts again, to continue the cluster alone.
-    Survives,
-}
-
-impl std::fmt::Display for End {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            End::Signal(signal) => write!(f, "signal {signal}"),
-            End::Removed => f.write_str("removed from the cluster"),
-            End::Survives => f.write_str("starting again as the survivor"),
-        }
-    }
-}
-
 /// Starts the parts of the member from the bottom up, serves until its end, and stops them. `upkeep` exists if there
 /// is an archive.
-async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Result<End> {
+async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<End> {
+    // Wrong settings and busy ports must show before a file changes.
     let archive = upkeep.map(|upkeep| parts::archive_settings(&config, upkeep.clone())).transpose()?;
     let root_password = root_user::read_password(&config)?;
-    runbooks::restore_in_place(&config).await?;
-    let dir = opening::open_directory(&config)?;
-    shutdown::set_advice(&dir.places());
+    let dir = DataDir::lock(Places::of(&config.data_dir, &config.wal_dir))?;
+    shutdown::set_advice(dir.places());
     let dialer = Dialer::new(&config).context("peer certificates")?;
     let mut sockets = Sockets::bind(&config)?;
+    let auth = parts::auth(&config)?;
+    spans::start(&config.flags)?;
     let health = Arc::new(health::MemberHealth::default());
     let ui = config.flags.enable_ui.then(|| Arc::new(Ui::new(&config)));
     ports::serve_metrics(&config, &sockets, &health, ui.clone())?;
     let peers = ports::open_peer_port(&mut sockets, Limits::new(&config))?;
-    let dir = adoption::adopt(dir, &config, &dialer, &peers.http).await?;
 
-    let Opened { mut dir, founding, stored, survival, is_restart } =
-        opening::open_member(&mut config, dir, &dialer, &peers.http).await?;
-    dir.prepare()?;
-    dir.stop_awaiting_restore()?;
-    dialer.last_addresses().keep_in(dir.places().member);
-    dir.set_marker(config.flags.db_marker == DbMarker::File);
+    let Ready { run: Run { is_alone, survival }, founding, stored, was_removed, is_restart } =
+        starting::until_ready(&config, &dir, &dialer, &peers.http).await?;
+    // `--survivor` cannot act by mistake: it has seen that the majority is lost.
+    peers.http.set_forced(is_alone && survival != Some(Survival::Due));
+    describe(&config, &founding);
     start_profiles(&config);
-    spans::start(&config.flags)?;
-
     let reserves = dir.reserves();
+    dir.prepare()?;
+    dialer.last_addresses().keep_in(dir.places().member.clone());
+    dir.set_marker(config.flags.db_marker == DbMarker::File);
     dir.format().raise_to_newest().context("migrate the data directory")?;
-    let node = parts::start_node(&config, &dir, stored, &founding, &dialer)?;
-    if survival == Some(Survival::Due) {
-        dir.set_survived(true)?;
-    }
+    let node = parts::start_node(&config, &dir, stored, &founding, is_alone, &dialer, auth)?;
+    record_run(&dir, was_removed, survival)?;
     let mut signals = Signals::new()?;
     health.set(node.clone());
     let moved = adoption::copies::moved_members(&founding);
     let cluster = PeerView::new(&node, founding);
-    if let Err(error) = twin::check(&cluster, &config, &dialer).await {
-        node.raft().clone().shutdown().await;
-        return Err(error);
-    }
     peers.answer_for(&node, config.flags.replication_threads > 0);
     peers.http.set(cluster.clone());
     let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
@@ -270,6 +237,23 @@ async fn run_member(mut config: Config, upkeep: Option<&Handle>) -> anyhow::Resu
     member.end(end).await
 }
 
+/// Updates the marks, once the log has the entry that removes the other members.
+fn record_run(dir: &DataDir, was_removed: bool, survival: Option<Survival>) -> anyhow::Result<()> {
+    if was_removed {
+        dir.forget_removal()?;
+        warn!(
+            data_dir = %dir.places().data_dir().display(),
+            "this member was removed from its cluster: the new cluster lacks all writes after the removal"
+        );
+    }
+    match survival {
+        Some(Survival::Due) => dir.set_survived(true),
+        Some(Survival::Unused | Survival::Done) => Ok(()),
+        // The flag may act again when it names this member again.
+        None => dir.set_survived(false),
+    }
+}
+
 /// Returns when damage may keep this member from finishing its start.
 async fn until_hindered(node: &Node) {
     let fence = node.raft().fence();
@@ -291,7 +275,7 @@ async fn prepare_for_clients(
         start_promotion();
         scheme::update(config, node).await;
         rivals::until_none(config, node, dialer, http).await;
-        restore::until_grown(config, node).await;
+        growth::until_grown(config, node).await;
     }
     match root_password {
         Some(password) => root_user::enable_authentication(node, password).await,

@@ -13,7 +13,8 @@ use raft::transport::http::Cluster;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{PeerView, systemd};
+use crate::peer_view::PeerView;
+use crate::systemd;
 
 /// The interval between two checks. A reason is logged only if two checks in a row find it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

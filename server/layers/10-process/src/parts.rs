@@ -8,7 +8,7 @@ use base::shutdown::if_damaged;
 use config::Config;
 use config::gates::Gate;
 use datadir::mixed::{FINISHED, SEALED};
-use datadir::{Cause, DataDir, Founding, Repairs};
+use datadir::{Cause, DataDir, Founding, Places, Repairs};
 use jobs::archiver;
 use jobs::cluster_version;
 use net::descriptors;
@@ -22,7 +22,7 @@ use observe::audit::AuditLog;
 use observe::metrics::CompactionObserver;
 use proto::command::EtcdEntry;
 use raft::{Fence, Opened, Raft, RaftConfig, Timeouts, etcd};
-use recovery::{Accepts, Covered};
+use recovery::Covered;
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 use watch::Hub;
@@ -50,55 +50,44 @@ pub(super) fn archive_settings(config: &Config, upkeep: Handle) -> anyhow::Resul
 
 /// The stored data of a member that may start.
 pub(super) struct Stored {
-    usable: recovery::Usable,
+    pub usable: recovery::Usable,
+    pub observer: Arc<StateObserver>,
+    pub inspected_in: Duration,
+    pub repairs: Repairs,
+}
+
+/// The settings of the state.
+pub(super) fn state_options(
+    config: &Config,
+    places: &Places,
     observer: Arc<StateObserver>,
-    inspected_in: Duration,
-    repairs: Repairs,
-}
-
-impl Stored {
-    /// Returns true if neither the state nor the log has an entry.
-    pub(super) fn is_empty(&self) -> bool {
-        let recovery::Usable { state, log, stands_in, .. } = &self.usable;
-        stands_in.is_none() && state.applied().index == LogIndex::NONE && log.state().last.is_none()
-    }
-}
-
-/// Reads the stored data, and changes nothing. The error has no advice yet.
-pub(super) fn inspect(config: &Config, founding: &Founding, repairs: Repairs) -> anyhow::Result<Stored> {
-    let places = repairs.places();
-    let started = Instant::now();
-    let observer = Arc::new(StateObserver::default());
+) -> state::Options {
     let mut options = state::Options::new(&places.state);
     options.memory_budget = usize::try_from(config.flags.memory_budget.0).unwrap_or(usize::MAX);
     options.compaction_batch_limit = config.compaction_batch_limit;
     options.compaction_sleep = config.compaction_pause;
     options.open_files_max = descriptors::storage_files_max();
     options.zstd = config.flags.compress_state;
-
-    options.observer = observer.clone();
-    let accepts = match () {
-        () if config.flags.force_new_cluster => Accepts::LostEnd,
-        () if repairs.is_requested() => Accepts::MissingFiles,
-        () => Accepts::Damage,
-    };
-    let usable = recovery::inspect(places, founding.identity.member_id, options, accepts)?;
-    Ok(Stored { usable, observer, inspected_in: started.elapsed(), repairs })
+    options.observer = observer;
+    options
 }
 
-pub(super) fn with_advice(error: anyhow::Error) -> anyhow::Error {
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
     anyhow!("{error:#}; {}", if_damaged())
 }
 
-/// Opens the state, starts Raft and the watches, and creates the node from them.
+/// Opens the state, starts Raft and the watches, and creates the node from them. `is_alone`: it removes the other members.
 pub(super) fn start_node(
     config: &Config,
     dir: &DataDir,
     Stored { usable, observer, inspected_in, repairs }: Stored,
     founding: &Founding,
+    is_alone: bool,
     dialer: &Dialer,
+    auth: Auth,
 ) -> anyhow::Result<Node> {
     let flags = &config.flags;
+    let places = dir.places();
     let mut founders = raftformat::founders(founding);
     if founders.is_empty() && founding.peers.is_empty() {
         // The first release did not record the members. Its clusters had only one.
@@ -117,13 +106,13 @@ pub(super) fn start_node(
         restore_end_of_move(dir, founding)?;
     }
     let etcd = founding.follows_etcd.then(|| etcd::Settings {
-        dir: dir.mixed_dir(),
+        dir: places.mixed_dir(),
         reader: reader.clone(),
         rules: etcd_rules(config),
         serves: flags.serve_as_learner,
         waiting: None,
     });
-    let etcd = etcd.map_or(Ok(None), |etcd| etcd.prepare(flags.force_new_cluster))?;
+    let etcd = etcd.map_or(Ok(None), |etcd| etcd.prepare(is_alone))?;
     if etcd.is_some() {
         ensure!(
             usable.stands_in.is_none(),
@@ -137,7 +126,6 @@ pub(super) fn start_node(
     };
 
     let lessor = Lessor::new(reader.leases());
-    let auth = auth(config)?;
     let watches = watch::Options { progress_interval: config.watch_progress_interval, ..Default::default() };
     let views = reader.clone();
     let hub = Hub::start(Arc::new(move || views.view()), watches).context("watch threads")?;
@@ -148,7 +136,7 @@ pub(super) fn start_node(
             name: flags.name.clone(),
             peer_urls: config.peer_urls(),
             cluster_id: founding.identity.cluster_id,
-            force_new_cluster: flags.force_new_cluster,
+            force_new_cluster: is_alone,
             first_term: first_term(config, founding, &reader)?,
             pre_vote: flags.pre_vote,
             preference: flags.leadership.into(),
@@ -157,11 +145,11 @@ pub(super) fn start_node(
             advance_first_election: flags.initial_election_tick_advance,
             dialer: dialer.clone(),
             known_peers: first_peers(founding, &reader),
-            receive_dir: dir.state().with_file_name("receive"),
+            receive_dir: places.state.with_file_name("receive"),
             initial_members: founders,
             timeouts,
-            wal_dir: dir.wal().to_owned(),
-            log_end_dir: Some(dir.places().member),
+            wal_dir: places.wal.clone(),
+            log_end_dir: Some(places.member.clone()),
             fence,
             repairs: Some(repairs),
             fsync: !flags.unsafe_no_fsync,
@@ -175,7 +163,7 @@ pub(super) fn start_node(
         Opened { state, reader: reader.clone(), stands_in: usable.stands_in },
         Box::new(Sink::new(hub.clone(), lessor.clone(), auth.clone(), reader.clone(), prefixes.clone())),
     )
-    .map_err(|error| with_advice(error.context(format!("Raft log in {}", dir.wal().display()))))?;
+    .map_err(|error| with_advice(error.context(format!("Raft log in {}", places.wal.display()))))?;
     let settings = Settings {
         cluster_id: founding.identity.cluster_id,
         member_id: founding.identity.member_id,
@@ -213,7 +201,7 @@ fn first_term(config: &Config, founding: &Founding, reader: &state::Reader) -> a
 /// The record of a covered entry exists only after the last step of a move from etcd. So it tells that the move is finished if
 /// the marks of that step were lost with the state.
 fn restore_end_of_move(dir: &DataDir, founding: &Founding) -> anyhow::Result<()> {
-    let folder = dir.mixed_dir();
+    let folder = dir.places().mixed_dir();
     let is_finished = || Covered::read(&dir.places().member, founding.identity.member_id).is_some();
     if folder.join(SEALED).exists() || !is_finished() {
         return Ok(());
@@ -249,8 +237,10 @@ fn open_state(
     inspected_in: Duration,
 ) -> anyhow::Result<(state::State, state::Reader)> {
     let started = Instant::now();
-    let (state, reader) =
-        state.open().with_context(|| format!("state in {}", dir.state().display())).map_err(with_advice)?;
+    let (state, reader) = state
+        .open()
+        .with_context(|| format!("state in {}", dir.places().state.display()))
+        .map_err(with_advice)?;
     let revision = reader.view().revision();
     info!(revision, took_ms = (inspected_in + started.elapsed()).as_millis() as u64, "opened the state");
     cluster_version::check(&reader)?;
@@ -287,7 +277,8 @@ impl state::Observer for StateObserver {
     }
 }
 
-fn auth(config: &Config) -> anyhow::Result<Auth> {
+/// The settings of authentication, with the audit log.
+pub(super) fn auth(config: &Config) -> anyhow::Result<Auth> {
     let flags = &config.flags;
     // etcd 3.7: a time to live of 0 means the default.
     let token_ttl = Duration::from_secs(if flags.auth_token_ttl == 0 { 300 } else { flags.auth_token_ttl });

@@ -14,7 +14,8 @@ use net::tls::Acceptor;
 use node::peers::port::PeerPort;
 use tracing::info;
 
-use super::{GRACE, health};
+use crate::end::GRACE;
+use crate::health;
 
 /// A socket for clients, and the protocols that it serves.
 struct Bound {

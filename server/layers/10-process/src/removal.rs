@@ -26,7 +26,7 @@ use state::{LogId, Removal};
 use tokio::time::{Instant, timeout};
 use tracing::{error, warn};
 
-use super::auto_membership::is_empty;
+use crate::census;
 
 /// How often, at most, a member checks its state for its own removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -133,8 +133,8 @@ async fn ask_peers(node: &Node, own: &LogSummary, dialer: &Dialer) -> BTreeMap<u
     // Before its first entry, a member has only the peers from its first start.
     let peers = node.raft().contacts().into_iter().map(|contact| contact.id);
     let asked = peers.map(async |peer| {
-        // One call on an open connection, and one request on a new one.
-        let answer = timeout(2 * dialer.request_time(), ask(node, peer, &request, dialer)).await;
+        // One call on an open connection, and two requests on new ones.
+        let answer = timeout(3 * dialer.request_time(), ask(node, peer, &request, dialer)).await;
         (peer, answer.unwrap_or(Answer::Other))
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
@@ -160,7 +160,7 @@ async fn ask(node: &Node, peer: u64, request: &RemovalRequest, dialer: &Dialer) 
     let urls = members.into_iter().find(|member| member.id == peer).map(|member| member.peer_urls);
     let is_gone = is_refusal_of_removed(&status, node.member_id())
         || has_new_id
-        || is_empty(&urls.unwrap_or_default(), dialer).await;
+        || census::of_one(&urls.unwrap_or_default(), dialer).await.has_lost_its_vote();
     if is_gone { Answer::Gone } else { Answer::Other }
 }
 

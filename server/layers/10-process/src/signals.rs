@@ -9,7 +9,7 @@ use base::shutdown::CRASHED;
 use signal_hook::consts::{SIGQUIT, SIGXFSZ};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::End;
+use crate::end::End;
 
 /// While this is true, a signal ends process 1 at once: before the member runs, nothing has to stop in order.
 static STARTING: AtomicBool = AtomicBool::new(true);

@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use base::simulation::end_member;
 use bytes::Bytes;
+use datadir::{DataDir, Disk, Founding};
 use net::dial::Wire;
 use net::timed::Limits;
 use node::auth::Auth;
@@ -21,13 +23,16 @@ use numbering::LogIndex;
 use proto::command::EtcdEntry;
 use raft::transport::http::PeerHttp;
 use raft::{ApplySink, Checkpointer, Fence, Machine, Opened, Persistent, Raft, RaftConfig, Verifier, etcd};
-use recovery::Accepts;
+use recovery::Usable;
+use start::{Census, Facts, Intent, List, Memory, Step, Survey};
 use state::auth::TokenChange;
 use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply};
 use watch::Hub;
 
 use super::parts::StateObserver;
 use super::peer_view::PeerView;
+use super::starting::facts::{self, Surveyed};
+use crate::census;
 
 /// The longest real time that a compaction may take.
 const COMPACTION_MAX: Duration = Duration::from_secs(60);
@@ -53,16 +58,18 @@ pub trait ApplyObserver: Send + 'static {
 
 /// The parts of a member.
 pub struct Parts<W> {
-    /// The settings of its consensus.
+    /// The settings of its consensus. The start sets the first members and the fence.
     pub raft: RaftConfig,
+    /// Its flags.
+    pub intent: Intent,
+    /// Returns the present value of `--initial-cluster`.
+    pub list: Box<dyn Fn() -> List + Send + Sync>,
     /// If it begins with etcd's protocol: the adapter's directory, and the rules for etcd's entries.
     pub mixed: Option<(PathBuf, EtcdEntry)>,
     /// The settings of its services.
     pub settings: Settings,
     /// The settings of its state, with the directory.
     pub state: state::Options,
-    /// The places of its files. The log is on `disk` instead.
-    pub places: datadir::Places,
     /// The log's disk.
     pub disk: Arc<dyn raftlog::Disk>,
     /// The log's options.
@@ -80,6 +87,7 @@ pub struct Member {
     pub node: Node,
     /// The log, for the checks of the simulation.
     pub log: raftlog::Log,
+    _dir: DataDir,
 }
 
 /// Starts a member on the current runtime.
@@ -87,12 +95,15 @@ pub struct Member {
 /// # Errors
 /// When the data on its disks does not fit together.
 pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Member> {
-    let places = &parts.places;
+    let dir = DataDir::lock(parts.intent.places.clone())?;
     let observer = Arc::new(StateObserver::default());
     parts.state.observer = observer.clone();
-    let usable =
-        recovery::inspect_on(parts.disk.clone(), places, parts.raft.member_id, parts.state, Accepts::Damage)?;
-    parts.raft.fence = Fence::open(datadir::Format::of(&places.member), usable.fence)?;
+    let (founding, usable) = until_ready(&dir, &mut parts).await?;
+    dir.prepare()?;
+    dir.set_marker(true);
+    parts.raft.initial_members = raftformat::founders(&founding);
+    parts.raft.known_peers = founding.peers.into_iter().map(|peer| (peer.id, peer.peer_urls)).collect();
+    parts.raft.fence = Fence::open(dir.format(), usable.fence)?;
     observer.fence.get_or_init(|| parts.raft.fence.clone());
     let (state, reader) = usable.state.open()?;
     let settings =
@@ -128,7 +139,48 @@ pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Memb
     let (raft, log) = started;
     let node = Node::new(raft, reader, hub, lessor, auth, parts.settings);
     node.raft().offer_tunnels(PeerService::new(node.clone()));
-    Ok(Member { node, log })
+    Ok(Member { node, log, _dir: dir })
+}
+
+/// Takes the steps of [`start::decide`] that the simulated flags and faults can lead to.
+async fn until_ready<W>(dir: &DataDir, parts: &mut Parts<W>) -> anyhow::Result<(Founding, Usable)> {
+    let mut memory = Memory::default();
+    let mut census = Census::default();
+    loop {
+        let Surveyed { survey, stored, .. } =
+            facts::survey(dir, &parts.intent, usize::MAX, |member_id, accepts| {
+                recovery::inspect_on(
+                    parts.disk.clone(),
+                    dir.places(),
+                    member_id,
+                    parts.state.clone(),
+                    accepts,
+                )
+            })?;
+        let step =
+            start::decide(Facts { intent: &parts.intent, survey: &survey, census: &census, memory: &memory });
+        match (step, survey, stored) {
+            (Step::Run(_), Survey { disk: Disk::Own(founding), .. }, Some(Ok(usable))) => {
+                return Ok((founding, usable));
+            }
+            (Step::Discover, ..) => memory.list = Some((parts.list)()),
+            (Step::Ask(question), ..) => {
+                census.0.append(&mut census::take(&question, &parts.raft.dialer).await.0)
+            }
+            (Step::Found(next) | Step::Join(next), ..) => {
+                dir.save_founding(next)?;
+                memory.is_new = true;
+            }
+            // The operator starts a member again that could not join.
+            (Step::Refuse(_), Survey { disk: Disk::Blank, .. }, _) => {
+                tokio::time::sleep(parts.raft.timeouts.heartbeat).await;
+                memory = Memory::default();
+                census = Census::default();
+            }
+            (Step::Refuse(refusal), ..) => bail!(refusal.explain(dir.places(), &parts.intent.name)),
+            (step, ..) => bail!("the simulation cannot take the step {step:?}"),
+        }
+    }
 }
 
 /// Forgets the peers of the first start once the member has caught up. A real member does so when it has published its name.

@@ -37,7 +37,9 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::{GRACE, PeerView, missing};
+use crate::end::GRACE;
+use crate::missing;
+use crate::peer_view::PeerView;
 
 /// How long a member that stops waits for its last upload to the archive.
 const LAST_UPLOAD_MAX: Duration = Duration::from_secs(2);
@@ -100,7 +102,7 @@ impl Tasks {
     /// Starts the regular checks of the data. They follow the check at the start.
     pub(super) fn start_checks(&self, config: &Config, dir: &DataDir) {
         let flags = &config.flags;
-        let settings = data_check::Settings::new(flags, dir.data_check());
+        let settings = data_check::Settings::new(flags, dir.places().data_check());
         let checks = corruption::Checks {
             data: unless_zero(flags.corrupt_check_time),
             compacted: unless_zero(flags.compact_hash_check_time)

@@ -1,15 +1,17 @@
-//! Keeps a starting member from serving clients until a condition holds.
+//! Waits during a start, and asks systemd for the time.
 
 use std::time::Duration;
 
+use anyhow::Context;
 use observe::repeats::Repeats;
 use tracing::info;
 
 use crate::systemd;
 
-const PAUSE: Duration = Duration::from_millis(500);
-/// The reason is logged once in this time.
-const REPEAT: Duration = Duration::from_secs(60);
+/// The pause between two attempts.
+pub(crate) const PAUSE: Duration = Duration::from_millis(500);
+/// The same reason for waiting is logged at most once in this time.
+pub(crate) const REPEAT: Duration = Duration::from_secs(60);
 
 /// Returns when `is_ready` is true. Until then, the log says `reason`.
 pub(crate) async fn until(is_ready: impl Fn() -> bool, reason: &str) {
@@ -20,4 +22,12 @@ pub(crate) async fn until(is_ready: impl Fn() -> bool, reason: &str) {
         }
         systemd::wait_for(tokio::time::sleep(PAUSE)).await;
     }
+}
+
+/// Does work on files in a thread of its own.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let done = systemd::wait_for(tokio::task::spawn_blocking(work)).await;
+    done.context("the thread that takes over the directory")?
 }

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::{fs, io};
 
 use anyhow::{Context, ensure};
-use datadir::{Identity, RestoredDir};
+use datadir::{EtcdFiles, Identity, Places};
 use raftformat::founders;
 use snapshot::bbolt::Database;
 use snapshot::directory::Position;
 use state::snapshot::{ImportError, Restore};
 
 use crate::convert::{ACCUSED, V2Keys, founding};
-use crate::{member_name, requests, restored};
+use crate::{first_log, member_name, requests};
 
 /// The facts about a directory that can move.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub fn check(
     v2_keys: V2Keys,
     progress: &mut dyn FnMut(u64, u64),
 ) -> anyhow::Result<Outlook> {
-    let left = RestoredDir::inspect(data_dir, wal_dir)?;
+    let left = EtcdFiles::inspect(&Places::of(data_dir, wal_dir))?;
     let image = Database::open(&left.db)?;
     let last = left.log_end.as_ref().map(|end| end.last);
     let end = left.log_end.clone().unwrap_or_default();
@@ -55,8 +55,8 @@ pub fn check(
     let founding = founding(left.restored.clone());
     let identity = founding.identity;
     let nodes = founders(&founding);
-    let membership = restored::membership(&nodes, BTreeSet::from([identity.member_id]))?;
-    let order = Restore { applied: restored::begin(nodes.len()), membership, nodes };
+    let membership = first_log::membership(&nodes, BTreeSet::from([identity.member_id]))?;
+    let order = Restore { applied: first_log::begin(nodes.len()), membership, nodes };
     let options = state::Options::new(scratch.join("db"));
     let state = match state::snapshot::restore(options, &image, &order, &mut |step| progress(step.bytes, image.image_len())) {
         Err(ImportError::Fault(fault)) => Err(fault).with_context(|| {

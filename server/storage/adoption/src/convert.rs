@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use datadir::{DataDir, Founding, Identity, Member, storage_files_max};
+use datadir::{DataDir, Disk, EtcdFiles, Founding, Identity, Member, Places, storage_files_max};
 use numbering::EtcdTerm;
 use raftformat::founders;
 use snapshot::bbolt::Database;
@@ -13,7 +13,7 @@ use snapshot::directory::{LogEnd, Restored};
 use state::snapshot::{ImportError, Progress, Restore};
 use tracing::{info, warn};
 
-use crate::{requests, restored};
+use crate::{first_log, requests};
 
 /// The number of log lines that report the progress.
 const PROGRESS_LINES: u64 = 10;
@@ -41,10 +41,11 @@ pub fn adopt_offline(
     alone: bool,
     v2_keys: V2Keys,
 ) -> anyhow::Result<Identity> {
-    ensure!(data_dir.join("member").is_dir(), "{} is not a data directory of etcd", data_dir.display());
-    let mut dir = DataDir::open_or_adopt(data_dir, wal_dir)?;
-    let left = dir.restored_dir().filter(|left| left.log_end.is_some());
-    let left = left.with_context(|| format!("no etcd has run on {}", data_dir.display()))?;
+    let places = Places::of(data_dir, wal_dir);
+    ensure!(places.member.is_dir(), "{} is not a data directory of etcd", data_dir.display());
+    let (dir, disk) = DataDir::open(places)?;
+    ensure!(matches!(disk, Disk::OfEtcd(_)), "no etcd has run on {}", data_dir.display());
+    let left = EtcdFiles::read(dir.places(), true)?;
     let members = left.restored.members.len() + left.log_end.as_ref().map_or(0, |end| end.removed.len());
     ensure!(
         alone || members == 1,
@@ -56,9 +57,9 @@ pub fn adopt_offline(
         warn!("{dropped}");
     }
     let standing = Standing { is_alone: true, is_confirmed: false };
-    let founding = convert(&dir, state::Options::new(data_dir).memory_budget, standing, &|_, _| {})?;
+    let founding = convert(&dir, &left, state::Options::new(data_dir).memory_budget, standing, &|_, _| {})?;
     let identity = founding.identity;
-    dir.take_over(founding)?;
+    dir.take_over(&left, founding)?;
     Ok(identity)
 }
 
@@ -96,14 +97,14 @@ impl V2Keys {
 /// places. `memory` is the budget of the state. Calls `report(done, total)` with numbers of bytes, about ten times.
 ///
 /// # Errors
-/// When the directory is not in etcd's format, its data is invalid, or the disk fails.
+/// When the data is invalid, or the disk fails.
 pub fn convert(
     dir: &DataDir,
+    left: &EtcdFiles,
     memory: usize,
     standing: Standing,
     report: &dyn Fn(u64, u64),
 ) -> anyhow::Result<Founding> {
-    let left = dir.restored_dir().context("there is nothing to take over")?;
     let db = &left.db;
     info!(path = %db.display(), "taking over the directory");
     let mut founding = founding(left.restored.clone());
@@ -117,18 +118,18 @@ pub fn convert(
         Some(end) => commands(&image, end, founding.identity.member_id, standing)?,
         None => Vec::new(),
     };
-    let mut places = dir.create_dirs(left)?;
+    let mut places = dir.create_dirs()?;
     let nodes = founders(&founding);
     let applied = match &left.log_end {
-        Some(end) => restored::continuation(nodes.len(), EtcdTerm::new(end.last.term)),
-        None => restored::begin(nodes.len()),
+        Some(end) => first_log::continuation(nodes.len(), EtcdTerm::new(end.last.term)),
+        None => first_log::begin(nodes.len()),
     };
     let voters: BTreeSet<u64> = match left.log_end {
         // The other members get their vote when they have the data of this one.
         Some(_) => BTreeSet::from([founding.identity.member_id]),
         None => nodes.iter().map(|node| node.id).collect(),
     };
-    let membership = restored::membership(&nodes, voters.clone())?;
+    let membership = first_log::membership(&nodes, voters.clone())?;
     let order = Restore { applied, membership, nodes };
     let mut options = state::Options::new(&places.state);
     options.memory_budget = memory;
@@ -141,7 +142,7 @@ pub fn convert(
         && !state::error::is_full_disk(error)
     {
         warn!(%error, "cannot use the incomplete state of an earlier start: starting again");
-        places = dir.recreate_dirs(left)?;
+        places = dir.recreate_dirs()?;
         made = state::snapshot::restore(options, &image, &order, &mut progress(&image, report));
     }
     let state = made.with_context(|| format!("take over {}", db.display()))?;
@@ -149,7 +150,7 @@ pub fn convert(
         warn!(keys = state.keys_without_lease, "keys are attached to leases that the snapshot does not have");
     }
     let requests = commands.len();
-    restored::create_log(&places.wal, founding.identity.member_id, applied, &voters, commands)?;
+    first_log::create_log(&places.wal, founding.identity.member_id, applied, &voters, commands)?;
     info!(
         revision = state.revision,
         "compact-revision" = state.compacted,

@@ -17,10 +17,10 @@
 mod check;
 mod convert;
 pub mod entries;
+mod first_log;
 mod permissions;
 mod replace;
 mod requests;
-mod restored;
 mod rows;
 mod undo;
 

@@ -6,8 +6,8 @@
 use std::fs::File;
 use std::io::Write;
 
-use anyhow::{Context, bail, ensure};
-use datadir::{DataDir, Founding, RestoredDir};
+use anyhow::{bail, ensure};
+use datadir::{DataDir, EtcdFiles, Founding};
 use numbering::{EtcdTerm, LogIndex};
 use prost::Message as _;
 use proto::command::EtcdEntry;
@@ -19,19 +19,18 @@ use snapshot::schema::{AUTH_ENABLED, Bucket};
 use state::etcd_log::{self};
 use tracing::info;
 
-use crate::{convert, entries, requests, restored, rows};
+use crate::{convert, entries, first_log, requests, rows};
 use datadir::mixed::{DATABASE, MESSAGE, RELEASE, link};
 
 /// Converts the directory. `rules` has etcd's release, and the settings by which entries are applied.
 ///
 /// # Errors
 /// When the data cannot move, or the disk fails. etcd can then start again, or the next start continues.
-pub fn replace(dir: &mut DataDir, rules: &EtcdEntry) -> anyhow::Result<()> {
-    let left = dir.restored_dir().context("there is nothing to take over")?;
+pub fn replace(dir: &DataDir, left: &EtcdFiles, rules: &EtcdEntry) -> anyhow::Result<()> {
     let image = Database::open(&left.db)?;
     check(left, &image)?;
-    let hard_state = HardState::read(&image, dir.wal(), &left.restored)?;
-    let places = dir.recreate_dirs(left)?;
+    let hard_state = HardState::read(&image, &dir.places().wal, &left.restored)?;
+    let places = dir.recreate_dirs()?;
 
     let files = places.state.with_file_name("etcd");
     datadir::make_dir(&files)?;
@@ -47,7 +46,7 @@ pub fn replace(dir: &mut DataDir, rules: &EtcdEntry) -> anyhow::Result<()> {
 
     let entries =
         hard_state.entries.iter().map(|entry| Ok(entries::to_log(Entry::decode(&entry[..])?, rules)));
-    let content = restored::Content {
+    let content = first_log::Content {
         purged: state::LogId {
             term: EtcdTerm::new(hard_state.applied.term).to_consensus(),
             index: LogIndex::new(hard_state.applied.index),
@@ -63,7 +62,10 @@ pub fn replace(dir: &mut DataDir, rules: &EtcdEntry) -> anyhow::Result<()> {
     content.write(&places.wal, left.restored.member_id)?;
 
     let known = convert::founding(Restored { members: hard_state.roster.members, ..left.restored });
-    dir.take_over(Founding { founders: Vec::new(), peers: known.founders, follows_etcd: true, ..known })?;
+    dir.take_over(
+        left,
+        Founding { founders: Vec::new(), peers: known.founders, follows_etcd: true, ..known },
+    )?;
     info!(
         term = hard_state.term,
         applied = hard_state.applied.index,
@@ -81,7 +83,7 @@ pub fn has_users_enabled(image: &Database) -> anyhow::Result<bool> {
     Ok(rows::find(image, Bucket::Auth, AUTH_ENABLED)?.is_some_and(|value| value[..] == [1]))
 }
 
-fn check(left: &RestoredDir, image: &Database) -> anyhow::Result<()> {
+fn check(left: &EtcdFiles, image: &Database) -> anyhow::Result<()> {
     if let Some(end) = &left.log_end {
         if let Some(key) = end.v2_keys.first() {
             bail!(etcd_log::Foreign::V2(key.clone()));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use datadir::mixed::{DATABASE, GIVEN_UP, SEALED, Waiting, link};
-use datadir::{DataDir, Identity, NewDirs};
+use datadir::{DataDir, Disk, Identity, Interrupted, NewDirs, Places};
 use numbering::{EtcdTerm, LogIndex, LogPosition};
 use prost::Message;
 use raftformat::{VoteRecord, log_options};
@@ -27,14 +27,17 @@ const BY_SNAPSHOT: &str = "to go back, save a snapshot, and restore it for etcd"
 /// # Errors
 /// When the member runs, the way back is closed, or the disk fails. No data is lost.
 pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
-    let member = data_dir.join("member");
-    let db = member.join("snap").join("db");
+    let places = Places::of(data_dir, wal_dir);
+    let db = places.database();
     // Some file systems and copies turn our marker into an empty file, on which etcd would start without data.
     let is_empty = fs::metadata(&db).is_ok_and(|db| db.len() == 0);
-    if DataDir::complete_giving_back(data_dir, wal_dir)? || !is_empty && is_database(&db)? {
+    if places.is_going_back() {
+        return DataDir::lock(places)?.finish(&Interrupted::ToEtcd);
+    }
+    if !is_empty && is_database(&db)? {
         return Ok(());
     }
-    let owner = fs::metadata(member.join("quorate-format"))
+    let owner = fs::metadata(places.record())
         .context("name the directory that contains member/quorate-format")?
         .uid();
     ensure!(
@@ -42,45 +45,47 @@ pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
         "etcd could not open files of root: run this command as the owner, with `sudo -u '#{owner}'`"
     );
     ensure!(wal_dir.is_dir(), "{} does not exist: use the member's --wal-dir", wal_dir.display());
-    let mut dir = DataDir::open(data_dir, wal_dir)?;
-    let founding = dir.founding().filter(|founding| founding.follows_etcd);
-    let identity = founding
-        .with_context(|| format!("this member has not replaced etcd in a running cluster, or with --adopt-reversibly; {BY_SNAPSHOT}"))?
-        .identity;
+    let (dir, disk) = DataDir::open(places.clone())?;
+    let identity = match disk {
+        Disk::Own(founding) if founding.follows_etcd => founding.identity,
+        _ => bail!(
+            "this member has not replaced etcd in a running cluster, or with --adopt-reversibly; {BY_SNAPSHOT}"
+        ),
+    };
     ensure!(
-        !dir.mixed_dir().join(SEALED).exists(),
+        !places.mixed_dir().join(SEALED).exists(),
         "`etcdctl finish-adoption` has closed this way; {BY_SNAPSHOT}"
     );
-    if let Ok(reason) = fs::read_to_string(dir.mixed_dir().join(GIVEN_UP)) {
+    if let Ok(reason) = fs::read_to_string(places.mixed_dir().join(GIVEN_UP)) {
         bail!("{reason}; remove the member, and add a new one");
     }
-    ensure!(dir.places().has_segments(), "{} has no log: use the member's --wal-dir", wal_dir.display());
+    ensure!(places.has_segments(), "{} has no log: use the member's --wal-dir", wal_dir.display());
     let options =
-        state::Options { open_files_max: datadir::storage_files_max(), ..state::Options::new(dir.state()) };
-    let usable = recovery::inspect(&dir.places(), identity.member_id, options, recovery::Accepts::Nothing)
-        .map_err(|error| anyhow!("{error:#}; {}", dir.places().if_damaged()))?;
+        state::Options { open_files_max: datadir::storage_files_max(), ..state::Options::new(&places.state) };
+    let usable = recovery::inspect(&places, identity.member_id, options, recovery::Accepts::Nothing)
+        .map_err(|error| anyhow!("{error:#}; {}", places.if_damaged()))?;
     if let Some(fence) = &usable.fence {
         bail!("this member is fenced: {}; remove it, and add a new one", fence.reason);
     }
     dir.prepare()?;
-    dir.give_back(|dir, new| create(dir, usable, identity, new))
+    dir.give_back(|new| create(&places, usable, identity, new))
 }
 
-fn create(dir: &DataDir, usable: Usable, identity: Identity, new: &NewDirs) -> anyhow::Result<()> {
-    let disk = Arc::new(RealDisk::open(dir.wal())?);
+fn create(places: &Places, usable: Usable, identity: Identity, new: &NewDirs) -> anyhow::Result<()> {
+    let disk = Arc::new(RealDisk::open(&places.wal)?);
     let options = log_options(identity.member_id);
     let log = Log::open_inspected(usable.log, disk, options, Arc::new(NoObserver))?;
-    let hard_state = database(dir, usable.state, &log, &new.state.join("db"))
+    let hard_state = database(places, usable.state, &log, &new.state.join("db"))
         .and_then(|database| hard_state(&log, database));
     log.close()?;
     Ok(hard_state?.write(identity.cluster_id, identity.member_id, &new.state, &new.wal)?)
 }
 
 /// Writes etcd's database.
-fn database(dir: &DataDir, state: state::Inspection, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
+fn database(places: &Places, state: state::Inspection, log: &Log, path: &Path) -> anyhow::Result<Waiting> {
     let (mut state, reader) = state.open()?;
-    if let Some(waiting) = Waiting::find(&dir.mixed_dir(), state.applied().index.get())? {
-        return link(&dir.mixed_dir().join(DATABASE), path).map(|()| waiting);
+    if let Some(waiting) = Waiting::find(&places.mixed_dir(), state.applied().index.get())? {
+        return link(&places.mixed_dir().join(DATABASE), path).map(|()| waiting);
     }
     // etcd needs a database with members. A new member may have been killed before its first flush.
     if state.applied().index == LogIndex::NONE && log.state().purged.is_none() {

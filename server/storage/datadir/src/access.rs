@@ -9,14 +9,15 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use super::{IDENTITY_FILE, STATE};
+use crate::advice::quoted;
+use crate::layout::Places;
 
 /// The first step for a directory that may be etcd's, before its owner is changed.
 const IF_ETCDS: &str = "if etcd has run on it, take a snapshot of that member with `etcdctl snapshot save` and restore it into an empty directory; otherwise ";
 
 /// Adds the owner and the next step to an error, if its cause is a missing permission.
-pub(super) fn explain(error: anyhow::Error, data_dir: &Path, wal_dir: &Path) -> anyhow::Error {
-    let first_denied = if is_denied(&error) { first_denied(data_dir, wal_dir) } else { None };
+pub(super) fn explain(error: anyhow::Error, places: &Places) -> anyhow::Error {
+    let first_denied = if is_denied(&error) { first_denied(places) } else { None };
     let Some(Denied { dir, place, owner }) = first_denied else { return error };
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let owner = name(&passwd, owner);
@@ -24,7 +25,7 @@ pub(super) fn explain(error: anyhow::Error, data_dir: &Path, wal_dir: &Path) -> 
     let advice = if !place.starts_with(dir) {
         format!("create {} for {user}", dir.display())
     } else {
-        let ours = data_dir.join("member").join(IDENTITY_FILE).exists();
+        let ours = places.record().exists();
         let first = if ours { "" } else { IF_ETCDS };
         format!("{first}start as {owner}, or give it to {user} with `chown -R {user} {}`", quoted(dir))
     };
@@ -49,16 +50,11 @@ struct Denied<'a> {
 }
 
 /// The first denied place, from the top.
-fn first_denied<'a>(data_dir: &'a Path, wal_dir: &'a Path) -> Option<Denied<'a>> {
-    let member = data_dir.join("member");
-    let snap = member.join("snap");
-    let existing = |path: &Path| {
-        let mut above =
-            path.ancestors().map(|above| if above == Path::new("") { Path::new(".") } else { above });
-        above.find(|above| above.metadata().is_ok()).map(Path::to_owned)
-    };
-    let state = snap.join(STATE).join("db");
-    let of_data = existing(data_dir).into_iter().chain([member, state, snap.join("db"), snap]);
+fn first_denied(of: &Places) -> Option<Denied<'_>> {
+    let data_dir = of.data_dir();
+    let wal_dir = of.wal.as_path();
+    let inner = [of.member.clone(), of.state.clone(), of.database(), of.snap(), of.lock()];
+    let of_data = existing(data_dir).into_iter().chain(inner);
     let logs = fs::read_dir(wal_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let of_log = existing(wal_dir).into_iter().chain(logs);
     let mut places = of_data.map(|place| (data_dir, place)).chain(of_log.map(|place| (wal_dir, place)));
@@ -70,9 +66,10 @@ fn first_denied<'a>(data_dir: &'a Path, wal_dir: &'a Path) -> Option<Denied<'a>>
     })
 }
 
-/// A path as one word of a shell.
-pub(super) fn quoted(path: &Path) -> String {
-    gotext::shell_word(path.as_os_str().as_encoded_bytes())
+/// The path, or its nearest ancestor that exists.
+fn existing(path: &Path) -> Option<PathBuf> {
+    let mut above = path.ancestors().map(|above| if above == Path::new("") { Path::new(".") } else { above });
+    above.find(|above| above.metadata().is_ok()).map(Path::to_owned)
 }
 
 /// The name of a user, or the id if the user has no name.

@@ -69,6 +69,5 @@ impl Waiting {
 /// # Errors
 /// When the disk fails.
 pub fn link(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let linked = fs::hard_link(fs::canonicalize(from)?, to).or_else(|_| fs::copy(from, to).map(drop));
-    linked.and_then(|()| fs::File::open(to)?.sync_all()).with_context(|| format!("write {}", to.display()))
+    durable::link_or_copy(from, to).with_context(|| format!("write {}", to.display()))
 }

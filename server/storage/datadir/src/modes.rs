@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-use crate::Places;
+use crate::layout::Places;
 
 /// The rights of the group and of all others.
 const OF_OTHERS: u32 = 0o077;

@@ -14,16 +14,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
+use durable::Batch;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use crate::replacement::REPLACED;
-use crate::{Cause, Places, STATE, aside, make_dir, steps, sync_parent, write};
+use crate::files::{make_dir, remove_all, write_at};
+use crate::layout::{ASIDE_REPLACED, DAMAGED, OUTVOTED, Places, STATE};
+use crate::moves::aside;
+use crate::record::Cause;
 
-pub(crate) const REQUEST: &str = "repair";
-pub(crate) const LIST: &str = "repairs";
-pub(crate) const DAMAGED: &str = "damaged";
-pub(crate) const OUTVOTED: &str = "outvoted-";
 /// The list has at least this many of the last repairs.
 const LISTED: usize = 8;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
@@ -67,7 +66,7 @@ pub struct Repairs {
 impl Repairs {
     /// Reads the list. A damaged one counts as empty.
     pub fn open(places: Places, per_day_max: usize) -> Self {
-        let done = Arc::new(Mutex::new(read_list(&places.member)));
+        let done = Arc::new(Mutex::new(read_list(&places)));
         Self { places, per_day_max, done }
     }
 
@@ -81,26 +80,23 @@ impl Repairs {
         self.list().clone()
     }
 
-    /// Allows one repair of the member with this folder, whatever its flags say.
+    /// Allows one repair of the member with these files, whatever its flags say.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn request(member: &Path) -> anyhow::Result<()> {
-        write(member, REQUEST, "")
+    pub fn request(places: &Places) -> anyhow::Result<()> {
+        write_at(&places.repair_request(), "")
     }
 
     /// Returns true if the operator has asked for a repair.
     pub fn is_requested(&self) -> bool {
-        self.places.member.join(REQUEST).exists()
+        self.places.repair_request().exists()
     }
 
     /// Removes the request, so that it allows no repair of a later fault.
     pub fn forget_request(&self) {
-        let path = self.places.member.join(REQUEST);
-        if path.exists()
-            && let Err(error) = steps::remove_file(&path).and_then(|()| sync_parent(&path))
-        {
-            warn!(path = %path.display(), %error, "cannot remove the request for a repair");
+        if let Err(error) = remove_all(&[self.places.repair_request()]) {
+            warn!(error = format!("{error:#}"), "cannot remove the request for a repair");
         }
     }
 
@@ -131,14 +127,14 @@ impl Repairs {
         done.drain(..done.len().saturating_sub(self.per_day_max.max(LISTED)));
         let text = serde_json::to_string(&done).expect("the keys are strings");
         *self.list() = done;
-        if let Err(error) = write(&self.places.member, LIST, text) {
+        if let Err(error) = write_at(&self.places.repair_list(), text) {
             warn!(error = format!("{error:#}"), "cannot record the repair");
         }
         self.forget_request();
     }
 
     /// Continues the list of the member that this one replaces.
-    pub(crate) fn continue_list(&self, former: &Path) {
+    pub(crate) fn continue_list(&self, former: &Places) {
         *self.list() = read_list(former);
     }
 
@@ -148,14 +144,9 @@ impl Repairs {
     /// If the disk fails.
     pub fn keep_damaged(&self) -> anyhow::Result<PathBuf> {
         let kept = self.places.member.join(DAMAGED);
-        let keep = || -> anyhow::Result<()> {
-            self.clear_damaged()?;
-            let to = aside::snap_folder(&self.places, REPLACED, &kept)?.join(STATE);
-            make_dir(&to)?;
-            let is_of_state = |name: &str| name.starts_with("db") && name != "db.empty";
-            Ok(link_all(self.places.state.parent().unwrap_or(&self.places.state), &to, &is_of_state)?)
-        };
-        keep().with_context(|| format!("keep the damaged state in {}", kept.display())).map(|()| kept)
+        self.copy_state(&kept)
+            .with_context(|| format!("keep the damaged state in {}", kept.display()))
+            .map(|()| kept)
     }
 
     /// Keeps an outvoted state. `copy` writes it to a new directory. Returns its folder.
@@ -165,9 +156,9 @@ impl Repairs {
     pub fn keep_outvoted(&self, copy: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<PathBuf> {
         let folders = (now()..).map(|second| self.places.member.join(format!("{OUTVOTED}{second}")));
         let kept = folders.into_iter().find(|folder| !folder.exists()).context("no name is free")?;
-        let to = kept.join("snap").join(STATE);
-        let copied =
-            make_dir(&to).and_then(|()| copy(&to.join("db"))).inspect_err(|_| drop(steps::clear(&kept)));
+        let to = Places::in_folder(kept.clone());
+        let copied = make_dir(&to.states()).and_then(|()| copy(&to.state));
+        let copied = copied.inspect_err(|_| drop(fs::remove_dir_all(&kept)));
         copied.with_context(|| format!("keep the outvoted state in {}", kept.display())).map(|()| kept)
     }
 
@@ -183,8 +174,17 @@ impl Repairs {
         }
     }
 
+    fn copy_state(&self, kept: &Path) -> io::Result<()> {
+        self.clear_damaged()?;
+        let mut batch = Batch::default();
+        let to = aside::snap_folder(&self.places, ASIDE_REPLACED, kept, &mut batch)?.join(STATE);
+        batch.create_folder(&to)?;
+        link_all(&self.places.states(), &to, &|name| name.starts_with("db") && name != "db.empty")?;
+        batch.sync()
+    }
+
     fn clear_damaged(&self) -> io::Result<()> {
-        aside::delete(&self.places, REPLACED, &self.places.member.join(DAMAGED))
+        aside::delete(&self.places, ASIDE_REPLACED, &self.places.member.join(DAMAGED))
     }
 
     fn list(&self) -> MutexGuard<'_, Vec<Repair>> {
@@ -192,8 +192,11 @@ impl Repairs {
     }
 }
 
-fn read_list(member: &Path) -> Vec<Repair> {
-    fs::read(member.join(LIST)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+fn read_list(places: &Places) -> Vec<Repair> {
+    fs::read(places.repair_list())
+        .ok()
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        .unwrap_or_default()
 }
 
 fn now() -> u64 {
@@ -202,7 +205,7 @@ fn now() -> u64 {
 
 /// Copies and syncs a file. If that fails, for example at an unreadable sector, this makes a hard link instead.
 fn copy_or_link(from: &Path, to: &Path) -> io::Result<()> {
-    let copied = fs::copy(from, to).and_then(|_| fs::File::open(to)?.sync_all());
+    let copied = durable::copy(from, to);
     copied.or_else(|error| fs::remove_file(to).and_then(|()| fs::hard_link(from, to)).map_err(|_| error))
 }
 
@@ -223,7 +226,7 @@ fn link_all(from: &Path, to: &Path, is_chosen: &dyn Fn(&str) -> bool) -> io::Res
         // The database may still be open, so RocksDB may have deleted this file since the folder was listed.
         copied.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     }
-    fs::File::open(to)?.sync_all()
+    durable::sync_folder(to)
 }
 
 #[cfg(test)]
@@ -243,14 +246,14 @@ mod tests {
             Repairs::open(places.clone(), 2).record(false, "a bad block");
         }
         assert_eq!(allow(2, Cause::Damage), Err(Forbidden::TooOften(2)));
-        Repairs::request(&places.member).unwrap();
+        Repairs::request(&places).unwrap();
         assert_eq!([allow(0, Cause::Outvoted), allow(2, Cause::Damage)], [Ok(()), Ok(())]);
         Repairs::open(places.clone(), 2).record(false, "a bad block");
         assert_eq!(allow(2, Cause::Damage), Err(Forbidden::TooOften(3)));
 
-        let mut old = read_list(&places.member);
+        let mut old = read_list(&places);
         old.iter_mut().for_each(|repair| repair.unix_seconds -= DAY_SECONDS);
-        write(&places.member, LIST, serde_json::to_string(&old).unwrap()).unwrap();
+        write_at(&places.repair_list(), serde_json::to_string(&old).unwrap()).unwrap();
         assert_eq!(allow(2, Cause::Damage), Ok(()));
     }
 }

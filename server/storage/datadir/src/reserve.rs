@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tracing::warn;
 
+use crate::layout::RESERVE;
+
 /// The full size of the reserve in bytes. The first cut frees enough for a flush during a replay (32 MiB), two segments
 /// of the log and a manifest.
 const FULL_SIZE: u64 = 64 << 20;
@@ -42,7 +44,7 @@ impl Reserve {
     /// Creates the reserve, or frees space if the disk is full. Must be called before other files of the directory are
     /// opened.
     pub fn prepare(dir: &Path) -> Reserve {
-        let mut reserve = Reserve { path: dir.join("reserve"), size: None, full_size: 0 };
+        let mut reserve = Reserve { path: dir.join(RESERVE), size: None, full_size: 0 };
         if let Err(error) = reserve.adjust(dir) {
             warn!(path = %reserve.path.display(), %error, "cannot reserve disk space for the next start");
         }
@@ -50,8 +52,8 @@ impl Reserve {
     }
 
     /// Frees space if the disk is full, for a start that must write before [`Reserve::prepare`].
-    pub(super) fn free(dir: &Path) {
-        let mut reserve = Reserve { path: dir.join("reserve"), size: None, full_size: 0 };
+    pub(crate) fn free(dir: &Path) {
+        let mut reserve = Reserve { path: dir.join(RESERVE), size: None, full_size: 0 };
         match reserve.shrink_if_disk_full() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 warn!(path = %reserve.path.display(), %error, "cannot free the reserved disk space");

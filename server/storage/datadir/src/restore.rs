@@ -13,6 +13,8 @@
 //! have started. The checks, their order and their error texts are those of etcd 3.7
 //! (`etcdutl/snapshot`).
 
+mod staging;
+
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -24,9 +26,10 @@ use snapshot::file::{DIGEST_LEN, Digest, Hasher, has_digest};
 use snapshot::schema::{Bucket, Member};
 use tracing::{info, warn};
 
-use crate::bootstrap::{self, Founding, Identity, new_cluster, parse_initial_cluster};
+use self::staging::{Staging, is_free};
+use crate::founding::{self, Founding, Identity, new_cluster, parse_initial_cluster};
+use crate::layout::Places;
 use crate::url::{Url, same_but_for_scheme};
-use crate::{Restoring, is_free, make_dir};
 
 /// Bytes per read.
 const READ_BYTES: usize = 1 << 20;
@@ -146,7 +149,7 @@ pub fn restore(
             path = %restore.snapshot.display(),
             "wal-dir" = %wal_dir.display(),
             "data-dir" = %data_dir.display(),
-            "snap-dir" = %data_dir.join("member").join("snap").display(),
+            "snap-dir" = %Places::in_data_dir(data_dir).snap().display(),
             "{message}"
         );
     };
@@ -165,14 +168,13 @@ pub fn restore(
         ),
         None => {}
     }
-    let restoring = Restoring::begin(data_dir, &wal_dir).map_err(Error::Directory)?;
-    make_dir(restoring.wal()).map_err(Error::Directory)?;
+    let staging = Staging::begin(&Places::of(data_dir, &wal_dir)).map_err(Error::Directory)?;
     let bump = Some(restore.bump_revision).filter(|bump| *bump > 0 && restore.mark_compacted);
     let restored = restored(&founding);
-    let bumped = restored.write(image, bump, &restoring.snap(), restoring.wal(), &mut |done, total| {
+    let bumped = restored.write(image, bump, &staging.new.snap(), &staging.new.wal, &mut |done, total| {
         progress(Progress { phase: Phase::Write, done, total });
     })?;
-    restoring.complete().map_err(Error::Directory)?;
+    staging.complete().map_err(Error::Directory)?;
     if let Some(Bumped { latest, raised }) = bumped {
         info!(
             "latest-revision" = latest,
@@ -206,7 +208,7 @@ fn checked(restore: &Restore) -> Result<(Founding, PathBuf), Error> {
     if !matches!(is_free(data_dir), Ok(true)) {
         return Err(Error::DataDir(data_dir.clone()));
     }
-    let wal_dir = restore.wal_dir.clone().unwrap_or_else(|| data_dir.join("member").join("wal"));
+    let wal_dir = restore.wal_dir.clone().unwrap_or_else(|| Places::in_data_dir(data_dir).wal);
     if wal_dir.exists() {
         return Err(Error::WalDir(wal_dir));
     }
@@ -235,7 +237,7 @@ fn shares_an_address(image: &dyn Buckets, founding: &Founding) -> Result<bool, E
 
 fn restored(founding: &Founding) -> Restored {
     let Identity { cluster_id, member_id } = founding.identity;
-    let member = |member: &bootstrap::Member| Member {
+    let member = |member: &founding::Member| Member {
         id: member.id,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
@@ -454,10 +456,10 @@ mod tests {
     fn an_unfinished_restore_is_refused_and_replaced_by_the_next() {
         let dir = tempfile::tempdir().unwrap();
         let parameters = parameters(dir.path());
-        let wal = parameters.data_dir.join("member").join("wal");
-        let restoring = Restoring::begin(&parameters.data_dir, &wal).unwrap();
-        fs::write(restoring.snap().join("db"), "half").unwrap();
-        let refusal = DataDir::open(&parameters.data_dir, &wal).unwrap_err().to_string();
+        let places = Places::in_data_dir(&parameters.data_dir);
+        let staging = Staging::begin(&places).unwrap();
+        fs::write(staging.new.database(), "half").unwrap();
+        let refusal = DataDir::lock(places).unwrap_err().to_string();
         assert!(refusal.contains("has not finished"), "{refusal}");
         // Another restore at the same time is refused.
         assert!(restore_silently(&parameters).unwrap_err().to_string().contains("in use by another process"));
@@ -469,7 +471,7 @@ mod tests {
         restore_silently(&later).unwrap();
         assert!(copy.join("member/snap/db").is_file());
         // A restore that fails deletes its files.
-        drop(restoring);
+        drop(staging);
         assert!(!parameters.data_dir.exists());
         restore_silently(&parameters).unwrap();
     }

@@ -246,7 +246,7 @@ impl Draft {
                     }
                     named => named?,
                 }
-                File::open(target.parent().unwrap_or(Path::new("/")))?.sync_all()?;
+                durable::sync_parent(&target)?;
                 Ok(Created::Yes)
             })
             .await

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -65,9 +65,8 @@ pub struct RealDisk {
 impl RealDisk {
     /// Opens the directory, or creates it with mode 0700.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            fs::File::open(parent)?.sync_all()?;
+        for new in durable::create_folders(dir)? {
+            durable::sync_parent(&new)?;
         }
         Ok(Self { dir: dir.to_path_buf(), handle: Some(fs::File::open(dir)?), opens_for_writing: true })
     }

@@ -62,25 +62,47 @@ pub enum Accepts {
     LostEnd,
 }
 
-/// The member cannot start with its stored data. It can return to its cluster only under a new member id.
+/// The reason why a member must not start on its stored data.
 #[derive(Debug, thiserror::Error)]
-#[error("{cause:#}")]
-pub struct NeedsNewId {
-    cause: anyhow::Error,
-    /// Samples of the committed entries that the member still knows, for a comparison with the cluster's log.
-    pub history: History,
+pub enum Unusable {
+    /// The member can return to its cluster only under a new id.
+    #[error("{cause:#}")]
+    NeedsNewId {
+        /// The finding.
+        cause: anyhow::Error,
+        /// Samples of the committed entries that the member still knows, for a comparison with the cluster's log.
+        history: History,
+    },
+    /// The state ends before the log begins.
+    #[error("{0:#}")]
+    StateBehindLog(anyhow::Error),
+    /// A new id would not help, or the operator must look first.
+    #[error("{0:#}")]
+    Other(anyhow::Error),
+}
+
+impl From<anyhow::Error> for Unusable {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Other(error)
+    }
+}
+
+/// The member whose log lies in the directory of the log. `None`: there is none, or it does not name its member.
+pub fn log_owner(places: &Places) -> Option<u64> {
+    let log = raftlog::Inspection::read(Arc::new(RealDisk::for_inspection(&places.wal, false)), None, None);
+    Some(log.ok()?.owner()).filter(|owner| *owner != 0)
 }
 
 /// Reads the stored data of a member, and changes nothing.
 ///
 /// # Errors
-/// When the member must not start. The error may be a [`NeedsNewId`].
+/// When the member must not start.
 pub fn inspect(
     places: &Places,
     member_id: u64,
     options: state::Options,
     accepts: Accepts,
-) -> anyhow::Result<Usable> {
+) -> Result<Usable, Unusable> {
     inspect_on(Arc::new(RealDisk::for_inspection(&places.wal, true)), places, member_id, options, accepts)
 }
 
@@ -94,7 +116,7 @@ pub fn inspect_on(
     member_id: u64,
     options: state::Options,
     accepts: Accepts,
-) -> anyhow::Result<Usable> {
+) -> Result<Usable, Unusable> {
     let forces = accepts == Accepts::LostEnd;
     let stored = Stored { disk, places, member_id, accepts };
     let fence = Format::of(&places.member).fence()?;
@@ -113,7 +135,7 @@ pub fn inspect_on(
         Err(fault) => {
             let is_damage = fault.is_damaged_file();
             let error = anyhow!("state in {}: {fault}", places.state.display());
-            return if is_damage { stored.without_state(options, error) } else { Err(error) };
+            return if is_damage { stored.without_state(options, error) } else { Err(error.into()) };
         }
     };
     // The last run could not apply an entry because of a damaged block, and the state is still damaged. If there are other
@@ -128,9 +150,7 @@ pub fn inspect_on(
     // snapshot.
     let applied = waiting(places, applied)?.map_or(applied, |waiting| position(&waiting));
     let log = match stored.log(applied) {
-        Err(error) if matches!(error.downcast_ref(), Some(Lack::State { .. })) => {
-            return stored.without_state(options, error);
-        }
+        Err(Unusable::StateBehindLog(error)) => return stored.without_state(options, error),
         log => log?,
     };
     // Keeps the stored fence, unless the damage is gone, or `--force-new-cluster` lifts a fence with another cause.
@@ -166,16 +186,14 @@ struct Stored<'a> {
 
 impl Stored<'_> {
     /// The log, if it continues a state up to `applied`, and has all that the member acknowledged.
-    fn log(&self, applied: LogId) -> anyhow::Result<raftlog::Inspection> {
+    fn log(&self, applied: LogId) -> Result<raftlog::Inspection, Unusable> {
         let Self { places, member_id, accepts, .. } = *self;
-        let refuse = |error: anyhow::Error, is_damage: bool| {
-            let error = error.context(format!("Raft log in {}", places.wal.display()));
-            Err(if is_damage { self.needs_new_id(error, applied) } else { error })
-        };
         let mut log = match self.read_log(applied) {
             Ok(log) => log,
-            Err(error @ raftlog::Error::Damaged { .. }) => return refuse(error.into(), true),
-            Err(error) => return refuse(error.into(), false),
+            Err(error @ raftlog::Error::Damaged { .. }) => {
+                return Err(self.needs_new_id(self.in_log(error), applied));
+            }
+            Err(error) => return Err(self.in_log(error).into()),
         };
         let end = LogEnd::read(&places.member, member_id).filter(|_| !mutants::breaks(Rule::NoticeLoss));
         // If both `wal` and `snap` are lost, `snap/log-end` is lost too, and the member looks new. But `member/covered` is
@@ -192,20 +210,18 @@ impl Stored<'_> {
                 let applied_index = applied.index.max(raftlog::LogId::index_of(log.state().last)).get();
                 warn!(%lack, applied_index, "--force-new-cluster accepts a loss: all writes after this entry are gone");
             }
-            Err(lack @ Lack::State { .. }) => return refuse(lack.into(), false),
+            Err(lack @ Lack::State { .. }) => return Err(Unusable::StateBehindLog(self.in_log(lack))),
             // A directory without files may only be unmounted. So the member keeps its id, unless the operator has
             // requested a repair.
             Err(Lack::Log) if !places.has_files_of_log() && accepts != Accepts::MissingFiles => {
                 let command = places.repair_command();
-                return refuse(
-                    anyhow!(
-                        "{}; if the log is lost, `{command}` allows one repair, unless the member is alone or in a mixed cluster",
-                        Lack::Log
-                    ),
-                    false,
+                let lack = anyhow!(
+                    "{}; if the log is lost, `{command}` allows one repair, unless the member is alone or in a mixed cluster",
+                    Lack::Log
                 );
+                return Err(self.in_log(lack).into());
             }
-            Err(lack) => return refuse(lack.into(), true),
+            Err(lack) => return Err(self.needs_new_id(self.in_log(lack), applied)),
             Ok(()) => log.damage().into_iter().for_each(|damage| {
                 warn!(error = %damage.error, "the raft log is damaged, but nothing is lost: check the disk");
             }),
@@ -214,39 +230,41 @@ impl Stored<'_> {
     }
 
     /// Lets the member vote with its log alone. `error` says why its state is unusable.
-    fn without_state(&self, options: state::Options, error: anyhow::Error) -> anyhow::Result<Usable> {
+    fn without_state(&self, options: state::Options, error: anyhow::Error) -> Result<Usable, Unusable> {
         let is_damage = self.accepts == Accepts::Damage && self.places.has_files_of_state();
         let covered = Covered::read(&self.places.member, self.member_id);
         if !is_damage && self.accepts != Accepts::MissingFiles {
             let may_repair =
                 self.accepts == Accepts::Damage && covered.is_some_and(|covered| covered.nodes().len() > 1);
             let command = self.places.repair_command();
-            return Err(match may_repair {
+            return Err(Unusable::Other(match may_repair {
                 true => anyhow!(
                     "{error:#}; first check that its disk is mounted; if the state is lost, `{command}` allows one repair"
                 ),
                 false => error,
-            });
+            }));
         }
         let Some(covered) = covered else {
             return Err(self.needs_new_id(error, LogId::default()));
         };
         if covered.nodes().len() < 2 {
-            return Err(anyhow!("{error:#}; it does not repair itself: it is the only member"));
+            return Err(anyhow!("{error:#}; it does not repair itself: it is the only member").into());
         }
         let log = match self.log(covered.last) {
             // The log begins after the entry in `member/covered`: a release that does not update this file has purged the
             // log. Changes of the membership may be missing in between, so the member cannot vote with its log alone.
-            Err(lack) if matches!(lack.downcast_ref(), Some(Lack::State { .. })) => {
-                return Err(self.needs_new_id(error, covered.last));
-            }
+            Err(Unusable::StateBehindLog(_)) => return Err(self.needs_new_id(error, covered.last)),
             log => log?,
         };
         let fence = Some(Fence { cause: Cause::Stuck, reason: format!("{error:#}") });
         Ok(Usable { state: state::Inspection::stand_in(options), log, fence, stands_in: Some(covered) })
     }
 
-    fn needs_new_id(&self, cause: anyhow::Error, applied: LogId) -> anyhow::Error {
+    fn in_log(&self, error: impl Into<anyhow::Error>) -> anyhow::Error {
+        error.into().context(format!("Raft log in {}", self.places.wal.display()))
+    }
+
+    fn needs_new_id(&self, cause: anyhow::Error, applied: LogId) -> Unusable {
         let log = self.read_log(LogId::default()).ok();
         let read = |at| log.iter().flat_map(|log| log.entries(at..at + 1, 1)).flatten().collect();
         // Samples only committed entries. A leader may have replaced the later ones, so a difference there proves nothing.
@@ -258,7 +276,7 @@ impl Stored<'_> {
         if history.samples.last().map_or(0, |last| last.index) < index.get() {
             history.samples.push(Sample { term, index: index.get(), crc: None });
         }
-        NeedsNewId { cause, history }.into()
+        Unusable::NeedsNewId { cause, history }
     }
 
     fn read_log(&self, applied: LogId) -> Result<raftlog::Inspection, raftlog::Error> {

@@ -88,7 +88,7 @@ fn overwrite(folder: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     file.write_all_at(bytes, 0)?;
     file.sync_data()?;
-    if is_new { File::open(folder)?.sync_all() } else { Ok(()) }
+    if is_new { durable::sync_folder(folder) } else { Ok(()) }
 }
 
 fn decode(bytes: &[u8]) -> Option<Stored> {

@@ -11,8 +11,8 @@
 //! it. After a crash before the rename the old state is current, after a later crash the new one. No directory is
 //! renamed or removed while its database is open. A number is used again only after its directory is gone.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::storage::{Memory, Storage};
@@ -166,7 +166,7 @@ impl Directories {
     }
 
     fn parent(&self) -> &Path {
-        parent(&self.options.dir)
+        durable::parent(&self.options.dir)
     }
 
     fn numbered(&self, number: u64) -> PathBuf {
@@ -191,20 +191,9 @@ pub(crate) fn remove(dir: &Path) {
 
 /// Writes the name of `target` to a file, durably and in one step.
 pub(crate) fn write_name(pointer: &Path, target: &Path) -> Result<(), Fault> {
-    let unfinished = pointer.with_added_extension("new");
-    let write = || -> io::Result<()> {
-        let mut file = File::create(&unfinished)?;
-        file.write_all(target.file_name().unwrap_or_default().as_encoded_bytes())?;
-        file.write_all(b"\n")?;
-        file.sync_all()?;
-        fs::rename(&unfinished, pointer)
-    };
-    write().map_err(|source| Fault::Io { path: pointer.to_owned(), source })?;
-    sync(parent(pointer))
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    let name = target.file_name().unwrap_or_default().as_encoded_bytes();
+    durable::replace(pointer, [name, b"\n"].concat())
+        .map_err(|source| Fault::Io { path: pointer.to_owned(), source })
 }
 
 fn number(suffix: &str) -> Option<u64> {
@@ -212,7 +201,5 @@ fn number(suffix: &str) -> Option<u64> {
 }
 
 fn sync(dir: &Path) -> Result<(), Fault> {
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(|source| Fault::Io { path: dir.to_owned(), source })
+    durable::sync_folder(dir).map_err(|source| Fault::Io { path: dir.to_owned(), source })
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use mutants::Rule;
 use numbering::LogIndex;
+use proto::etcdserverpb::Member;
 
 use crate::directories::{self, Directories};
 use crate::manifest::{self, Manifest};
@@ -37,6 +38,7 @@ enum Repair {
 #[derive(Default)]
 struct Content {
     applied: LogId,
+    members: Vec<Member>,
     damage: Option<Fault>,
 }
 
@@ -88,6 +90,11 @@ impl Inspection {
         self.content.applied
     }
 
+    /// The members of the cluster at that entry.
+    pub fn members(&self) -> &[Member] {
+        &self.content.members
+    }
+
     /// The first damaged block that was found.
     pub fn damage(&self) -> Option<&Fault> {
         self.content.damage.as_ref()
@@ -132,22 +139,22 @@ impl Content {
     fn read(dir: &Path, open_files_max: i32, verifies: bool) -> Result<Self, Fault> {
         // A bad block may be only a Bloom filter. If the reads succeed without filters, the state is damaged but can be
         // opened.
-        let (applied, mut damage) = match Self::read_position(dir, open_files_max, Filters::Used) {
+        let mut content = match Self::read_position(dir, open_files_max, Filters::Used) {
             Err(fault) if fault.is_bad_block() => {
                 match Self::read_position(dir, open_files_max, Filters::Ignored) {
-                    Ok(applied) => (applied, Some(fault)),
+                    Ok(content) => Self { damage: Some(fault), ..content },
                     Err(_) => return Err(fault),
                 }
             }
-            read => (read?, None),
+            read => read?,
         };
-        if verifies && damage.is_none() {
-            damage = match Self::verify(dir, open_files_max) {
+        if verifies && content.damage.is_none() {
+            content.damage = match Self::verify(dir, open_files_max) {
                 Err(fault) if !fault.is_bad_block() => return Err(fault),
                 verified => verified.err(),
             };
         }
-        Ok(Self { applied, damage })
+        Ok(content)
     }
 
     fn verify(dir: &Path, open_files_max: i32) -> Result<(), Fault> {
@@ -159,7 +166,7 @@ impl Content {
     }
 
     /// Makes the same reads as `State::load`.
-    fn read_position(dir: &Path, open_files_max: i32, filters: Filters) -> Result<LogId, Fault> {
+    fn read_position(dir: &Path, open_files_max: i32, filters: Filters) -> Result<Self, Fault> {
         let storage = Storage::open_read_only(dir, open_files_max, filters)?;
         storage.check_files()?;
         let applied = mvcc::Progress::read(&storage)?.applied;
@@ -175,7 +182,7 @@ impl Content {
         alarm::Table::load(&storage)?;
         auth::Store::load(&storage, applied.index)?;
         prefix_quota::Table::load(&storage)?;
-        members::Table::load(&storage)?;
-        Ok(applied)
+        let members = members::Table::load(&storage)?.published().load().members.values().cloned().collect();
+        Ok(Self { applied, members, damage: None })
     }
 }

@@ -16,6 +16,8 @@ const BLOCK: usize = 32 << 10;
 const HEAD: usize = 7;
 /// The types of the fragments that end a record.
 const ENDS: [u8; 2] = [1, 4];
+/// The highest type of a fragment in a manifest.
+const TYPE_MAX: u8 = 4;
 
 /// A manifest, up to its first invalid record.
 #[derive(Debug)]
@@ -29,7 +31,7 @@ impl Manifest {
     pub(crate) fn all(dir: &Path) -> Result<Vec<Self>, Fault> {
         let read = |path: PathBuf| {
             let mut valid = fs::read(&path).map_err(failed(&path))?;
-            valid.truncate(valid_len(&valid));
+            valid.truncate(valid_part(&valid).records_end);
             Ok(Self { path, valid })
         };
         files(dir, |name| name.starts_with(PREFIX))?.into_iter().rev().map(read).collect()
@@ -55,6 +57,22 @@ impl Manifest {
     }
 }
 
+/// Refuses a current manifest in which a fragment has a wrong type. RocksDB looks at the type before the checksum, and loops
+/// forever if that is a type of recycled logs. It reports all other damage itself.
+pub(crate) fn check_types(dir: &Path) -> Result<(), Fault> {
+    let Ok(name) = fs::read_to_string(dir.join("CURRENT")) else { return Ok(()) };
+    let path = dir.join(name.trim_end());
+    let Ok(bytes) = fs::read(&path) else { return Ok(()) };
+    let at = valid_part(&bytes).fragments_end;
+    match bytes.get(at + HEAD - 1) {
+        Some(kind) if *kind > TYPE_MAX => Err(Fault::Corrupt {
+            what: "manifest",
+            detail: format!("{} has a record of the unknown type {kind} at byte {at}", path.display()),
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// Makes `copy` a new directory with symbolic links to the table files of `dir`. RocksDB never changes such a file, and
 /// removes only the link.
 pub(crate) fn link_tables(dir: &Path, copy: &Path) -> Result<(), Fault> {
@@ -62,9 +80,7 @@ pub(crate) fn link_tables(dir: &Path, copy: &Path) -> Result<(), Fault> {
     fs::create_dir(copy).map_err(failed(copy))?;
     tables(dir)?.iter().try_for_each(|table| {
         let link = copy.join(table.file_name().unwrap_or_default());
-        std::path::absolute(table)
-            .and_then(|table| std::os::unix::fs::symlink(table, &link))
-            .map_err(failed(&link))
+        durable::symlink_or_copy(table, &link).map_err(failed(&link))
     })
 }
 
@@ -91,7 +107,13 @@ fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, Fau
     Ok(paths)
 }
 
-fn valid_len(bytes: &[u8]) -> usize {
+/// The offsets at which the valid beginning of a manifest ends.
+struct ValidPart {
+    records_end: usize,
+    fragments_end: usize,
+}
+
+fn valid_part(bytes: &[u8]) -> ValidPart {
     let mut at = 0;
     let mut end = 0;
     while let Some((&[a, b, c, d, low, high], rest)) = bytes.get(at..).and_then(<[u8]>::split_first_chunk) {
@@ -110,7 +132,7 @@ fn valid_len(bytes: &[u8]) -> usize {
             at = at.next_multiple_of(BLOCK);
         }
     }
-    end
+    ValidPart { records_end: end, fragments_end: at }
 }
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> Fault + '_ {

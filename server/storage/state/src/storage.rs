@@ -212,6 +212,7 @@ impl Storage {
         filters: Filters,
         change: impl Fn(&mut BlockBasedOptions),
     ) -> Result<Self, Fault> {
+        crate::manifest::check_types(dir)?;
         let mut options = rocksdb::Options::default();
         options.set_max_open_files(open_files_max);
         options.set_allow_concurrent_memtable_write(false);

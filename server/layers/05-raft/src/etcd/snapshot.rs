@@ -66,9 +66,9 @@ impl Etcd {
         let dir = self.dir();
         let keeping = threads::blocking(move || {
             // The name of the message must be on disk first.
-            File::open(&dir)?.sync_all()?;
+            durable::sync_folder(&dir)?;
             fs::rename(dir.join(PART), dir.join(DATABASE))?;
-            File::open(dir)?.sync_all()
+            durable::sync_folder(&dir)
         });
         keeping.await.map_err(io::Error::other)??;
         self.backlog.send_modify(|backlog| backlog.database = Some(database));
@@ -232,7 +232,7 @@ fn v2_store(message: &Message) -> Option<V2Store> {
 
 fn remove_database(dir: &Path) -> io::Result<()> {
     fs::remove_file(dir.join(DATABASE))?;
-    File::open(dir)?.sync_all()
+    durable::sync_folder(dir)
 }
 
 fn unless_missing(removed: io::Result<()>) -> io::Result<()> {

@@ -7,6 +7,7 @@
 //!
 //! The files are used only when all of them are complete, and match the checksums that they got when they were written. Then they replace the state in one step.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::threads;
+use durable::Syncing;
 use observe::metrics::METRICS;
 use parking_lot::Mutex;
 use proto::peer as pb;
@@ -26,6 +28,8 @@ use crate::storage::machine::Verifier;
 const PART: &str = "part";
 /// A file is synced after this many bytes. A single large sync at its end would delay other writes to the same disk.
 const SYNC_BYTES: u64 = 4 << 20;
+/// So many syncs may run while further bytes arrive.
+const SYNCS_MAX: usize = 8;
 /// If no leader continues a transfer for this time, its files are removed: the member got the missing entries in
 /// another way.
 const ABANDONED: Duration = Duration::from_secs(600);
@@ -53,7 +57,17 @@ struct Receiving {
     files: usize,
     /// The number of bytes received of the next file.
     offset: u64,
-    open: Option<fs::File>,
+    open: Option<Arc<fs::File>>,
+    /// The running syncs, the oldest first.
+    syncs: VecDeque<FileSync>,
+}
+
+struct FileSync {
+    syncing: Syncing,
+    /// The position of the file in the manifest.
+    file: usize,
+    /// True: the sync covers the whole file, which then gets its name.
+    is_last: bool,
 }
 
 impl Current {
@@ -120,7 +134,7 @@ impl ReceiveState {
             fs::metadata(dir.join(&file.name)).is_ok_and(|found| found.len() == file.size)
         };
         let files = manifest.files.iter().take_while(|file| there(file)).count();
-        Ok(Receiving { manifest, dir, files, offset: 0, open: None })
+        Ok(Receiving { manifest, dir, files, offset: 0, open: None, syncs: VecDeque::new() })
     }
 
     /// Writes the next bytes of a file.
@@ -148,7 +162,7 @@ impl ReceiveState {
     /// When a file is missing, or the disk fails.
     pub fn finish(&self, name: &str) -> Result<PathBuf, Status> {
         let mut current = self.current.lock();
-        let receiving = match current.receiving.take() {
+        let mut receiving = match current.receiving.take() {
             Some(receiving) if receiving.manifest.name == name => receiving,
             other => {
                 current.receiving = other;
@@ -160,7 +174,8 @@ impl ReceiveState {
             current.receiving = Some(receiving);
             return Err(Status::aborted(format!("file {missing} is not complete")));
         }
-        sync_dir(&receiving.dir).and_then(|()| sync_dir(&self.dir)).map_err(failed)?;
+        // The state syncs the folder when it takes the files.
+        receiving.await_syncs(0).map_err(failed)?;
         current.abandoned_at = None;
         current.complete.push(receiving.dir.clone());
         Ok(receiving.dir)
@@ -249,29 +264,59 @@ impl Receiving {
     }
 
     fn write(&mut self, file: &pb::StateFile, data: &[u8]) -> io::Result<()> {
-        let part = self.dir.join(format!("{}.{PART}", file.name));
+        let part = self.part(self.files);
         let open = match &mut self.open {
             Some(open) => open,
-            None => self.open.insert(fs::File::create(&part)?),
+            None => self.open.insert(Arc::new(fs::File::create(part)?)),
         };
         // A failed write may have written some of the bytes. So the next write has the same position.
         open.write_all_at(data, self.offset)?;
         let before = self.offset;
         self.offset += data.len() as u64;
-        if self.offset < file.size {
-            let is_due = self.offset / SYNC_BYTES > before / SYNC_BYTES;
-            // After a failed sync, the content on disk is unknown. Then the file is received again.
-            return if is_due { open.sync_data().inspect_err(|_| self.offset = 0) } else { Ok(()) };
+        let is_last = self.offset == file.size;
+        if is_last || self.offset / SYNC_BYTES > before / SYNC_BYTES {
+            self.syncs.push_back(FileSync { syncing: Syncing::begin(open), file: self.files, is_last });
         }
-        // Also if the last sync fails.
-        self.offset = 0;
-        let open = self.open.take();
-        let syncing = METRICS.storage.snap_db_fsync_seconds.start_timer();
-        open.map_or(Ok(()), |open| open.sync_all())?;
-        syncing.observe_duration();
-        fs::rename(part, self.dir.join(&file.name))?;
-        self.files += 1;
+        if is_last {
+            self.continue_with(self.files + 1);
+        }
+        self.await_syncs(SYNCS_MAX)
+    }
+
+    /// Waits until only `left` syncs run. After a failed sync, the content on disk is unknown, so the transfer goes back to
+    /// that file.
+    fn await_syncs(&mut self, left: usize) -> io::Result<()> {
+        while self.syncs.len() > left
+            && let Some(sync) = self.syncs.pop_front()
+        {
+            let file = sync.file;
+            if let Err(error) = self.complete(sync) {
+                // The later files are written again too.
+                self.syncs.drain(..).for_each(|later| drop(later.syncing.wait()));
+                self.continue_with(file);
+                return Err(error);
+            }
+        }
         Ok(())
+    }
+
+    fn complete(&self, FileSync { syncing, file, is_last }: FileSync) -> io::Result<()> {
+        let took = syncing.wait()?;
+        if is_last {
+            METRICS.storage.snap_db_fsync_seconds.observe(took.as_secs_f64());
+            fs::rename(self.part(file), self.dir.join(&self.manifest.files[file].name))?;
+        }
+        Ok(())
+    }
+
+    fn continue_with(&mut self, file: usize) {
+        self.files = file;
+        self.offset = 0;
+        self.open = None;
+    }
+
+    fn part(&self, file: usize) -> PathBuf {
+        self.dir.join(format!("{}.{PART}", self.manifest.files[file].name))
     }
 }
 
@@ -286,10 +331,6 @@ fn remove(dir: &Path) -> io::Result<()> {
 fn free_bytes(dir: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(dir)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    fs::File::open(dir)?.sync_all()
 }
 
 fn failed(error: io::Error) -> Status {
@@ -316,6 +357,10 @@ mod tests {
         pb::StateChunk { name: "one".to_owned(), file, offset, crc: crc32c::crc32c(&data), data }
     }
 
+    fn await_syncs(receive: &ReceiveState) -> io::Result<()> {
+        receive.current.lock().receiving.as_mut().expect("begun").await_syncs(0)
+    }
+
     #[test]
     fn a_transfer_continues_where_it_stopped() {
         let dir = tempfile::tempdir().expect("a folder");
@@ -334,7 +379,8 @@ mod tests {
         receive.chunk(&chunk(1, 0, "")).expect("an empty file");
         receive.chunk(&chunk(2, 0, "6")).expect("next");
 
-        // A new process continues after the complete files.
+        // A new process continues after the files that are known to be on disk.
+        await_syncs(&receive).expect("synced");
         let receive = ReceiveState::new(dir.path().join("receive"), |_| Ok(()));
         let progress = receive.offer(manifest).expect("the same");
         assert_eq!((progress.files, progress.bytes), (2, 0));
@@ -363,7 +409,7 @@ mod tests {
         {
             let mut current = receive.current.lock();
             let open = current.receiving.as_mut().and_then(|receiving| receiving.open.as_mut());
-            let open = open.expect("begun");
+            let mut open = &**open.expect("begun");
             open.seek(io::SeekFrom::Start(3)).expect("a file");
             open.write_all(b"45").expect("there is space for half of it");
         }
@@ -381,7 +427,8 @@ mod tests {
         receive.chunk(&chunk(0, 0, "12")).expect("next");
         let in_the_way = dir.path().join("receive/one/a");
         fs::create_dir(&in_the_way).expect("a folder with the name of the file");
-        receive.chunk(&chunk(0, 2, "3")).expect_err("cannot take its name");
+        receive.chunk(&chunk(0, 2, "3")).expect("next");
+        await_syncs(&receive).expect_err("cannot take its name");
         assert_eq!(receive.progress(), pb::StateProgress::default());
         fs::remove_dir(&in_the_way).expect("removed");
         receive.chunk(&chunk(0, 0, "123")).expect("from its beginning");

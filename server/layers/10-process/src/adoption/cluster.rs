@@ -22,6 +22,7 @@
 //! continued with a log that is not older than their own.
 
 mod choice;
+pub(super) mod stopped;
 
 use std::time::{Duration, Instant};
 
@@ -40,16 +41,14 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use self::choice::Step;
+use self::stopped::{Answer, Decision, Stopped, StoppedCluster};
 use super::trust::Evidence;
-use crate::bootstrap::fetch_members_from;
+use crate::census::cluster_at;
 use crate::systemd;
+use crate::waiting::{PAUSE, REPEAT};
 
-/// The pause between two rounds in which all other members are asked.
-pub(super) const PAUSE: Duration = Duration::from_millis(500);
 /// The time limit for the answer of a member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same line is logged at most once in this time.
-const REPEAT: Duration = Duration::from_secs(60);
 /// Members that start at the same time find each other within this time. Only later, the log names the missing ones.
 const USUAL_WAIT: Duration = Duration::from_secs(2);
 
@@ -72,20 +71,6 @@ enum MemberState {
     },
 }
 
-/// The report of a member that has not started yet.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Stopped {
-    /// The last entry in its log.
-    last: Position,
-    /// True: the member has a vote, according to its log.
-    is_voter: bool,
-    #[serde(default)]
-    evidence: Evidence,
-    /// True: the member distrusts its own data, and will not continue the cluster.
-    #[serde(default)]
-    stands_back: bool,
-}
-
 /// The answer to [`ADOPTION`] of a running member whose cluster continued with etcd's log up to `adopted`.
 pub(crate) fn running_report(identity: Identity, adopted: Position, voters: Vec<u64>) -> String {
     let Identity { cluster_id, member_id } = identity;
@@ -94,54 +79,6 @@ pub(crate) fn running_report(identity: Identity, adopted: Position, voters: Vec<
 
 fn to_json(report: &Report) -> String {
     serde_json::to_string(report).expect("numbers")
-}
-
-/// The part of this member.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
-    /// It continues the cluster with its own data.
-    Continue {
-        /// The last entry of the newest log. If a distrusted member has it, its further entries were never acknowledged.
-        adopted: Position,
-        /// True: a majority has the same data as this member.
-        is_confirmed: bool,
-    },
-    /// Another member has continued the cluster.
-    Join {
-        /// All other members.
-        peers: Vec<datadir::Member>,
-        /// The last entry of the log with which the cluster continued.
-        adopted: Position,
-    },
-}
-
-/// The answer of another member.
-#[derive(Debug, Clone)]
-enum Answer {
-    Stopped(Stopped),
-    /// It runs this server, and knows these members.
-    Runs {
-        /// The last entry of the log with which the cluster continued. `None`: it did not continue a cluster of etcd.
-        adopted: Option<Position>,
-        voters: Vec<u64>,
-        members: Vec<datadir::Member>,
-    },
-    /// It runs, but cannot report, for this reason.
-    Busy(String),
-    /// There is no answer, for this reason.
-    Missing(String),
-}
-
-/// The members of a stopped cluster, as this member knows them.
-pub(super) struct StoppedCluster {
-    cluster_id: u64,
-    member_id: u64,
-    /// The report of this member.
-    stopped: Stopped,
-    /// All members, and those that the end of the log removes.
-    members: Vec<Member>,
-    /// True: this member may continue the cluster without the members that do not answer (`--force-new-cluster`).
-    is_forced: bool,
 }
 
 impl StoppedCluster {
@@ -223,11 +160,11 @@ impl StoppedCluster {
                 MemberState::Running { adopted, voters } => continued = Some((adopted, voters)),
             }
         }
-        let running = fetch_members_from(url, dialer).await?;
-        if !running.quorate {
+        let running = cluster_at(url, dialer).await?;
+        if running.is_of_etcd {
             return Ok(Answer::Busy(format!("etcd still runs at {url}")));
         }
-        ensure!(running.cluster_id == self.cluster_id, "a member of another cluster runs at {url}");
+        ensure!(running.id == self.cluster_id, "a member of another cluster runs at {url}");
         let (adopted, voters) = continued.unzip();
         Ok(Answer::Runs { adopted, voters: voters.unwrap_or_default(), members: running.members })
     }
@@ -265,11 +202,6 @@ impl StoppedCluster {
             decision.get_or_insert_with(|| Decision::Join { peers: others.cloned().collect(), adopted });
         }
         Ok(decision)
-    }
-
-    /// This member.
-    fn own(&self) -> Option<&Member> {
-        self.members.iter().find(|member| member.id == self.member_id)
     }
 }
 

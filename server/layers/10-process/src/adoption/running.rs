@@ -1,9 +1,11 @@
 //! Replaces one member of a cluster that still speaks etcd's protocol.
 
+use std::sync::Arc;
+
 use adoption::{has_users_enabled, replace};
 use anyhow::{Context, ensure};
 use config::Config;
-use datadir::{DataDir, RestoredDir};
+use datadir::{DataDir, EtcdFiles};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use net::dial::Dialer;
@@ -11,18 +13,19 @@ use proto::command::EtcdEntry;
 use raft::etcd::{Release, releases};
 use snapshot::bbolt::Database;
 use snapshot::directory::Roster;
+use start::Cluster;
 use tokio::time::{Duration, Instant, timeout_at};
 
-use super::blocking;
-use crate::bootstrap::{RunningCluster, fetch_members_from};
+use crate::census::cluster_at;
 use crate::parts::etcd_rules;
+use crate::waiting::{PAUSE, blocking};
 
 /// The release whose rules this member takes. `None`: the cluster has stopped as a whole.
 ///
 /// # Errors
 /// When this member cannot vote beside the running members.
 pub(super) async fn release(
-    left: &RestoredDir,
+    left: &EtcdFiles,
     config: &Config,
     dialer: &Dialer,
 ) -> anyhow::Result<Option<Release>> {
@@ -35,7 +38,7 @@ pub(super) async fn release(
     // A restore seldom happens during a move, so a lost host delays it less.
     let patience = if is_restored { election } else { dialer.request_time() };
     let running = running(urls, own.cluster_id, [patience, election], dialer).await;
-    let has_moved = running.iter().any(|(_, cluster)| cluster.quorate);
+    let has_moved = running.iter().any(|(_, cluster)| !cluster.is_of_etcd);
     if flags.adopt_reversibly {
         ensure!(!has_moved, "the other members have left etcd for good: start with --adopt");
         ensure!(!flags.force_new_cluster, "--force-new-cluster cannot be undone: start with --adopt");
@@ -68,13 +71,13 @@ async fn running<'a>(
     cluster_id: u64,
     [first, later]: [Duration; 2],
     dialer: &Dialer,
-) -> Vec<(&'a String, RunningCluster)> {
+) -> Vec<(&'a String, Cluster)> {
     let mut answers: FuturesUnordered<_> =
-        urls.map(async |url| (url, fetch_members_from(url, dialer).await)).collect();
+        urls.map(async |url| (url, cluster_at(url, dialer).await)).collect();
     let mut running = Vec::new();
     let mut until = Instant::now() + first;
     while let Ok(Some((url, answer))) = timeout_at(until, answers.next()).await {
-        if let Some(cluster) = answer.ok().filter(|cluster| cluster.cluster_id == cluster_id) {
+        if let Some(cluster) = answer.ok().filter(|cluster| cluster.id == cluster_id) {
             running.push((url, cluster));
             until = until.min(Instant::now() + later);
         }
@@ -83,18 +86,19 @@ async fn running<'a>(
 }
 
 /// Returns once [`release`] finds a running member. The others may have been out of reach, or restarting.
-pub(super) async fn appears(left: &RestoredDir, config: &Config, dialer: &Dialer) {
+pub(super) async fn appears(left: &EtcdFiles, config: &Config, dialer: &Dialer) {
     while !matches!(release(left, config, dialer).await, Ok(Some(_))) {
-        tokio::time::sleep(super::cluster::PAUSE).await;
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
 /// Converts the directory.
 pub(super) async fn take_place(
-    mut dir: DataDir,
+    dir: DataDir,
+    left: Arc<EtcdFiles>,
     config: &Config,
     Release { minor, patch }: Release,
-) -> anyhow::Result<DataDir> {
+) -> anyhow::Result<()> {
     let rules = EtcdEntry { minor, patch, ..etcd_rules(config) };
-    blocking(move || replace(&mut dir, &rules).map(|()| dir)).await.context("cannot take the place of etcd")
+    blocking(move || replace(&dir, &left, &rules)).await.context("cannot take the place of etcd")
 }

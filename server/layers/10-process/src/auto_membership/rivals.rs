@@ -10,11 +10,12 @@ use net::dial::Dialer;
 use node::Node;
 use observe::repeats::Repeats;
 use raft::transport::http::PeerHttp;
-use tokio::time::{sleep, timeout};
+use start::{Cluster, Peer};
+use tokio::time::sleep;
 use tracing::warn;
 
-use super::{PAUSE, REPEAT, is_empty};
-use crate::bootstrap::{RunningCluster, fetch_members_from};
+use crate::census;
+use crate::waiting::{PAUSE, REPEAT};
 
 /// Returns when no configured member that answers serves another cluster.
 pub async fn until_none(config: &Config, node: &Node, dialer: &Dialer, http: &PeerHttp) {
@@ -23,10 +24,7 @@ pub async fn until_none(config: &Config, node: &Node, dialer: &Dialer, http: &Pe
         http.set_serving(true);
         let Some((name, url)) = find(config, node, dialer).await else { return };
         http.set_serving(false);
-        // A rival that is slow, or restarts, is still one.
-        while !is_empty(&[url.to_owned()], dialer).await
-            && ask(url, dialer).await.is_none_or(|other| is_foreign(&other, node))
-        {
+        while stays_rival(&census::of_one(&[url.to_owned()], dialer).await, node) {
             if logged.allow(name) {
                 warn!(
                     "this member serves no clients, because {name} serves another cluster: remove the data of the wrong \
@@ -50,22 +48,20 @@ async fn find<'a>(config: &'a Config, node: &Node, dialer: &Dialer) -> Option<(&
     let unknown = config.initial_cluster.iter().filter(|(name, _)| !is_known(name));
     let urls = unknown.flat_map(|(name, urls)| urls.iter().map(move |url| (name.as_str(), url.as_str())));
     let asked = urls.map(async |(name, url)| {
-        ask(url, dialer)
-            .await
-            .filter(|other| other.is_serving && is_foreign(other, node))
-            .map(|_| (name, url))
+        let peer = census::of_one(&[url.to_owned()], dialer).await;
+        peer.cluster().filter(|other| other.is_serving && is_foreign(other, node)).map(|_| (name, url))
     });
     join_all(asked).await.into_iter().flatten().next()
 }
 
-/// The cluster of the member at this URL. `None`: it does not answer.
-pub async fn ask(url: &str, dialer: &Dialer) -> Option<RunningCluster> {
-    timeout(dialer.request_time(), fetch_members_from(url, dialer)).await.ok()?.ok()
+/// A rival that is slow, or restarts, is still one.
+fn stays_rival(peer: &Peer, node: &Node) -> bool {
+    !peer.has_lost_its_vote() && peer.cluster().is_none_or(|other| is_foreign(other, node))
 }
 
-fn is_foreign(other: &RunningCluster, node: &Node) -> bool {
+fn is_foreign(other: &Cluster, node: &Node) -> bool {
     // A restored cluster can have the id of the old one, but none of its members.
     let members = node.reader().members();
     let shares_a_member = other.members.iter().any(|other| members.iter().any(|own| own.id == other.id));
-    other.cluster_id != node.cluster_id() || !shares_a_member
+    other.id != node.cluster_id() || !shares_a_member
 }

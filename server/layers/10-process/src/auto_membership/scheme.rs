@@ -8,7 +8,7 @@ use proto::etcdserverpb as pb;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::{PAUSE, REPEAT};
+use crate::waiting::{PAUSE, REPEAT};
 
 /// Returns when the stored URLs have the configured scheme. Other differences stay: they may mean a wrong data directory.
 pub async fn update(config: &Config, node: &Node) {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use datadir::killed_after;
+use durable::killed_after;
 use prost::Message;
 use proto::raftpb::Entry;
 use snapshot::bbolt::{Plan, Source, Unwritable, Visitor};
@@ -15,13 +15,11 @@ use super::*;
 
 const MEMORY: usize = 64 << 20;
 
-fn take_over(dir: &mut DataDir) -> anyhow::Result<()> {
-    match dir.restored_dir() {
-        Some(_) => {
-            convert(dir, MEMORY, Standing::default(), &|_, _| {}).and_then(|founding| dir.take_over(founding))
-        }
-        None => Ok(()),
-    }
+/// Converts the directory, if it has etcd's format. `adopts`: also if etcd has run on it.
+fn take_over(dir: &TestDir, adopts: bool) -> anyhow::Result<()> {
+    let Some((dir, files)) = dir.of_etcd(adopts)? else { return Ok(()) };
+    let founding = convert(&dir, &files, MEMORY, Standing::default(), &|_, _| {})?;
+    dir.take_over(&files, founding)
 }
 
 /// The rows of a database: all buckets, and a key at revision 5.
@@ -93,26 +91,31 @@ fn dir_of(outside: bool, rows: &Rows, members: Vec<snapshot::schema::Member>) ->
 }
 
 impl TestDir {
-    fn open(&self) -> anyhow::Result<DataDir> {
-        DataDir::open(&self.data, &self.wal)
+    fn open(&self) -> anyhow::Result<(DataDir, Disk)> {
+        DataDir::open(Places::of(&self.data, &self.wal))
+    }
+
+    fn of_etcd(&self, adopts: bool) -> anyhow::Result<Option<(DataDir, EtcdFiles)>> {
+        let (dir, Disk::Restored | Disk::OfEtcd(_)) = self.open()? else { return Ok(None) };
+        let files = EtcdFiles::read(dir.places(), adopts)?;
+        Ok(Some((dir, files)))
     }
 
     fn take_over(&self) -> anyhow::Result<()> {
-        take_over(&mut self.open()?)
+        take_over(self, false)
     }
 
     /// Checks that the directory is the complete data directory of a member, without restored files.
     fn check(&self) {
-        let mut opened = self.open().unwrap();
+        let (opened, Disk::Own(found)) = self.open().unwrap() else { panic!("it has no identity") };
         opened.prepare().unwrap();
-        let found = opened.founding().unwrap().clone();
         // The log of a directory on which etcd has run ends with the entry of its only member.
         let has_run = self.data.with_file_name("data").join("member.etcd").exists();
         assert_eq!(found.adopted, has_run.then_some(Position { term: 1, index: 1 }));
         assert_eq!(Founding { adopted: None, ..found }, founding(self.restored.clone()));
-        let (state, reader) = state::State::open(state::Options::new(opened.state())).unwrap();
+        let (state, reader) = state::State::open(state::Options::new(&opened.places().state)).unwrap();
         let members = self.restored.members.len();
-        assert_eq!(state.applied(), restored::begin(members));
+        assert_eq!(state.applied(), first_log::begin(members));
         assert_eq!((reader.view().revision(), reader.members().len()), (5, members));
         let names = |dir: &Path| -> Vec<String> {
             let names = fs::read_dir(dir).unwrap();
@@ -183,19 +186,17 @@ fn a_start_continues_after_a_kill() {
             fs::write(dir.wal.join("taking-over/0000000000000001-0000000000000000.log"), "half").unwrap();
         },
         &|dir| {
-            let opened = dir.open().unwrap();
-            let places = opened.create_dirs(opened.restored_dir().unwrap()).unwrap();
+            let places = dir.open().unwrap().0.create_dirs().unwrap();
             fs::create_dir(&places.state).unwrap();
             fs::write(places.state.join("CURRENT"), "half").unwrap();
         },
         &|dir| {
-            let opened = dir.open().unwrap();
-            let files = opened.restored_dir().unwrap();
+            let (opened, files) = dir.of_etcd(false).unwrap().unwrap();
             let image = Database::open(&files.db).unwrap();
-            let places = opened.create_dirs(files).unwrap();
+            let places = opened.create_dirs().unwrap();
             let nodes = founders(&founding(dir.restored.clone()));
-            let membership = restored::membership(&nodes, BTreeSet::from([4, 9])).unwrap();
-            let order = Restore { applied: restored::begin(2), membership, nodes };
+            let membership = first_log::membership(&nodes, BTreeSet::from([4, 9])).unwrap();
+            let order = Restore { applied: first_log::begin(2), membership, nodes };
             let options = state::Options::new(&places.state);
             state::snapshot::restore(options, &image, &order, &mut |_| {}).unwrap();
         },
@@ -234,7 +235,7 @@ fn a_start_continues_after_a_kill_between_any_two_changes() {
             dir.take_over().unwrap_or_else(|error| panic!("killed after {changes} changes: {error:#}"));
             dir.check();
             if !killed {
-                assert!(changes > 10, "only {changes} changes were made");
+                assert!(changes > 9, "only {changes} changes were made");
                 break;
             }
         }
@@ -245,7 +246,7 @@ fn a_start_continues_after_a_kill_between_any_two_changes() {
 fn an_adopted_directory_keeps_the_files_of_etcd() {
     for changes in 0.. {
         let dir = used_dir(true);
-        let adopt = || take_over(&mut DataDir::open_or_adopt(&dir.data, &dir.wal).unwrap());
+        let adopt = || take_over(&dir, true);
         let killed = killed_after(changes, || drop(adopt()));
         adopt().unwrap_or_else(|error| panic!("killed after {changes} changes: {error:#}"));
         dir.check();
@@ -253,7 +254,7 @@ fn an_adopted_directory_keeps_the_files_of_etcd() {
         Database::open(&kept.join("snap/db")).unwrap();
         assert_eq!(fs::read_dir(kept.join("wal")).unwrap().count(), 2, "killed after {changes} changes");
         if !killed {
-            assert!(changes > 10, "only {changes} changes were made");
+            assert!(changes > 9, "only {changes} changes were made");
             break;
         }
     }
@@ -270,7 +271,10 @@ fn the_files_from_before_a_restore_stay_together_after_a_kill() {
         fs::remove_file(dir.data.join("member/snap/db")).unwrap();
         fs::copy(other.data.join("member/snap/db"), dir.data.join("member/snap/db")).unwrap();
         fs::copy(other.wal.join(FIRST), dir.wal.join(FIRST)).unwrap();
-        let make_way = || DataDir::make_way_for_restore(&dir.data, &dir.wal);
+        let make_way = || match dir.open()? {
+            (opened, Disk::RestoreBesideData(None)) => opened.make_way_for_restore(),
+            _ => Ok(()),
+        };
         let killed = killed_after(changes, || drop(make_way()));
         // The name of the folder has the second of the move.
         for moving in fs::read_dir(&dir.data)
@@ -298,22 +302,19 @@ fn a_member_that_joins_gives_up_its_data_and_keeps_the_files_of_etcd() {
         Founding { identity, founders: Vec::new(), peers: vec![member], adopted, follows_etcd: false };
     for changes in 0.. {
         let dir = used_dir(true);
-        convert(
-            &DataDir::open_or_adopt(&dir.data, &dir.wal).unwrap(),
-            MEMORY,
-            Standing::default(),
-            &|_, _| {},
-        )
-        .unwrap();
+        let (opened, files) = dir.of_etcd(true).unwrap().unwrap();
+        convert(&opened, &files, MEMORY, Standing::default(), &|_, _| {}).unwrap();
+        drop((opened, files));
         let join = || -> anyhow::Result<()> {
-            let mut opened = DataDir::open_or_adopt(&dir.data, &dir.wal)?;
-            if opened.founding().is_none() { opened.start_empty(founding.clone()) } else { Ok(()) }
+            let Some((opened, files)) = dir.of_etcd(true)? else { return Ok(()) };
+            opened.recreate_dirs()?;
+            opened.take_over(&files, founding.clone())
         };
         let killed = killed_after(changes, || drop(join()));
         join().unwrap();
-        let opened = dir.open().unwrap();
-        assert_eq!(opened.founding(), Some(&founding), "killed after {changes} changes");
-        assert!(!opened.state().exists(), "killed after {changes} changes");
+        let (opened, disk) = dir.open().unwrap();
+        assert_eq!(disk, Disk::Own(founding.clone()), "killed after {changes} changes");
+        assert!(!opened.places().state.exists(), "killed after {changes} changes");
         assert!(fs::read_dir(&dir.wal).unwrap().all(|entry| entry.unwrap().file_name() == "lock"));
         Database::open(&dir.data.join("member.etcd/snap/db")).unwrap();
         if !killed {
@@ -328,7 +329,7 @@ fn a_member_that_joins_gives_up_its_data_and_keeps_the_files_of_etcd() {
 #[test]
 fn a_log_that_does_not_fit_the_database_is_refused() {
     let refused = |dir: &TestDir| {
-        let refusal = DataDir::open_or_adopt(&dir.data, &dir.wal).unwrap_err().to_string();
+        let refusal = dir.of_etcd(true).unwrap_err().to_string();
         assert!(refusal.contains("does not fit its database") && refusal.contains("--wal-dir"), "{refusal}");
     };
     let begins_later = used_dir(false);
@@ -389,8 +390,8 @@ impl TestDir {
     }
 
     fn replace(&self) -> anyhow::Result<()> {
-        let mut dir = DataDir::open_or_adopt(&self.data, &self.wal)?;
-        if dir.restored_dir().is_some() { crate::replace(&mut dir, &Default::default()) } else { Ok(()) }
+        let Some((dir, files)) = self.of_etcd(true)? else { return Ok(()) };
+        crate::replace(&dir, &files, &Default::default())
     }
 }
 

@@ -6,7 +6,7 @@ use snapshot::directory::Position;
 use snapshot::schema::Member;
 
 use super::super::trust::{Doubt, judge, quorum};
-use super::{Answer, Decision, Stopped, StoppedCluster};
+use super::stopped::{Answer, Decision, Stopped, StoppedCluster};
 
 /// The next step of a member, while no member runs.
 #[derive(Debug, PartialEq, Eq)]

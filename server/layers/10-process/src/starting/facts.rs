@@ -1,0 +1,126 @@
+//! Gathers the facts for [`start::decide`] from the flags and the disk. It changes nothing.
+
+use config::Config;
+use config::value::ClusterState;
+use datadir::url::Url;
+use datadir::{Cause, DataDir, Disk, Founding, Member, Places, Repairs, new_cluster, own_urls};
+use numbering::LogIndex;
+use proto::peer::History;
+use raft::transport::http::listed;
+use recovery::{Accepts, Covered, Unusable, Usable};
+use start::{Data, Intent, List, Survey};
+
+use crate::auto_membership::survivor;
+use crate::discovery;
+
+/// The flags that concern a start.
+pub(super) fn intent(config: &Config, places: &Places) -> Intent {
+    let flags = &config.flags;
+    Intent {
+        name: flags.name.clone(),
+        places: places.clone(),
+        peer_urls: config.peer_urls(),
+        configured_urls: config
+            .initial_cluster
+            .iter()
+            .flat_map(|(_, urls)| urls)
+            .map(Url::to_string)
+            .collect(),
+        expects_cluster: flags.initial_cluster_state == ClusterState::Existing,
+        is_automatic: flags.auto_membership,
+        restores_backup: !flags.initial_restore.is_empty(),
+        adopts: flags.adopt || flags.adopt_reversibly,
+        forces: flags.force_new_cluster,
+        survivor: survivor::progress(config),
+        learners_max: usize::try_from(flags.max_learners).unwrap_or(0),
+    }
+}
+
+/// The first members, from the flags or by discovery.
+///
+/// # Errors
+/// When they cannot be found, or this member is not among them.
+pub(super) async fn list(config: &Config) -> anyhow::Result<List> {
+    let flags = &config.flags;
+    let named = discovery::members(config).await?;
+    own_urls(&named, &flags.name).map_err(anyhow::Error::msg)?;
+    let advertised = &flags.initial_advertise_peer_urls.0;
+    let new_cluster = new_cluster(&named, &flags.name, &flags.initial_cluster_token, advertised);
+    Ok(List { named, new_cluster, have_one_address: Url::has_address_of })
+}
+
+/// A survey, and the parts of it that only the steps need.
+pub(crate) struct Surveyed {
+    pub survey: Survey,
+    /// The state and the log, if the survey has [`Survey::data`].
+    pub stored: Option<Result<Usable, Unusable>>,
+    pub repairs: Repairs,
+}
+
+/// Reads the directory. `inspect` reads the state and the log of the member with this id.
+///
+/// # Errors
+/// If a file cannot be read.
+pub(crate) fn survey(
+    dir: &DataDir,
+    intent: &Intent,
+    repairs_per_day_max: usize,
+    inspect: impl FnOnce(u64, Accepts) -> Result<Usable, Unusable>,
+) -> anyhow::Result<Surveyed> {
+    let places = dir.places();
+    let (disk, marks) = dir.survey()?;
+    let repairs = Repairs::open(places.clone(), repairs_per_day_max);
+    let own = match &disk {
+        Disk::Own(own) => Some(own),
+        Disk::Emptied(emptied) => Some(&emptied.former),
+        _ => None,
+    };
+    let covered = own.and_then(|own| Covered::read(&places.member, own.identity.member_id));
+    let covered: Option<Vec<Member>> =
+        covered.map(|covered| covered.nodes().into_iter().map(member).collect());
+    let accepts = match () {
+        () if intent.continues_alone(&marks) => Accepts::LostEnd,
+        () if marks.wants_repair => Accepts::MissingFiles,
+        () => Accepts::Damage,
+    };
+    let own = own.filter(|_| intent.inspects(&disk, &marks));
+    let stored = own.map(|own| inspect(own.identity.member_id, accepts));
+    let data = own.zip(stored.as_ref()).map(|(own, stored)| match stored {
+        Ok(usable) => usable_data(usable),
+        Err(lost @ Unusable::NeedsNewId { history, .. }) => Data::LostLog {
+            reason: lost.to_string(),
+            is_fenced_restore: is_fenced_restore(dir, own, history, covered.as_deref().unwrap_or_default()),
+        },
+        Err(other) => Data::Unusable(other.to_string()),
+    });
+    let log_owner = (disk == Disk::Blank).then(|| recovery::log_owner(places)).flatten();
+    let repair_ban = repairs.allow(Cause::LostLog).err();
+    Ok(Surveyed { survey: Survey { disk, marks, data, covered, log_owner, repair_ban }, stored, repairs })
+}
+
+fn usable_data(Usable { state, log, stands_in, .. }: &Usable) -> Data {
+    Data::Usable {
+        is_empty: stands_in.is_none()
+            && state.applied().index == LogIndex::NONE
+            && log.state().last.is_none(),
+        members: state.members().iter().cloned().map(listed).collect(),
+    }
+}
+
+/// Returns true if the member has a fence for a lost log, and has committed no entry since a restore of several members.
+fn is_fenced_restore(dir: &DataDir, own: &Founding, history: &History, members: &[Member]) -> bool {
+    let is_fenced = matches!(dir.format().fence(), Ok(Some(fence)) if fence.cause == Cause::LostLog);
+    // A restore counts one entry for each member.
+    let is_just_restored = history.samples.last().is_some_and(|last| last.index == members.len() as u64);
+    is_fenced && is_just_restored && members.len() > 1 && !own.follows_etcd
+}
+
+fn member(node: state::Node) -> Member {
+    Member {
+        id: node.id,
+        name: node.name,
+        peer_urls: node.peer_urls,
+        is_learner: node.learner,
+        ..Member::default()
+    }
+}

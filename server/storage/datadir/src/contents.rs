@@ -1,0 +1,70 @@
+//! Simple facts about a member's files. Reading them needs no lock.
+
+use std::path::PathBuf;
+
+use crate::files::{entries, files, holds_files, is_of_log, is_segment};
+use crate::layout::{ETCD_LOG, GIVING_BACK, LOCK, Places, RESERVE};
+use crate::record_copy;
+
+impl Places {
+    /// The member's id. `None`: its file is missing or damaged.
+    pub fn member_id(&self) -> Option<u64> {
+        Some(record_copy::valid_record(self).ok()??.founding.identity.member_id)
+    }
+
+    /// Returns true if a start has to move files first: the directory has format 1, or its first start was interrupted.
+    pub fn awaits_start(&self) -> bool {
+        matches!(record_copy::valid_record(self), Ok(Some(record)) if record.has_pending_moves())
+    }
+
+    /// Returns true if the way back to etcd was interrupted.
+    pub fn is_going_back(&self) -> bool {
+        self.member.join(GIVING_BACK).exists()
+    }
+
+    /// Returns true if the state's directory has files. Otherwise its disk may not be mounted.
+    pub fn has_files_of_state(&self) -> bool {
+        // RocksDB creates an empty folder when it looks for a database.
+        self.folders_of_state().any(|folder| holds_files(&folder).unwrap_or(false))
+    }
+
+    /// Returns true if the log's directory has files of this server. Otherwise its disk may not be mounted.
+    pub fn has_files_of_log(&self) -> bool {
+        let files = files(&self.wal, "").unwrap_or_default();
+        files.iter().any(|path| is_of_log(path) || path.ends_with(LOCK) || path.ends_with(RESERVE))
+    }
+
+    /// Returns true if the log's directory has a segment.
+    pub fn has_segments(&self) -> bool {
+        files(&self.wal, "").is_ok_and(|files| files.iter().any(|path| is_segment(path)))
+    }
+
+    /// Checks that another member's state fits beside this one.
+    ///
+    /// # Errors
+    /// If it probably does not.
+    pub fn check_space_for_a_second_state(&self) -> anyhow::Result<()> {
+        let tables = self.folders_of_state().flat_map(|folder| files(&folder, ".sst").unwrap_or_default());
+        let needed: u64 = tables.filter_map(|table| Some(table.metadata().ok()?.len())).sum();
+        let disk = rustix::fs::statvfs(self.snap())?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        anyhow::ensure!(
+            needed <= free,
+            "a second state needs {needed} bytes on the disk of {}",
+            self.snap().display()
+        );
+        Ok(())
+    }
+
+    pub(crate) fn has_own_data(&self) -> bool {
+        self.has_files_of_state() || self.has_segments()
+    }
+
+    pub(crate) fn has_log_of_etcd(&self) -> bool {
+        files(&self.wal, ETCD_LOG).is_ok_and(|logs| !logs.is_empty())
+    }
+
+    fn folders_of_state(&self) -> impl Iterator<Item = PathBuf> {
+        entries(&self.states()).unwrap_or_default().into_iter()
+    }
+}

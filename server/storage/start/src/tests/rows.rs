@@ -1,0 +1,113 @@
+//! Single rows, with etcd's texts.
+
+use numbering::{EtcdTerm, LogIndex};
+
+use super::*;
+use crate::survivor::{Verdict, judge};
+
+fn refusal(intent: &Intent, list: &List, peer: Peer) -> String {
+    match settle(intent, &survey(Disk::Blank), list, &[silent(), peer, silent()]).0 {
+        Step::Refuse(refusal) => refusal.explain(&intent.places, &intent.name),
+        step => panic!("{step:?}"),
+    }
+}
+
+fn joiner() -> Intent {
+    Intent { expects_cluster: true, ..intent(2) }
+}
+
+fn member(id: u64, at: usize, client_urls: &[&str]) -> Member {
+    let client_urls = client_urls.iter().map(ToString::to_string).collect();
+    Member { id, peer_urls: vec![url(at)], client_urls, ..Member::default() }
+}
+
+fn running(members: Vec<Member>) -> Peer {
+    Peer::Running(Cluster { id: 0xc1, members, ..Cluster::default() })
+}
+
+#[test]
+fn facts_that_contradict_each_other_are_rejected() {
+    let data = Some(Data::Usable { is_empty: false, members: Vec::new() });
+    let own = || survey(Disk::Own(founding(1)));
+    let removed = Marks { is_removed: true, ..Marks::default() };
+    for survey in [
+        own(),
+        Survey { data: data.clone(), ..survey(Disk::Blank) },
+        Survey { data: data.clone(), marks: removed, ..own() },
+        Survey { data, log_owner: Some(1), ..own() },
+    ] {
+        let (step, _) = settle(&intent(1), &survey, &list(1), &[]);
+        assert!(matches!(step, Step::Refuse(Refusal::Impossible(_))), "{step:?}");
+    }
+}
+
+#[test]
+fn a_member_joins_under_the_ids_of_the_running_cluster() {
+    let peer = running(vec![member(7, 1, &["url"]), member(8, 0, &[])]);
+    let (step, _) = settle(&joiner(), &survey(Disk::Blank), &list(2), &[silent(), peer]);
+    let identity = Identity { cluster_id: 0xc1, member_id: 8 };
+    assert_eq!(step, Step::Join(Founding::of_joiner(identity, vec![member(7, 1, &["url"])])));
+}
+
+#[test]
+fn a_member_that_does_not_fit_the_running_cluster_is_refused() {
+    let peer = running(vec![member(7, 1, &["url"]), member(8, 9, &[])]);
+    let shown = "error validating peerURLs {ClusterID:c1 Members:[&{ID:7 RaftAttributes:{PeerURLs:[http://m1:2380] IsLearner:false} Attributes:{Name: ClientURLs:[url]}} &{ID:8 RaftAttributes:{PeerURLs:[http://m9:2380] IsLearner:false} Attributes:{Name: ClientURLs:[]}}] RemovedMemberIDs:[]}";
+    let advice = "--initial-cluster must have the members that `etcdctl member list` shows, and no others";
+    assert_eq!(
+        refusal(&joiner(), &list(3), peer.clone()),
+        format!("{shown}: member count is unequal; {advice}")
+    );
+    assert_eq!(
+        refusal(&joiner(), &list(2), peer),
+        format!(
+            "{shown}: PeerURLs: no match found for existing member (8, [http://m9:2380]), last resolver error (resolved urls: \"http://m9:2380\" != \"http://m0:2380\"); {advice}"
+        )
+    );
+}
+
+#[test]
+fn a_member_without_data_refuses_with_etcds_texts() {
+    let own = founding(2).identity.member_id;
+    let has_run = running(vec![member(7, 1, &["url"]), member(own, 0, &["url"])]);
+    let learner = running(vec![Member { is_learner: true, ..member(7, 1, &[]) }, member(8, 0, &[])]);
+    let mut twice = list(2);
+    twice.named[1].1 = twice.named[0].1.clone();
+    let bootstrapped = format!("member {own:x} has already been bootstrapped, but data has no data");
+    for (intent, list, peer, text) in [
+        (intent(2), list(2), has_run.clone(), bootstrapped.as_str()),
+        (joiner(), list(2), has_run, &bootstrapped),
+        (joiner(), list(2), silent(), "cannot fetch cluster info from peer urls: could not retrieve"),
+        (joiner(), list(1), silent(), "cannot fetch cluster info from peer urls: could not retrieve"),
+        (joiner(), twice, silent(), "initial cluster m0=http://m0:2380,m1=http://m0:2380 has duplicate url"),
+        (Intent { learners_max: 0, ..joiner() }, list(2), learner, "membership: too many learner members"),
+        (intent(2), List { new_cluster: Err("a text".to_owned()), ..list(2) }, silent(), "a text"),
+    ] {
+        let refusal = refusal(&intent, &list, peer);
+        assert!(refusal.starts_with(text), "{refusal}");
+    }
+}
+
+#[test]
+fn a_survivor_needs_the_word_of_the_lost_voters_and_the_latest_log() {
+    let ending = |index| Cluster { log_end: Some((EtcdTerm::new(2), LogIndex::new(index))), ..cluster(3, 0) };
+    let lost = || Peer::Waiting(Claim::Empty { offer: None, is_automatic: true });
+    let emptied = Peer::Waiting(Claim::Empty { offer: Some(1), is_automatic: false });
+    let voter = Member { name: "m1".to_owned(), ..Member::default() };
+    let own = || Peer::Running(ending(5));
+    for (peers, progress, verdict) in [
+        (vec![own(), lost(), lost()], Survival::Unused, Some(Verdict::Due { lost: 2, all: 3 })),
+        (vec![own(), lost(), silent()], Survival::Unused, Some(Verdict::Unproven { lost: 1, all: 3 })),
+        (vec![own(), lost(), emptied], Survival::Unused, Some(Verdict::Unproven { lost: 1, all: 3 })),
+        (vec![own(), lost(), lost()], Survival::Done, Some(Verdict::Spent)),
+        (vec![own()], Survival::Done, None),
+        (
+            vec![own(), Peer::Running(ending(6)), lost(), lost(), lost()],
+            Survival::Unused,
+            Some(Verdict::Behind("m1".to_owned())),
+        ),
+    ] {
+        let voters: Vec<_> = peers.iter().map(|peer| (&voter, peer)).collect();
+        assert_eq!(judge(&ending(5), &voters, progress), verdict);
+    }
+}
