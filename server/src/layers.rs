@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 const IMPURE: [&str; 6] = ["SystemTime", "Instant", "std::net", "tokio", "async ", "rand::"];
 /// This file of the state machine measures durations for metrics. No result depends on them.
 const STOPWATCH: &str = "mvcc/compaction.rs";
-/// The rules of leadership must not use these.
+/// The rules of leadership and of a start must not use these.
 const IMPURE_RULES: [&str; 6] = ["::now()", ".elapsed()", "tokio", "async ", "rand::", "tracing"];
 
 fn server() -> &'static Path {
@@ -86,6 +86,15 @@ fn the_rules_of_leadership_use_no_clock_task_or_log() {
     let rules = sources("layers/05-raft/src/election");
     for (path, code) in rules.iter().filter(|(path, _)| path.to_string_lossy().contains("election/engine")) {
         assert_eq!(IMPURE_RULES.into_iter().find(|word| code.contains(word)), None, "in {path:?}");
+    }
+}
+
+#[test]
+fn the_rules_of_a_start_use_no_file_clock_task_or_log() {
+    let mut words = IMPURE_RULES.to_vec();
+    words.extend(["fs::", "std::net", "DataDir", "durable", ".exists()"]);
+    for (path, code) in sources("storage/start/src") {
+        assert_eq!(words.iter().find(|word| code.contains(*word)), None, "in {path:?}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! A peer's word stops a member. Only the member's own evidence marks it as removed, or moves its data.
 
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -7,6 +8,7 @@ use tests::{Cluster, Member, Options, Program, Shape, eventually};
 
 use super::auto_membership::{has, lose_disk, restart_all, used};
 use super::{put_eventually, released, shape};
+use crate::damage::{content, ends_with, is_unchanged};
 use crate::mutant::rules;
 
 const EXIT_MAX: Duration = Duration::from_secs(60);
@@ -80,6 +82,34 @@ async fn a_stale_forced_member_costs_no_write(options: Options) -> Result<()> {
 
 rules! {
     OwnEvidence: a_stale_forced_member_costs_no_write,
+}
+
+/// Regression: the start deleted the mark, and then failed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_start_on_a_busy_port_changes_nothing() -> Result<()> {
+    let mut cluster = used(Shape::like(ours(), 3)).await?;
+    let id = cluster.id(2).await?;
+    cluster.remove(id, 0).await?;
+    let member = &mut cluster[2];
+    member.wait_exit(EXIT_MAX).await?;
+    ensure!(is_marked(member), "{}", member.log_tail());
+
+    let before = content(&member.data_dir())?;
+    let busy = TcpListener::bind("127.0.0.1:0")?;
+    for flag in ["--listen-client-urls", "--listen-peer-urls", "--listen-metrics-urls"] {
+        let usual = member.options().args.clone();
+        let forced = ["--force-new-cluster".to_owned(), format!("{flag}=http://{}", busy.local_addr()?)];
+        member.options_mut().args.extend(forced);
+        member.spawn()?;
+        ends_with(member, "address already in use").await?;
+        is_unchanged(&member.data_dir(), &before).context(flag)?;
+        member.options_mut().args = usual;
+    }
+
+    force(member).await?;
+    member.ready().await?;
+    ensure!(!is_marked(member), "a forced member stays removed");
+    Ok(())
 }
 
 /// The other voter alone is no quorum, but it has the only copy of a write.

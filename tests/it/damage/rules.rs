@@ -254,6 +254,23 @@ async fn a_restored_directory_is_salvaged_without_its_manifest() -> Result<()> {
     Ok(())
 }
 
+/// Regression: RocksDB took the record for one of a recycled log, and the start never ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_of_the_manifest_with_a_wrong_type_does_not_hang_a_start() -> Result<()> {
+    const TYPE_AT: usize = 6;
+    const RECYCLED: u8 = 4;
+    let Lone { mut member, writes, .. } = Lone::new(ours(), false).await?;
+    let state = member.data_dir().join("member/snap/state/db");
+    let manifest = state.join(fs::read_to_string(state.join("CURRENT"))?.trim_end());
+    let mut bytes = fs::read(&manifest)?;
+    bytes[TYPE_AT] ^= RECYCLED;
+    fs::write(&manifest, bytes)?;
+    match starts(&mut member).await? {
+        true => writes.are_served_by(&member.connect().await?).await,
+        false => writes.are_salvaged_from(&member).await.map(drop),
+    }
+}
+
 /// Regression: the reads of the older table files failed too, so no key was left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_table_file_costs_only_its_own_keys() -> Result<()> {

@@ -35,7 +35,7 @@ tests_of() { bash -c 'count() { grep -oE "(^| )(check [\"a-zA-Z]|--only )" "$0" 
 
 # The tests that this run has left out, and the stages that it lacks.
 print_left() {
-    local name file
+    local name file number
     # A test that one stage leaves out may have run in another.
     cat "$all_logs"/*/results.tsv | awk -F '\t' '$1 == "left" { sub(/: .*/, "", $4); left[$3] = $4; next } { ran[$3] }
         END { for (name in left) if (!(name in ran)) print left[name] }' | sort | uniq -c | sort -rn |
@@ -46,8 +46,10 @@ print_left() {
     for file in tests/stages/*.sh; do
         name=$(basename "$file" .sh)
         # These stages only repeat tests that are counted above, or test nothing.
-        [ -d "$all_logs/$name" ] || [[ " cargo compare quick yardsticks " == *" $name "* ]] ||
-            printf '%7s  stage %s: %s\n' "$(tests_of "$file")" "$name" "$(sed -n '2s/^# //p' "$file")"
+        if [ -d "$all_logs/$name" ] || [[ " cargo compare quick yardsticks " == *" $name "* ]]; then continue; fi
+        # The program `jepsen` counts the tests of some stages, and the quick tier does not build it.
+        number=$(tests_of "$file" 2>/dev/null)
+        printf '%7s  stage %s: %s\n' "${number/#0/?}" "$name" "$(sed -n '2s/^# //p' "$file")"
     done
 }
 
