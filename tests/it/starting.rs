@@ -123,7 +123,7 @@ async fn start_with_endless_opening(wrapper: Vec<String>) -> Result<Member> {
     mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
     member.spawn()?;
     eventually("it is about to open its state", || async {
-        ensure!(member.log().contains("this member"), "{}", member.log());
+        ensure!(member.log().contains("serving peer traffic"), "{}", member.log());
         Ok(())
     })
     .await?;

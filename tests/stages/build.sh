@@ -15,6 +15,6 @@ build() {
 }
 
 run() {
-    [ -x "${target:?}/debug/etcd" ] || echo "The first build takes about 15 minutes on 2 cores."
+    [ -x "${target:?}/debug/etcd" ] || echo "The first build takes up to 15 minutes on 2 cores."
     check "cargo build" build
 }

@@ -183,10 +183,10 @@ impl Start<'_> {
             Move::MakeWayForRestore => dir.make_way_for_restore(),
             Move::Convert => adoption::adopt(dir.clone(), config, dialer, http).await,
             Move::SetAside => dir.set_removed_aside(),
-            Move::FinishReplacement => {
+            Move::RecordRepair => {
                 let rejoin =
                     &surveyed.survey.marks.replaced.as_ref().context("no replacement has begun")?.rejoin;
-                let old_files = dir.finish_replacement(rejoin, &surveyed.repairs)?.display().to_string();
+                let old_files = dir.record_repair(rejoin, &surveyed.repairs)?.display().to_string();
                 warn!(
                     reason = rejoin.reason,
                     old_files,
@@ -235,6 +235,7 @@ impl Start<'_> {
         else {
             unreachable!("only a member with a lost log retires")
         };
+        census::announce(None, self.http);
         self.report_damage(&rejoin.reason);
         let request = RetireRequest { member_id: own.identity.member_id, history: Some(history.clone()) };
         let mut removed = self.dir.check_replaceable();

@@ -37,6 +37,8 @@ struct Locks {
     /// The lock of a log outside the member's directory.
     wal: Option<Lock>,
     member: Lock,
+    /// True if this process has made the names of the member's folders durable.
+    has_synced_folders: bool,
 }
 
 impl DataDir {
@@ -131,13 +133,12 @@ impl DataDir {
     pub fn prepare(&self) -> anyhow::Result<()> {
         self.change(|places| {
             self.lock_log()?;
-            let mut batch = Batch::default();
-            for folder in [&places.wal, &places.states()].into_iter().filter(|folder| !folder.exists()) {
-                batch
-                    .create_folder(folder)
-                    .with_context(|| format!("create directory {}", folder.display()))?;
+            // A killed process may have created the folders, and synced nothing.
+            let has_synced_folders = self.locks().has_synced_folders;
+            let mut batch = if has_synced_folders { Batch::default() } else { self.create_folders()? };
+            if !has_synced_folders || !places.states().exists() {
+                batch.create_folder(&places.states()).context("create the directory of the state")?;
             }
-            self.include_new_folders(&mut batch);
             batch.remove(&places.initial_restore()).context("remove the mark of --initial-restore")?;
             batch.sync().context("sync the new directories")?;
             record_copy::mend(places)?;
@@ -188,8 +189,15 @@ impl DataDir {
 
     /// The changes before a new member's record: its folders exist, and the records of an earlier log are gone.
     fn begin_member(&self) -> anyhow::Result<Batch> {
+        remove_all(&self.places.records_of_log())?;
+        let batch = self.create_folders()?;
+        // The record follows only after a sync of this batch.
+        self.locks().has_synced_folders = true;
+        Ok(batch)
+    }
+
+    fn create_folders(&self) -> anyhow::Result<Batch> {
         let places = &self.places;
-        remove_all(&places.records_of_log())?;
         let mut batch = Batch::default();
         self.include_new_folders(&mut batch);
         for folder in [places.data_dir(), &places.member, &places.snap(), &places.wal] {
@@ -200,7 +208,7 @@ impl DataDir {
 
     /// Includes the folders that were created for the locks, once.
     fn include_new_folders(&self, batch: &mut Batch) {
-        let Locks { wal, member } = &mut *self.locks();
+        let Locks { wal, member, .. } = &mut *self.locks();
         for lock in wal.iter_mut().chain([member]) {
             lock.new_folders.drain(..).for_each(|folder| batch.include(&folder));
         }
@@ -340,7 +348,7 @@ impl DataDir {
 
     /// Records the repair, and moves the old files to `member/damaged`. Returns that folder. The member must already have its
     /// new id.
-    pub fn finish_replacement(&self, rejoin: &Rejoin, repairs: &Repairs) -> anyhow::Result<PathBuf> {
+    pub fn record_repair(&self, rejoin: &Rejoin, repairs: &Repairs) -> anyhow::Result<PathBuf> {
         // Start from the list of the old member each time, so that a call that is repeated after a crash counts the
         // repair once.
         repairs.continue_list(&Places::in_folder(aside::folder(&self.places, ASIDE_REPLACED)));
@@ -363,7 +371,7 @@ fn take_locks(places: &Places) -> anyhow::Result<Locks> {
     // A folder without this file may be that of a log whose disk is not mounted.
     let is_log_known = places.wal.join(LOCK).exists() && is_log_outside(places)?;
     let wal = is_log_known.then(|| Lock::take(&places.wal)).transpose()?;
-    Ok(Locks { wal, member })
+    Ok(Locks { wal, member, has_synced_folders: false })
 }
 
 fn is_log_outside(places: &Places) -> anyhow::Result<bool> {

@@ -61,8 +61,12 @@ pub(crate) fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// The regular files in a folder whose names end with `suffix`.
 pub(crate) fn files(dir: &Path, suffix: &str) -> io::Result<Vec<PathBuf>> {
-    let mut found = entries(dir)?;
-    found.retain(|path| name_of(path).ends_with(suffix) && path.is_file() && !path.is_symlink());
+    let mut found = Vec::new();
+    for path in entries(dir)? {
+        if name_of(&path).ends_with(suffix) && fs::symlink_metadata(&path)?.is_file() {
+            found.push(path);
+        }
+    }
     Ok(found)
 }
 

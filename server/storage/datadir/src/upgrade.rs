@@ -12,6 +12,7 @@ use tracing::info;
 
 use crate::files::{entries, files, name_of, remove_all};
 use crate::layout::{LOG_END_FILE, Places, RECORD_COPY, STAGING};
+use crate::lock::Lock;
 use crate::record::{NEWEST, Record};
 use crate::record_copy;
 
@@ -88,6 +89,10 @@ pub(crate) fn finish_conversion(places: &Places) -> anyhow::Result<()> {
         let mut batch = Batch::default();
         let renamed = batch.rename(&staging, &places.member).and_then(|()| batch.sync());
         renamed.with_context(|| format!("rename to {}", places.member.display()))?;
+    }
+    if staging.exists() {
+        // A restore that still runs holds this lock.
+        drop(Lock::take(&staging)?);
     }
     // If the path to the directory contained a link, the earlier release wrote the new log there.
     ensure!(

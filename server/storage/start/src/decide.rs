@@ -1,7 +1,8 @@
 //! The rules of a start. In each function, the first row that fits decides.
 //!
 //! ```text
-//!   decide ─┬─ own files ─┬─ usable ──────► with_usable_data
+//!   decide ─┬─ an unfinished move, a removal, files of etcd or of an older format ─► move, or refuse
+//!           ├─ own files ─┬─ usable ──────► with_usable_data
 //!           │             └─ log is lost ─► with_lost_log
 //!           └─ no data ───┬─ has given up its id ───────────► rejoin
 //!                         ├─ --auto-membership ─────────────► found_or_apply ─┐
@@ -10,6 +11,8 @@
 //! ```
 //!
 //! A `?` after a look at the census means: if these peers were not asked yet, the next step is to ask them.
+//! `survey.covered` is the list of members that the directory has recorded. An *offer* names the new cluster that an empty
+//! member would found. A cluster is *unused* until it has keys or has served clients.
 //!
 //! Invariants
 //!  1. Raft never runs under an id whose log may lack a vote or an acknowledged entry.
@@ -33,6 +36,7 @@ type Decided = Result<Step, Question>;
 /// The next step of a starting member.
 pub fn decide(facts: Facts<'_>) -> Step {
     let Facts { intent, survey: Survey { disk, marks, data, .. }, .. } = facts;
+    // --force-new-cluster revives a removed member: the rows for its own files decide, and its run deletes the mark.
     let stays_removed = marks.is_removed && !intent.forces;
     let decided = match disk {
         _ if data.is_some() != intent.inspects(disk, marks) => {
@@ -62,7 +66,8 @@ pub fn decide(facts: Facts<'_>) -> Step {
         Disk::OfEtcd(_) if intent.adopts => change(Move::Convert),
         Disk::OfEtcd(flaw) | Disk::Unusable(flaw) => refuse(Refusal::Files(flaw.clone())),
 
-        Disk::Own(_) if marks.replaced.is_some() => change(Move::FinishReplacement),
+        // The last step of a repair: `Retire`, `Finish` moves the files aside, `Apply` gets a new id, and then this one.
+        Disk::Own(_) if marks.replaced.is_some() => change(Move::RecordRepair),
         Disk::Own(own) => match data {
             Some(Data::Usable { is_empty, members }) => with_usable_data(facts, own, *is_empty, members),
             Some(Data::LostLog { reason, is_fenced_restore }) => {
@@ -82,7 +87,7 @@ pub fn claim(Facts { intent, survey, memory, .. }: Facts<'_>) -> Option<Claim> {
     let new = memory.list.as_ref().and_then(|list| list.new_cluster.as_ref().ok());
     match (&survey.disk, &survey.data) {
         (Disk::Own(own), Some(Data::LostLog { is_fenced_restore: true, .. })) => {
-            Some(Claim::Restored { cluster_id: own.identity.cluster_id })
+            memory.retiring.is_none().then_some(Claim::Restored { cluster_id: own.identity.cluster_id })
         }
         _ if survey.marks.replaced.is_some() => None,
         (Disk::Emptied(Emptied { may_be_unmounted: true, .. }), _) => None,
@@ -134,7 +139,8 @@ fn with_lost_log(facts: Facts<'_>, own: &Founding, reason: &str, is_fenced_resto
     let is_wanted = intent.is_automatic || survey.marks.wants_repair;
 
     // A member that was restored before the others was fenced by its old leader. Once they are restored too, that history is gone.
-    if is_fenced_restore {
+    // A member that retires has heard that the history still exists. Later silence does not undo that.
+    if is_fenced_restore && memory.retiring.is_none() {
         let others = without(survey.covered.as_deref().unwrap_or_default(), member_id);
         let answers = census.of_all(&others)?;
         let knew_it: Vec<bool> = answers
@@ -203,19 +209,15 @@ fn rejoin(facts: Facts<'_>, Replaced { rejoin, old_files }: &Replaced) -> Decide
     if intent.forces {
         return refuse(Refusal::ForcedWithoutId(old_files));
     }
-    let application = match latest(&census.running(&rejoin.peer_urls)?, rejoin.cluster_id) {
-        Err(obstacle) => Err(obstacle),
-        Ok(cluster) => {
-            // With --auto-membership, a former voter also joins as a learner, and later asks for its own promotion.
-            let is_learner = rejoin.is_learner || intent.is_automatic;
-            let urls = rejoin.own_urls.clone();
-            checked(
-                facts,
-                Application { clusters: vec![cluster.clone()], urls, is_learner, was_removed: true },
-            )?
-        }
+    let cluster = match latest(&census.running(&rejoin.peer_urls)?, rejoin.cluster_id) {
+        Ok(cluster) => cluster.clone(),
+        Err(obstacle) => return Ok(Step::Wait(Wait::WithoutId(old_files, obstacle))),
     };
-    Ok(application.map_or_else(|obstacle| Step::Wait(Wait::WithoutId(old_files, obstacle)), Step::Apply))
+    // With --auto-membership, a former voter also joins as a learner, and later asks for its own promotion.
+    let is_learner = rejoin.is_learner || intent.is_automatic;
+    let urls = rejoin.own_urls.clone();
+    let application = Application { clusters: vec![cluster], urls, is_learner, was_removed: true };
+    apply(facts, application, |obstacle| Wait::WithoutId(old_files, obstacle))
 }
 
 /// `--initial-cluster-state=new`: the ids follow from the flags. As in etcd, the first peer that runs decides.
@@ -289,7 +291,7 @@ fn found_or_apply(facts: Facts<'_>, list: &List, new: &Founding) -> Decided {
             Some(obstacle) => wait_empty(obstacle),
             None if !missing.is_empty() => wait_empty(Obstacle::MissingFounders(missing)),
             None if !intent.restores_backup => Ok(Step::Found(new.clone())),
-            // Only one member restores, so the members cannot restore different states.
+            // Only the member with the lowest name restores, so the members cannot restore different states.
             None if *first == intent.name => change(Move::RestoreBackup),
             None => wait_empty(Obstacle::OtherRestores(first.clone())),
         };
@@ -317,7 +319,7 @@ fn found_or_apply(facts: Facts<'_>, list: &List, new: &Founding) -> Decided {
     used.sort_by_key(|cluster| !cluster.is_serving);
     let clusters = used.into_iter().cloned().collect();
     let application = Application { clusters, urls: intent.peer_urls.clone(), is_learner: true, was_removed };
-    checked(facts, application)?.map_or_else(wait_empty, |application| Ok(Step::Apply(application)))
+    apply(facts, application, Wait::Empty)
 }
 
 /// The last rules before a member without data stores an id (`decisions/0034-snap-and-wal.md`).
@@ -370,21 +372,18 @@ fn has_run(facts: Facts<'_>, member_id: u64, witness: &Member) -> Step {
     })
 }
 
-/// Checks that the leader may replace the members that have this member's URLs.
-fn checked(
-    facts: Facts<'_>,
-    mut application: Application,
-) -> Result<Result<Application, Obstacle>, Question> {
+/// Applies for an id, if the leader may replace the members that have this member's URLs.
+fn apply(facts: Facts<'_>, mut application: Application, wait: impl FnOnce(Obstacle) -> Wait) -> Decided {
     application.clusters.retain(|cluster| !cluster.is_of_etcd);
     if application.clusters.is_empty() {
-        return Ok(Err(Obstacle::Etcd));
+        return Ok(Step::Wait(wait(Obstacle::Etcd)));
     }
     let listed = application.clusters.iter().flat_map(|cluster| &cluster.members);
     let former = urls_of(listed.filter(|member| application.urls.iter().any(|url| member.has_url(url))));
     // This process lists no members yet, so an answer comes from another one. SILENCE: without one, the former member is removed.
     Ok(match facts.census.running(&former)?.is_empty() {
-        true => Ok(application),
-        false => Err(Obstacle::UrlInUse(application.urls.join(","))),
+        true => Step::Apply(application),
+        false => Step::Wait(wait(Obstacle::UrlInUse(application.urls.join(",")))),
     })
 }
 

@@ -57,7 +57,7 @@ pub enum Move {
     /// Moves the files of a removed member to `member.removed`.
     SetAside,
     /// Records a repair, and moves the old files to `member/damaged`.
-    FinishReplacement,
+    RecordRepair,
     /// Removes the fence of a restored member.
     LiftFence,
 }

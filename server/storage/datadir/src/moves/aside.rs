@@ -34,8 +34,16 @@ use crate::layout::{
 pub(crate) fn folder(places: &Places, name: &str) -> PathBuf {
     let beside = places.beside(name);
     let inside = places.member.join(name);
-    let is_inside = inside.exists() || !beside.exists() && is_apart(&places.member, places.data_dir());
-    if is_inside { inside } else { beside }
+    // A move ends where it has begun, also if the directory was copied to other disks since.
+    let begun = [&inside, &beside].into_iter().find(|aside| moving(aside).exists());
+    let existing = begun.or_else(|| [&inside, &beside].into_iter().find(|aside| aside.exists()));
+    let usual = if is_apart(&places.member, places.data_dir()) { &inside } else { &beside };
+    existing.unwrap_or(usual).clone()
+}
+
+/// The name of the folder `aside` until all files are there.
+fn moving(aside: &Path) -> PathBuf {
+    aside.with_file_name(format!("{}{MOVING}", name_of(aside)))
 }
 
 /// Checks that [`move_all`] can finish.
@@ -107,7 +115,7 @@ pub(crate) fn snap_folder(
 }
 
 fn move_to(places: &Places, name: &str, aside: &Path) -> anyhow::Result<()> {
-    let moving = aside.with_file_name(format!("{name}{MOVING}"));
+    let moving = moving(aside);
     if !moving.exists() {
         check(places, name)?;
         if aside.exists() {

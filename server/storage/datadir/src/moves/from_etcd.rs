@@ -18,6 +18,7 @@
 //! etcd is kept, because an etcd with old votes could elect a second leader. The conversion counts once the marker has
 //! replaced `member/snap/db`.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -25,6 +26,7 @@ use std::{fs, io};
 use anyhow::{Context, ensure};
 use durable::{Batch, kill_point};
 use snapshot::directory::is_database;
+use tracing::warn;
 
 use super::{in_place, keeping};
 use crate::etcd_files::EtcdFiles;
@@ -163,7 +165,7 @@ fn move_log(places: &Places) -> io::Result<()> {
     batch.include(&new_log);
     batch.sync()?;
     // A power cut may bring the empty folder back, which does no harm.
-    batch.remove(&new_log)
+    remove_leftover(&new_log, &mut batch)
 }
 
 /// Moves the state to its place, and deletes etcd's database. The deletions stay in the batch.
@@ -190,5 +192,16 @@ fn move_state(places: &Places, batch: &mut Batch) -> io::Result<()> {
         batch.remove(&places.database())?;
     }
     let snapshots = [files(&places.snap(), ETCD_SNAPSHOT)?, files(&places.snap(), ".snap.db")?].concat();
-    snapshots.iter().chain([&states.join(SOURCE)]).try_for_each(|path| batch.remove(path))
+    snapshots.iter().chain([&states.join(SOURCE)]).try_for_each(|path| remove_leftover(path, batch))
+}
+
+/// The member works beside such a file. So only an error of the disk stops it.
+fn remove_leftover(path: &Path, batch: &mut Batch) -> io::Result<()> {
+    match batch.remove(path) {
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ResourceBusy) => {
+            warn!(path = %path.display(), %error, "cannot remove a file that is no longer needed");
+            Ok(())
+        }
+        removed => removed,
+    }
 }

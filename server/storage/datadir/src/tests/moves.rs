@@ -44,6 +44,32 @@ fn no_folder_with_a_disk_of_its_own_moves_whatever_step_is_killed() {
     }
 }
 
+/// Regression: the move began again beside `member`, and each further round deleted the files of the one before.
+#[test]
+fn a_move_that_has_begun_on_a_disk_of_its_own_ends_in_a_copy_of_the_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let places = Places::in_data_dir(root.path());
+    found(&places, 2);
+    put(&places.wal.join(SEGMENT), "entries");
+    fs::create_dir(places.member.join("member.old.moving")).unwrap();
+    let dir = DataDir::lock(places.clone()).unwrap();
+    dir.finish(&Interrupted::Aside("member.old".to_owned())).unwrap();
+    assert_eq!(dir.survey().unwrap().0, Disk::Blank);
+    assert!(places.member.join("member.old/wal").join(SEGMENT).exists());
+}
+
+#[test]
+fn the_files_of_a_restore_that_still_runs_stay() {
+    let root = tempfile::tempdir().unwrap();
+    let places = Places::in_data_dir(root.path());
+    let dir = DataDir::lock(places.clone()).unwrap();
+    let staging = places.beside(crate::layout::STAGING);
+    let _restore = crate::lock::Lock::take(&staging).unwrap();
+    let refusal = format!("{:#}", dir.finish(&Interrupted::OldConversion).unwrap_err());
+    assert!(refusal.contains("is in use by another process"), "{refusal}");
+    assert!(staging.exists());
+}
+
 #[test]
 fn a_disk_inside_the_state_is_refused_before_anything_moves() {
     let root = tempfile::tempdir().unwrap();
@@ -105,7 +131,7 @@ fn after_a_kill_at_any_step_of_a_replacement_the_member_has_one_id_and_its_old_f
                     if disk == Disk::Blank {
                         dir.save_founding(founding(3))?;
                     }
-                    dir.finish_replacement(&replaced.rejoin, &repairs())?;
+                    dir.record_repair(&replaced.rejoin, &repairs())?;
                 }
                 anyhow::Ok(())
             };

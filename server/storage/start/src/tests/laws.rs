@@ -218,7 +218,7 @@ fn has_evidence(Case { intent, survey, others, census, step }: &Case<'_>) -> boo
             *disk == Disk::Restored || matches!(disk, Disk::OfEtcd(_)) && intent.adopts
         }
         Step::Move(Move::SetAside) => marks.is_removed && intent.is_automatic && !intent.forces,
-        Step::Move(Move::FinishReplacement) => matches!(disk, Disk::Own(_)) && marks.replaced.is_some(),
+        Step::Move(Move::RecordRepair) => matches!(disk, Disk::Own(_)) && marks.replaced.is_some(),
         Step::Move(Move::LiftFence) => {
             let Disk::Own(Founding { identity, .. }) = disk else { return false };
             matches!(data, Some(Data::LostLog { is_fenced_restore: true, .. }))
@@ -264,8 +264,8 @@ fn each_step_has_its_evidence_and_silence_counts_only_in_known_rows() {
         Vec::from_iter(despite_silence),
         ["Apply", "Found", "Join", "Move LiftFence", "Retire", "Run"]
     );
-    // 5 steps, 10 moves and 5 waits. Of the 18 refusals, `rows.rs` has `Impossible`, `Flags` and `TooManyLearners`.
-    assert_eq!(reached.len(), 35, "{reached:#?}");
+    // 5 steps, 10 moves and 5 waits. Of the 19 refusals, `rows.rs` has `Impossible`, `Flags` and `TooManyLearners`.
+    assert_eq!(reached.len(), 36, "{reached:#?}");
 }
 
 /// A refusal is a value, and has no access to the disk. So it can only follow a change that an earlier step has made. This

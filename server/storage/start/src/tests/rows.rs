@@ -88,6 +88,28 @@ fn a_member_without_data_refuses_with_etcds_texts() {
     }
 }
 
+/// Regression: two such members lifted their fences when the member with the old data missed one census.
+#[test]
+fn a_restored_member_that_has_met_its_old_history_keeps_its_fence() {
+    let own = founding(3);
+    let restored = Peer::Waiting(Claim::Restored { cluster_id: own.identity.cluster_id });
+    let intent = Intent { is_automatic: true, ..intent(3) };
+    let survey = Survey {
+        data: Some(Data::LostLog { reason: String::new(), is_fenced_restore: true }),
+        covered: Some(own.founders.clone()),
+        ..survey(Disk::Own(own))
+    };
+    let (step, census) = settle(&intent, &survey, &list(3), &[silent(), restored.clone(), silent()]);
+    assert_eq!(step, Step::Move(Move::LiftFence));
+
+    let (step, _) = settle(&intent, &survey, &list(3), &[silent(), restored, Peer::Running(cluster(3, 0))]);
+    let Step::Retire { rejoin, .. } = step else { panic!("{step:?}") };
+    let memory = Memory { retiring: Some(rejoin), ..Memory::default() };
+    let facts = Facts { intent: &intent, survey: &survey, census: &census, memory: &memory };
+    assert_eq!(decide(facts), Step::Wait(Wait::Unrepaired(String::new(), Obstacle::Silence)));
+    assert_eq!(claim(facts), None);
+}
+
 #[test]
 fn a_survivor_needs_the_word_of_the_lost_voters_and_the_latest_log() {
     let ending = |index| Cluster { log_end: Some((EtcdTerm::new(2), LogIndex::new(index))), ..cluster(3, 0) };
