@@ -146,6 +146,12 @@ impl Disk {
         (!self.switches().is_hanging()).then(|| self.switches().sync_time())
     }
 
+    /// From now on, the disk has the limits of a Windows share: it refuses links, sockets and `chmod`, and renames no folder
+    /// with an open file.
+    pub fn become_share(&self, can_sync_folders: bool) {
+        self.switches().become_share(can_sync_folders);
+    }
+
     /// While the disk fails, writes and syncs return an I/O error.
     pub fn set_failing(&self, failing: bool) {
         self.switches().set_failing(failing);

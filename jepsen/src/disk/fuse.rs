@@ -178,6 +178,9 @@ impl Filesystem for Served {
         _flags: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
+        if mode.is_some() && self.shared.switches.is_share() {
+            return reply.error(Errno::EPERM);
+        }
         self.write(
             move |shared, tree| {
                 if let Some(size) = size {
@@ -212,6 +215,9 @@ impl Filesystem for Served {
         _rdev: u32,
         reply: ReplyEntry,
     ) {
+        if self.shared.switches.is_share() {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
         self.make(request, (parent, name), false, mode, |made| answer_entry(made, reply));
     }
 
@@ -284,6 +290,12 @@ impl Filesystem for Served {
             if flags.contains(RenameFlags::RENAME_EXCHANGE) {
                 return Err(Errno::EINVAL);
             }
+            if shared.switches.is_share() && flags.contains(RenameFlags::RENAME_NOREPLACE) {
+                return Err(Errno::EINVAL);
+            }
+            if shared.switches.is_share() && tree.has_open_file(tree.lookup(parent.0, &name)?) {
+                return Err(Errno::EACCES);
+            }
             let replaced = tree.lookup(newparent.0, &newname);
             if flags.contains(RenameFlags::RENAME_NOREPLACE) && replaced.is_ok() {
                 return Err(Errno::EEXIST);
@@ -296,6 +308,9 @@ impl Filesystem for Served {
     }
 
     fn link(&self, _: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        if self.shared.switches.is_share() {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
         let newname = newname.to_owned();
         self.write(
             move |_, tree| {
@@ -402,6 +417,9 @@ impl Filesystem for Served {
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        if self.shared.switches.lacks_folder_syncs() {
+            return reply.error(Errno::EINVAL);
+        }
         let sync = move |_: &Shared, tree: &mut Tree| {
             tree.sync_directory(ino.0);
             Ok(())

@@ -15,6 +15,8 @@ pub struct Switches {
     /// Bytes that still fit on a full disk.
     free_space: AtomicU64,
     failing: AtomicBool,
+    is_share: AtomicBool,
+    lacks_folder_syncs: AtomicBool,
     /// The syncs that succeed before the disk fails. `None`: all.
     syncs_left: Mutex<Option<u64>>,
     refused: AtomicU64,
@@ -60,6 +62,19 @@ impl Switches {
 
     pub fn free_space(&self) -> u64 {
         self.free_space.load(Ordering::Relaxed)
+    }
+
+    pub fn become_share(&self, can_sync_folders: bool) {
+        self.is_share.store(true, Ordering::Relaxed);
+        self.lacks_folder_syncs.store(!can_sync_folders, Ordering::Relaxed);
+    }
+
+    pub fn is_share(&self) -> bool {
+        self.is_share.load(Ordering::Relaxed)
+    }
+
+    pub fn lacks_folder_syncs(&self) -> bool {
+        self.lacks_folder_syncs.load(Ordering::Relaxed)
     }
 
     pub fn set_failing(&self, failing: bool) {

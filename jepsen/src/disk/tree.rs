@@ -95,6 +95,13 @@ impl Tree {
         })
     }
 
+    /// Returns true if this is a directory with an open file, at any depth.
+    pub fn has_open_file(&self, number: u64) -> bool {
+        let Ok(directory) = self.directory(number) else { return false };
+        let mut inner = directory.names.values();
+        inner.any(|inner| self.node(*inner).is_ok_and(|node| node.opens > 0) || self.has_open_file(*inner))
+    }
+
     pub fn directory(&self, number: u64) -> Result<&Directory> {
         match &self.node(number)?.kind {
             Kind::Directory(directory) => Ok(directory),

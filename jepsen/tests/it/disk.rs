@@ -3,6 +3,7 @@
 mod files;
 mod members;
 mod procedures;
+mod shares;
 
 use jepsen::disk::{Disk, NameSync};
 use tests::skipped;

@@ -111,9 +111,10 @@ impl Bars {
     }
 }
 
-/// A new temporary directory.
+/// A new temporary directory for a state. It lies in `parent`, if a state can be written there.
 pub(crate) fn workspace(parent: &Path) -> Result<Workspace, Failure> {
-    Workspace::new(parent).map_err(|error| {
+    let parent = if durable::can_sync(parent) { parent.to_owned() } else { object::temporary_directory() };
+    Workspace::new(&parent).map_err(|error| {
         let parent = parent.display();
         let error = gotext::io_error(&error);
         Failure::general(format!("cannot create a temporary directory in {parent}: {error}"))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use jepsen::disk::{Loss, NameSync};
+use proto::etcdserverpb as pb;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tests::{Client, Cluster, Member, Options, Program, Shape, eventually, files};
@@ -57,12 +58,12 @@ async fn cut_after_each_sync(
     Ok(())
 }
 
-async fn fill(client: &Client, count: i64) -> Result<()> {
+pub(super) async fn fill(client: &Client, count: i64) -> Result<()> {
     let put = async |number| client.put(format!("{PREFIX}{number}"), "value").await.map(drop);
     Ok(stream::iter(0..count).map(put).buffer_unordered(50).try_collect().await?)
 }
 
-async fn has(member: &Member, count: i64) -> Result<()> {
+pub(super) async fn has(member: &Member, count: i64) -> Result<()> {
     let client = member.connect().await?;
     let found = eventually("a count", || async { Ok(client.count(PREFIX).await?) }).await?;
     ensure!(found == count, "it has {found} of {count} keys");
@@ -70,13 +71,13 @@ async fn has(member: &Member, count: i64) -> Result<()> {
 }
 
 /// Starts the member, and writes a key.
-async fn serve(member: &mut Member) -> Result<()> {
+pub(super) async fn serve(member: &mut Member) -> Result<()> {
     member.start_again().await?;
     Ok(member.connect().await?.put("acknowledged", "").await.map(drop)?)
 }
 
 /// Starts the member again. It must have the keys, and that of [`serve`] if it was acknowledged.
-async fn serves_again(member: &mut Member, count: i64, was_acknowledged: bool) -> Result<()> {
+pub(super) async fn serves_again(member: &mut Member, count: i64, was_acknowledged: bool) -> Result<()> {
     member.start_again().await?;
     has(member, count).await?;
     ensure!(
@@ -86,19 +87,49 @@ async fn serves_again(member: &mut Member, count: i64, was_acknowledged: bool) -
     Ok(())
 }
 
-fn run(command: &mut Command) -> Result<()> {
+pub(super) fn run(command: &mut Command) -> Result<()> {
     let output = command.output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 
 /// A stopped etcd with 100 keys, and its directory.
-async fn stopped_etcd(etcd: Program) -> Result<(Member, PathBuf)> {
+pub(super) async fn stopped_etcd(etcd: Program) -> Result<(Member, PathBuf)> {
     let mut member = Member::start(etcd).await?;
     fill(&member.connect().await?, 100).await?;
     member.terminate().await?;
     let dir = member.data_dir();
     Ok((member, dir))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_start() -> Result<()> {
+    let mut member = Member::prepare(Options::new(Program::ours()))?;
+    let afterwards = async |member: &mut Member, done| serves_again(member, 0, done).await;
+    cut_after_each_sync(&mut member, None, serve, afterwards).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join() -> Result<()> {
+    let mut cluster = Cluster::start(Shape::new(Program::ours(), 1)).await?;
+    let leader = cluster.client(0);
+    fill(&leader, 100).await?;
+    let at = cluster.add_learner(Program::ours(), &["--serve-as-learner"]).await?;
+    // Each round has an empty disk, and so needs a new id.
+    let procedure = async |learner: &mut Member| {
+        let members = leader.members(true).await?.members;
+        let id = members.iter().find(|member| member.is_learner).context("no learner")?.id;
+        leader.cluster.clone().member_remove(pb::MemberRemoveRequest { id }).await?;
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![learner.peer_url()], is_learner: true };
+        eventually("a new id", || async { Ok(leader.cluster.clone().member_add(request.clone()).await?) })
+            .await?;
+        learner.start_again().await?;
+        has(learner, 100).await
+    };
+    let afterwards = async |learner: &mut Member, _| serves_again(learner, 100, false).await;
+    cut_after_each_sync(&mut cluster[at], None, procedure, afterwards).await?;
+    cluster.hide_logs();
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,11 +3,9 @@
 //! The member keeps its id, term, vote and entries. The database only gets another name, so its size does not matter. The
 //! member imports it while it already votes.
 
-use std::fs::File;
-use std::io::Write;
-
 use anyhow::{bail, ensure};
 use datadir::{DataDir, EtcdFiles, Founding};
+use durable::Batch;
 use numbering::{EtcdTerm, LogIndex};
 use prost::Message as _;
 use proto::command::EtcdEntry;
@@ -36,13 +34,11 @@ pub fn replace(dir: &DataDir, left: &EtcdFiles, rules: &EtcdEntry) -> anyhow::Re
     datadir::make_dir(&files)?;
     link(&left.db, &files.join(DATABASE))?;
     let snapshot = Some(Snapshot::decode(&hard_state.roster.raft_snapshot(hard_state.applied)[..])?);
-    let mut message = File::create(files.join(MESSAGE))?;
-    message.write_all(
-        &Message { kind: Kind::Snapshot.into(), snapshot, ..Message::default() }.encode_to_vec(),
-    )?;
-    message.sync_all()?;
-    // This syncs the directory too.
-    datadir::write(&files, RELEASE, format!("3.{}.{}", rules.minor, rules.patch))?;
+    let message = Message { kind: Kind::Snapshot.into(), snapshot, ..Message::default() };
+    let mut batch = Batch::default();
+    batch.replace(&files.join(MESSAGE), message.encode_to_vec())?;
+    batch.replace(&files.join(RELEASE), format!("3.{}.{}", rules.minor, rules.patch))?;
+    batch.sync()?;
 
     let entries =
         hard_state.entries.iter().map(|entry| Ok(entries::to_log(Entry::decode(&entry[..])?, rules)));

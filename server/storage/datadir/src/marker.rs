@@ -16,14 +16,15 @@ use tracing::warn;
 /// Creates the socket, unless the path exists.
 pub(super) fn create_socket(place: &Path) {
     match mknodat(CWD, place, FileType::Socket, Mode::RUSR | Mode::WUSR, 0) {
-        Ok(()) | Err(Errno::EXIST) => {}
+        // A share has no sockets. `set` warns if the regular file does not follow.
+        Ok(()) | Err(Errno::EXIST | Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM) => {}
         Err(error) => warn_of(place, &error.into()),
     }
 }
 
 /// Replaces the socket by the regular file, or the file by the socket. The member works without either.
 pub(super) fn set(place: &Path, is_file: bool) {
-    if is_marker_file(place) == is_file {
+    if is_marker_file(place) == is_file && place.exists() {
         return;
     }
     // One rename replaces the marker, so the path exists at each moment.

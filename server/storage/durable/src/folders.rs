@@ -23,6 +23,11 @@ pub fn sync_folder(folder: &Path) -> io::Result<()> {
     unless_unsupported(File::open(folder)?.sync_all())
 }
 
+/// Returns false if the file system of this folder lacks the sync of folders. RocksDB cannot write there.
+pub fn can_sync(folder: &Path) -> bool {
+    !File::open(folder).and_then(|folder| folder.sync_all()).is_err_and(|error| is_unsupported(&error))
+}
+
 /// Writes the name of `path` to disk.
 ///
 /// # Errors
@@ -41,9 +46,13 @@ pub(crate) fn sync_if_readable(folder: &Path) -> io::Result<()> {
 
 fn unless_unsupported(synced: io::Result<()>) -> io::Result<()> {
     match synced {
-        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
+        Err(error) if is_unsupported(&error) => Ok(()),
         synced => synced,
     }
+}
+
+fn is_unsupported(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
 }
 
 /// Creates a private folder and its missing ancestors, and syncs nothing. Returns the new folders, the deepest first.
@@ -87,6 +96,7 @@ mod tests {
         assert_eq!(File::open("/proc").unwrap().sync_all().unwrap_err().kind(), ErrorKind::InvalidInput);
         sync_folder(Path::new("/proc")).unwrap();
         sync_parent(Path::new("/proc/self")).unwrap();
+        assert!(!can_sync(Path::new("/proc")) && can_sync(&std::env::temp_dir()));
         let [eio, einval, enospc, erofs, enosys, eopnotsupp] = [5, 22, 28, 30, 38, 95];
         let is_accepted = |code| unless_unsupported(Err(io::Error::from_raw_os_error(code))).is_ok();
         assert_eq!([einval, enosys, eopnotsupp].map(is_accepted), [true; 3]);

@@ -14,7 +14,7 @@ pub use batch::{Batch, replace};
 #[cfg(unix)]
 pub use files::symlink_or_copy;
 pub use files::{copy, link_or_copy};
-pub use folders::{create_folders, parent, rename_folder, sync_folder, sync_parent};
+pub use folders::{can_sync, create_folders, parent, rename_folder, sync_folder, sync_parent};
 pub use killing::kill_point;
 #[cfg(any(test, feature = "killing"))]
 pub use killing::killed_after;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::try_unfold;
-use tempfile::TempPath;
+use tempfile::{PathPersistError, TempPath};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 
@@ -239,7 +239,7 @@ impl Draft {
             self.file.sync_all().await?;
             blocking(move || {
                 let Some(path) = path else { return Ok(Created::Yes) };
-                let named = if if_new { path.persist_noclobber(&target) } else { path.persist(&target) };
+                let named = if if_new { persist_if_new(path, &target) } else { path.persist(&target) };
                 match named {
                     Err(error) if if_new && error.error.kind() == io::ErrorKind::AlreadyExists => {
                         return Ok(Created::AlreadyThere);
@@ -252,5 +252,21 @@ impl Draft {
             .await
         };
         finished.await.map_err(|error| self.directory.failed(&error, self.url.clone()))
+    }
+}
+
+/// A file system without links may be unable to refuse a taken name. A check then comes first, as for a bucket without conditions.
+fn persist_if_new(path: TempPath, target: &Path) -> Result<(), PathPersistError> {
+    match path.persist_noclobber(target) {
+        Err(PathPersistError { error, path })
+            if matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied) =>
+        {
+            match target.try_exists() {
+                Ok(false) => path.persist(target),
+                Ok(true) => Err(PathPersistError { error: io::ErrorKind::AlreadyExists.into(), path }),
+                Err(error) => Err(PathPersistError { error, path }),
+            }
+        }
+        named => named,
     }
 }
