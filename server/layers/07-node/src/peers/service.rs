@@ -121,15 +121,19 @@ impl PeerService {
     }
 
     /// Records the end of a state transfer in metrics and in the log.
-    fn record_transfer(&self, from: u64, succeeded: bool) {
+    fn record_transfer(&self, from: u64, failure: Option<&Status>) {
         let from = self.label(from);
         let network = &METRICS.network;
         let labels = [from.as_str()];
         network.snapshot_receive_inflight.with_label_values(&labels).set(0);
         let took = self.receiving.lock().take().map(|began| began.elapsed()).unwrap_or_default();
-        if !succeeded {
+        if let Some(failure) = failure {
             network.snapshot_receive_failures.with_label_values(&labels).inc();
-            return warn!(remote_peer_id = from, "failed to receive a database snapshot");
+            return warn!(
+                remote_peer_id = from,
+                error = failure.message(),
+                "failed to receive a database snapshot"
+            );
         }
         network.snapshot_receive_success.with_label_values(&labels).inc();
         network.snapshot_receive_seconds.with_label_values(&labels).observe(took.as_secs_f64());
@@ -263,23 +267,25 @@ impl Peer for PeerService {
         METRICS.network.snapshot_receive_inflight.with_label_values(&[&self.label(from)]).set(1);
         self.receiving.lock().get_or_insert_with(Instant::now);
         let progress = self.node.raft().service().on_offer_state(manifest).await;
-        progress.map(Response::new).inspect_err(|_| self.record_transfer(from, false))
+        progress.map(Response::new).inspect_err(|failure| self.record_transfer(from, Some(failure)))
     }
 
     async fn send_state(&self, request: Request<Streaming<pb::StateChunk>>) -> Answer<pb::StateProgress> {
         let (from, mut chunks) = self.accept(request).await?;
         while let Some(chunk) = chunks.next().await {
             let taken = async { self.node.raft().service().on_state_chunk(chunk?).await };
-            taken.await.inspect_err(|_| self.record_transfer(from, false))?;
+            taken.await.inspect_err(|failure| self.record_transfer(from, Some(failure)))?;
         }
         self.node.raft().service().state_progress().await.map(Response::new)
     }
 
     async fn install_state(&self, request: Request<pb::InstallRequest>) -> Answer<pb::InstallResponse> {
         let (from, request) = self.accept(request).await?;
-        self.history.check_install(&request).inspect_err(|_| self.record_transfer(from, false))?;
+        self.history
+            .check_install(&request)
+            .inspect_err(|failure| self.record_transfer(from, Some(failure)))?;
         let answer = self.node.raft().service().on_install_state(request).await;
-        self.record_transfer(from, answer.is_ok());
+        self.record_transfer(from, answer.as_ref().err());
         answer.map(Response::new)
     }
 
