@@ -10,8 +10,8 @@ run() {
     cp "$target/debug/etcd" "$target/debug/etcd-asserting"
     export ASSERTING_ETCD_BIN=${UNDER_TEST:-$target/debug/etcd-asserting}
     # The checkers must find each bug in a server without assertions, as a release is.
-    for crate in server state raftlog; do
-        unchecked+=(--config "profile.dev.package.$crate.debug-assertions=false")
+    for crate in server/layers/* state raftlog; do
+        unchecked+=(--config "profile.dev.package.${crate#*-}.debug-assertions=false")
     done
     cargo build --workspace --bin etcd --bin etcdctl --bin etcdutl --examples --features server/mutants "${unchecked[@]}"
     cp "$target/debug/etcd" "$target/debug/etcd-mutants"
