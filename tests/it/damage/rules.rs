@@ -10,7 +10,7 @@ use tonic::Code;
 use super::harm::flip_largest;
 use super::lone::Lone;
 use super::writes::{PREFIX, Writes};
-use super::{FINDING, ends_with, kill_at_rest, starts};
+use super::{FINDING, content, ends_with, is_unchanged, kill_at_rest, starts};
 use crate::cluster::divergence::{alarms, await_fence, change_value, set_check_interval};
 use crate::cluster::move_leader;
 use crate::mutant::rules;
@@ -252,6 +252,24 @@ async fn a_restored_directory_is_salvaged_without_its_manifest() -> Result<()> {
     let losses = writes.are_salvaged_from(&member).await?;
     ensure!(losses.len() == 1 && losses[0].starts_with("perhaps a table file"), "{losses:?}");
     Ok(())
+}
+
+/// Regression: the member founded a cluster in the wrong directory, and then advised a salvage of that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_data_directory_beside_a_purged_log_stays_empty() -> Result<()> {
+    let Lone { mut member, writes, .. } = Lone::new(ours(), false).await?;
+    let right = member.data_dir();
+    let wrong = member.dir().join("typo");
+    let before = content(&right)?;
+    member.options_mut().args.push(format!("--wal-dir={}", right.join("member/wal").display()));
+    member.options_mut().data_dir = Some(wrong.clone());
+    member.spawn()?;
+    ends_with(&mut member, "has none: check --data-dir").await?;
+    ensure!(!wrong.exists(), "it has left {:?}", files::list(&wrong));
+    is_unchanged(&right, &before)?;
+    member.options_mut().data_dir = Some(right);
+    member.start_again().await?;
+    writes.are_served_by(&member.connect().await?).await
 }
 
 /// Regression: RocksDB took the record for one of a recycled log, and the start never ended.

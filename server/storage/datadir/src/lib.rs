@@ -49,4 +49,4 @@ pub use open_files::storage_files_max;
 pub use record::{Cause, Fence};
 pub use repairs::{Forbidden, Repair, Repairs};
 pub use reserve::Reserve;
-pub use survey::{Disk, Emptied, Flaw, Interrupted, Marks};
+pub use survey::{Disk, Emptied, Flaw, Interrupted, LoneLog, Marks};

@@ -70,6 +70,15 @@ pub struct Emptied {
     pub may_be_unmounted: bool,
 }
 
+/// A log beside a blank directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LoneLog {
+    /// The id of its member.
+    pub owner: u64,
+    /// False if it lacks its first entries, and so needs a state.
+    pub is_whole: bool,
+}
+
 /// A fault of the files, with the next step for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use datadir::mixed::Waiting;
-use datadir::{Cause, Fence, Format, Places};
+use datadir::{Cause, Fence, Format, LoneLog, Places};
 use mutants::Rule;
 use numbering::{EtcdTerm, LogIndex};
 use proto::peer::{History, Sample};
@@ -87,10 +87,12 @@ impl From<anyhow::Error> for Unusable {
     }
 }
 
-/// The member whose log lies in the directory of the log. `None`: there is none, or it does not name its member.
-pub fn log_owner(places: &Places) -> Option<u64> {
-    let log = raftlog::Inspection::read(Arc::new(RealDisk::for_inspection(&places.wal, false)), None, None);
-    Some(log.ok()?.owner()).filter(|owner| *owner != 0)
+/// The log beside a blank directory. `None`: there is none, or it does not name its member.
+pub fn lone_log(places: &Places) -> Option<LoneLog> {
+    let disk = Arc::new(RealDisk::for_inspection(&places.wal, false));
+    let log = raftlog::Inspection::read(disk, None, None).ok()?;
+    let is_whole = log.state().purged.is_none();
+    (log.owner() != 0).then_some(LoneLog { owner: log.owner(), is_whole })
 }
 
 /// Reads the stored data of a member, and changes nothing.

@@ -42,9 +42,7 @@ pub fn decide(facts: Facts<'_>) -> Step {
         _ if data.is_some() != intent.inspects(disk, marks) => {
             impossible("data that does not fit its directory")
         }
-        _ if facts.survey.log_owner.is_some() && *disk != Disk::Blank => {
-            impossible("a foreign log beside data")
-        }
+        _ if facts.survey.lone_log.is_some() && *disk != Disk::Blank => impossible("a lone log beside data"),
         Disk::Interrupted(interrupted) => change(Move::Finish(interrupted.clone())),
 
         // A script for etcd has put other data into `snap` and `wal`.
@@ -274,8 +272,8 @@ fn found_or_apply(facts: Facts<'_>, list: &List, new: &Founding) -> Decided {
         return refuse(Refusal::MaybeUnmounted);
     }
     if intent.restores_backup && !survey.marks.awaits_backup {
-        return match survey.log_owner {
-            Some(owner) => refuse(Refusal::ForeignLog(owner)),
+        return match survey.lone_log {
+            Some(log) => refuse(Refusal::ForeignLog(log.owner)),
             None => change(Move::AwaitBackup),
         };
     }
@@ -330,8 +328,10 @@ fn before_first_id(Facts { survey, census, .. }: Facts<'_>, step: Step) -> Decid
         _ => return Ok(step),
     };
     let next_id = next.map(|next| next.identity.member_id);
-    if let Some(owner) = survey.log_owner.filter(|owner| Some(*owner) != next_id) {
-        return refuse(Refusal::ForeignLog(owner));
+    match survey.lone_log {
+        Some(log) if Some(log.owner) != next_id => return refuse(Refusal::ForeignLog(log.owner)),
+        Some(log) if !log.is_whole => return refuse(Refusal::LogWithoutState),
+        _ => {}
     }
     let (Disk::Emptied(emptied), Some(next)) = (&survey.disk, next) else { return Ok(step) };
 

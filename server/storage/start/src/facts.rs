@@ -1,7 +1,7 @@
 //! The facts from which a start decides.
 
 use datadir::url::Url;
-use datadir::{Disk, Forbidden, Founding, Marks, Member, Places, Rejoin};
+use datadir::{Disk, Forbidden, Founding, LoneLog, Marks, Member, Places, Rejoin};
 
 use crate::census::Census;
 
@@ -84,8 +84,8 @@ pub struct Survey {
     pub data: Option<Data>,
     /// The members in `member/covered`. `None`: that record is missing, damaged, or of another member.
     pub covered: Option<Vec<Member>>,
-    /// The member whose log lies beside a blank directory.
-    pub log_owner: Option<u64>,
+    /// The log that lies beside a blank directory.
+    pub lone_log: Option<LoneLog>,
     /// The rule that forbids a repair with a new id now.
     pub repair_ban: Option<Forbidden>,
 }

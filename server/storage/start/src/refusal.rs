@@ -43,6 +43,8 @@ pub enum Refusal {
     EmptiedWithoutMembers,
     /// The directory of the log has the log of the member with this id.
     ForeignLog(u64),
+    /// The directory is blank, and the member's log continues a state.
+    LogWithoutState,
     /// A founder meets members of etcd.
     FounderBesideEtcd,
     /// A joining member reaches no cluster.
@@ -126,6 +128,12 @@ impl Refusal {
                 "{}: the log belongs to member {owner:x}, and this member would get another id: check --data-dir and --wal-dir; \
                  if you have added this member again, move its old log out of that directory",
                 places.wal.display()
+            ),
+            Self::LogWithoutState => format!(
+                "the raft log in {} continues a state, but {} has none: check --data-dir, and whether its disk is mounted; if that data is \
+                 lost, replace this member, or restore a backup; see {GUIDES}/server/docs/runbooks.md#replace-a-dead-member",
+                places.wal.display(),
+                places.data_dir().display()
             ),
             Self::FounderBesideEtcd => "the other members run etcd: run `etcdctl member add --learner`, and start this member with --initial-cluster-state=existing".to_owned(),
             Self::NoCluster => format!(

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use datadir::url::Url;
 use datadir::{
-    Disk, Emptied, Flaw, Forbidden, Founding, Identity, Interrupted, Marks, Member, Places, Rejoin, Replaced,
+    Disk, Emptied, Flaw, Forbidden, Founding, Identity, Interrupted, LoneLog, Marks, Member, Places, Rejoin,
+    Replaced,
 };
 
 use crate::*;
@@ -43,7 +44,7 @@ fn intent(size: usize) -> Intent {
 }
 
 fn survey(disk: Disk) -> Survey {
-    Survey { disk, marks: Marks::default(), data: None, covered: None, log_owner: None, repair_ban: None }
+    Survey { disk, marks: Marks::default(), data: None, covered: None, lone_log: None, repair_ban: None }
 }
 
 /// The cluster of `founding`, in which the members from `first_started` on have published their URLs.

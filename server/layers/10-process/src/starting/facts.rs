@@ -93,9 +93,9 @@ pub(crate) fn survey(
         },
         Err(other) => Data::Unusable(other.to_string()),
     });
-    let log_owner = (disk == Disk::Blank).then(|| recovery::log_owner(places)).flatten();
+    let lone_log = (disk == Disk::Blank).then(|| recovery::lone_log(places)).flatten();
     let repair_ban = repairs.allow(Cause::LostLog).err();
-    Ok(Surveyed { survey: Survey { disk, marks, data, covered, log_owner, repair_ban }, stored, repairs })
+    Ok(Surveyed { survey: Survey { disk, marks, data, covered, lone_log, repair_ban }, stored, repairs })
 }
 
 fn usable_data(Usable { state, log, stands_in, .. }: &Usable) -> Data {

@@ -56,7 +56,9 @@ fn surveys(size: usize) -> Vec<Survey> {
         ]
         .map(survey),
     );
-    all.push(Survey { log_owner: Some(1), ..survey(Disk::Blank) });
+    for (owner, is_whole) in [(1, true), (own.identity.member_id, true), (own.identity.member_id, false)] {
+        all.push(Survey { lone_log: Some(LoneLog { owner, is_whole }), ..survey(Disk::Blank) });
+    }
 
     let other_id = Founding { identity: Identity { member_id: 1, ..own.identity }, ..own.clone() };
     for (former, may_be_unmounted, covered) in [
@@ -240,7 +242,7 @@ fn may_take_id(survey: &Survey, others: &[Peer], next: &Founding) -> bool {
         Disk::Emptied(it) if it.former.identity.member_id == member_id => {
             !it.may_be_unmounted && others.iter().all(is_harmless)
         }
-        _ => survey.log_owner.is_none(),
+        _ => survey.lone_log.is_none_or(|log| log.owner == member_id && log.is_whole),
     }
 }
 
@@ -264,8 +266,8 @@ fn each_step_has_its_evidence_and_silence_counts_only_in_known_rows() {
         Vec::from_iter(despite_silence),
         ["Apply", "Found", "Join", "Move LiftFence", "Retire", "Run"]
     );
-    // 5 steps, 10 moves and 5 waits. Of the 19 refusals, `rows.rs` has `Impossible`, `Flags` and `TooManyLearners`.
-    assert_eq!(reached.len(), 36, "{reached:#?}");
+    // 5 steps, 10 moves and 5 waits. Of the 20 refusals, `rows.rs` has `Impossible`, `Flags` and `TooManyLearners`.
+    assert_eq!(reached.len(), 37, "{reached:#?}");
 }
 
 /// A refusal is a value, and has no access to the disk. So it can only follow a change that an earlier step has made. This

@@ -34,7 +34,7 @@ fn facts_that_contradict_each_other_are_rejected() {
         own(),
         Survey { data: data.clone(), ..survey(Disk::Blank) },
         Survey { data: data.clone(), marks: removed, ..own() },
-        Survey { data, log_owner: Some(1), ..own() },
+        Survey { data, lone_log: Some(LoneLog { owner: 1, is_whole: true }), ..own() },
     ] {
         let (step, _) = settle(&intent(1), &survey, &list(1), &[]);
         assert!(matches!(step, Step::Refuse(Refusal::Impossible(_))), "{step:?}");
