@@ -46,6 +46,7 @@ fn the_share_has_its_limits() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_kind_of_backup_goes_to_a_share() -> Result<()> {
     let Some(disk) = share(false) else { return Ok(()) };
+    fs::create_dir(disk.path().join("archive"))?;
     let archive = format!("file://{}", disk.path().join("archive").display());
     let options = Options::new(Program::ours()).arg(format!("--archive={archive}"));
     let mut member = Member::start_with(options).await?;
