@@ -2,16 +2,14 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 
 use datadir::Places;
 use gocli::failure::Failure;
 use gocli::output::{self, line};
-use tempfile::NamedTempFile;
 
 use crate::archive::read::workspace;
-use crate::workspace::Workspace;
+use crate::workspace::{Workspace, deliver};
 
 /// The help text.
 pub const ABOUT: &str =
@@ -64,9 +62,7 @@ impl Salvage {
                 "data is lost, so no file was written: look for another member, a backup or an archive that has it, or repeat the command with --accept-loss",
             ));
         }
-        snapshot::file::append_digest(&file)
-            .and_then(|()| move_durably(&file, to))
-            .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))?;
+        deliver(&file, to)?;
         let advice = if losses.is_empty() {
             ""
         } else {
@@ -82,21 +78,6 @@ impl Salvage {
         }
         output::write(&out)
     }
-}
-
-/// The file appears whole or not at all, also on another file system.
-fn move_durably(file: &Path, to: &Path) -> io::Result<()> {
-    File::open(file)?.sync_all()?;
-    match fs::rename(file, to) {
-        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-            let mut copy = NamedTempFile::new_in(durable::parent(to))?;
-            io::copy(&mut File::open(file)?, &mut copy)?;
-            copy.as_file().sync_all()?;
-            copy.into_temp_path().persist(to)?;
-        }
-        renamed => renamed?,
-    }
-    durable::sync_parent(to)
 }
 
 /// A snapshot without a digest, in a temporary folder.

@@ -9,11 +9,12 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use gocli::failure::Failure;
 use gocli::log::{Value, console};
 use gocli::process_1;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 /// The beginning of the names. The name of the host and a random text follow, with a dash between them.
 const PREFIX: &str = ".etcdutl-";
@@ -65,6 +66,27 @@ impl Workspace {
     /// The path of the directory.
     pub(crate) fn path(&self) -> &Path {
         self.dir.path()
+    }
+}
+
+/// Appends the digest to a snapshot in a workspace, and moves it to `to`. It appears there whole or not at all.
+pub(crate) fn deliver(file: &Path, to: &Path) -> Result<(), Failure> {
+    snapshot::file::append_digest(file)
+        .and_then(|()| move_synced(file, to))
+        .and_then(|()| durable::sync_parent(to))
+        .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))
+}
+
+fn move_synced(file: &Path, to: &Path) -> io::Result<()> {
+    File::open(file)?.sync_all()?;
+    match fs::rename(file, to) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let mut copy = NamedTempFile::new_in(durable::parent(to))?;
+            io::copy(&mut File::open(file)?, &mut copy)?;
+            copy.as_file().sync_all()?;
+            Ok(copy.into_temp_path().persist(to)?)
+        }
+        renamed => renamed,
     }
 }
 

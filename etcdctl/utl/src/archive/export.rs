@@ -1,7 +1,6 @@
 //! `snapshot export`: writes a state of an archive to a snapshot file.
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::Path;
 
 use gocli::failure::Failure;
@@ -12,6 +11,7 @@ use super::{Checks, PastState};
 use crate::deletion::Search;
 use crate::file;
 use crate::keys::KeyFile;
+use crate::workspace::deliver;
 
 /// The help text of `snapshot export`.
 pub const ABOUT_EXPORT: &str =
@@ -69,11 +69,7 @@ impl Export {
             past = PastState { to_revision, to_time: None, branch: Some(branch.to_string()) };
         }
         let past = past.fetch(archive, parent, keys, Checks::unless(self.skip_hash_check))?;
-        snapshot::file::append_digest(&past.content)
-            .and_then(|()| fs::File::open(&past.content)?.sync_all())
-            .and_then(|()| fs::rename(&past.content, to))
-            .and_then(|()| durable::sync_parent(to))
-            .map_err(|error| Failure::general(format!("write {}: {error}", to.display())))?;
+        deliver(&past.content, to)?;
         subject.map_or(Ok(()), |subject| {
             print_line(format!("This shows the plan:\n{}", subject.undo_command(to)))
         })
