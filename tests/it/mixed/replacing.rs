@@ -225,8 +225,10 @@ async fn a_single_member_goes_back_with_its_last_write() -> Result<()> {
     ensure!(member.start_again().await.is_err(), "etcd starts on our directory");
     member.options_mut().program = Program::ours();
     member.options_mut().args.push("--force-new-cluster".into());
+    let before = crate::damage::content(&member.data_dir())?;
     member.spawn()?;
     fails_with(member, "undo-adoption").await?;
+    crate::damage::is_unchanged(&member.data_dir(), &before)?;
     member.options_mut().args.pop();
     for _ in 0..2 {
         swap(member).await?;

@@ -61,17 +61,12 @@ pub fn crash() -> ! {
     signal_hook::low_level::exit(CRASHED)
 }
 
-/// Advice for a member that has stopped following etcd.
-pub fn if_not_following() -> String {
-    format!("see {}/server/docs/runbooks.md#a-member-stops-following-etcd", diagnosis::GUIDES)
-}
-
 /// Ends the process, because the member cannot follow its cluster of etcd. All acknowledged entries are on disk.
 pub fn stop_following(reason: &dyn Display) -> ! {
     tracing::error!(
         error = format!("{reason:#}"),
         "this member stops following etcd; {}",
-        if_not_following()
+        datadir::IF_NOT_FOLLOWING
     );
     flush_log();
     #[cfg(feature = "simulation")]

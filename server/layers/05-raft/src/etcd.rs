@@ -36,8 +36,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context, bail, ensure};
-use base::shutdown::{if_not_following, stop_following as stop};
+use anyhow::Context;
+use base::shutdown::stop_following as stop;
 use changes::Changes;
 use datadir::mixed::{FINISHED, GIVEN_UP, RELEASE, SEALED, Waiting};
 use feed::Backlog;
@@ -119,25 +119,16 @@ pub struct Etcd {
 }
 
 impl Settings {
-    /// Reads the files that the last process has left. `None`: the adoption is finished.
+    /// Reads the files that the last process has left. `None`: the adoption is finished. A start forces a new cluster only if the
+    /// way back to etcd is closed.
     ///
     /// # Errors
-    /// When the member has given up before, a file cannot be read, or a forced new cluster would close the way back.
+    /// When the disk fails.
     pub fn prepare(mut self, forces_new_cluster: bool) -> anyhow::Result<Option<Self>> {
         datadir::make_dir(&self.dir)?;
-        if let Ok(reason) = std::fs::read_to_string(self.dir.join(GIVEN_UP)) {
-            bail!(
-                "this member has stopped following etcd: {reason}; remove it, and add a new one with an empty directory; {}",
-                if_not_following()
-            );
-        }
         self.waiting = snapshot::resume(&self.dir, self.reader.view().applied().index)
             .with_context(|| format!("etcd's snapshot in {}", self.dir.display()))?;
         if forces_new_cluster {
-            ensure!(
-                self.dir.join(SEALED).try_exists()? && self.waiting.is_none(),
-                "--force-new-cluster does not work during a move from etcd: run `etcdutl undo-adoption`, and then start with --force-new-cluster and --adopt"
-            );
             datadir::write(&self.dir, FINISHED, "")?;
         }
         Ok((!self.dir.join(FINISHED).try_exists()?).then_some(self))

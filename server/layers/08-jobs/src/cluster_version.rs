@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
 use base::shutdown::stopped;
 use bytes::Bytes;
 use config::help::ETCD_VERSION;
@@ -35,18 +34,8 @@ static LOGGED: Repeats = Repeats::every(Duration::from_secs(600));
 /// The interval when the check for the end of a downgrade is off.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Checks the cluster version in the state, and logs an enabled downgrade.
-///
-/// # Errors
-/// When the cluster's version is higher than this member's.
-pub fn check(reader: &Reader) -> anyhow::Result<()> {
-    let cluster = reader.cluster_version();
-    ensure!(
-        cluster.as_deref().and_then(Version::parse).is_none_or(|cluster| cluster <= Version::own()),
-        "invalid downgrade; server version is lower than determined cluster version: {} < {}",
-        Version::own(),
-        cluster.unwrap_or_default()
-    );
+/// Logs a downgrade, if it is enabled.
+pub fn log_downgrade(reader: &Reader) {
     let downgrade = reader.downgrade();
     if downgrade.enabled {
         warn!(
@@ -55,7 +44,6 @@ pub fn check(reader: &Reader) -> anyhow::Result<()> {
             "cluster is downgrading to target version"
         );
     }
-    Ok(())
 }
 
 /// While this member leads, decides the cluster version: at once, and then in each round. `downgrade_interval` is the

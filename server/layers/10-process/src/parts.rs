@@ -243,7 +243,7 @@ fn open_state(
         .map_err(with_advice)?;
     let revision = reader.view().revision();
     info!(revision, took_ms = (inspected_in + started.elapsed()).as_millis() as u64, "opened the state");
-    cluster_version::check(&reader)?;
+    cluster_version::log_downgrade(&reader);
     Ok((state, reader))
 }
 

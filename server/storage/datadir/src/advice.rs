@@ -10,6 +10,10 @@ pub const IF_REMOVED: &str = "to join again, rename the data directory, add a ne
 /// Advice for a member that has lost a part of its log.
 pub const IF_MAJORITY_LOST: &str = "a repair needs a majority without this member: if most members have such a fault, start the sound member with the longest log once with --force-new-cluster, see /usr/share/quorate/server/docs/runbooks.md#the-majority-is-lost";
 
+/// Advice for a member that has stopped following etcd.
+pub const IF_NOT_FOLLOWING: &str =
+    "see /usr/share/quorate/server/docs/runbooks.md#a-member-stops-following-etcd";
+
 impl Places {
     /// The command that allows one repair of this member.
     pub fn repair_command(&self) -> String {

@@ -34,7 +34,7 @@ mod tests;
 mod upgrade;
 pub mod url;
 
-pub use advice::{IF_MAJORITY_LOST, IF_REMOVED};
+pub use advice::{IF_MAJORITY_LOST, IF_NOT_FOLLOWING, IF_REMOVED};
 pub use directory::DataDir;
 pub use etcd_files::EtcdFiles;
 pub use files::{make_dir, write};

@@ -24,7 +24,7 @@ use datadir::{Disk, Emptied, Founding, Identity, Member, Rejoin, Replaced, check
 use mutants::Rule;
 
 use crate::census::{Claim, Cluster, Peer, Question, Until, urls_of, without};
-use crate::facts::{Data, Facts, Intent, List, Survey};
+use crate::facts::{Data, Facts, Hold, Intent, List, Survey};
 use crate::matching;
 use crate::refusal::{NoRepair, Refusal};
 use crate::step::{Application, Move, Run, Step};
@@ -108,11 +108,17 @@ fn with_usable_data(facts: Facts<'_>, own: &Founding, is_empty: bool, stored: &[
     let is_alone = intent.continues_alone(&survey.marks);
     let run = Step::Run(Run { is_alone, survival: intent.survival(&survey.marks) });
     // As in etcd, the first start ignores --force-new-cluster.
+    if is_alone && own.has_joined() && is_empty && !memory.is_new {
+        return refuse(Refusal::ForcedWithoutData(own.adopted.is_some()));
+    }
+    match &survey.hold {
+        // A forced cluster would close the way back to etcd. Any other start continues the move.
+        Some(Hold::OpenMove) if !is_alone => {}
+        Some(hold) => return refuse(Refusal::Held(hold.clone())),
+        None => {}
+    }
     if memory.is_new {
         return Ok(run);
-    }
-    if is_alone && own.has_joined() && is_empty {
-        return refuse(Refusal::ForcedWithoutData(own.adopted.is_some()));
     }
     // Another --name may mean a copy of a running member's directory. The copy would vote under that id without its later
     // writes. SILENCE: a directory that was only moved or renamed runs, as in etcd.

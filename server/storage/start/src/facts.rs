@@ -86,8 +86,26 @@ pub struct Survey {
     pub covered: Option<Vec<Member>>,
     /// The log that lies beside a blank directory.
     pub lone_log: Option<LoneLog>,
+    /// The thing that keeps usable data from running.
+    pub hold: Option<Hold>,
     /// The rule that forbids a repair with a new id now.
     pub repair_ban: Option<Forbidden>,
+}
+
+/// A fact about usable data that forbids a run, or a forced one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Hold {
+    /// The cluster has a later version than this program.
+    NewerCluster {
+        /// The version of this program.
+        own: String,
+        /// The version of the cluster.
+        cluster: String,
+    },
+    /// The member has stopped following etcd, for this reason.
+    GivenUp(String),
+    /// The member moves from etcd, and its way back is open, or etcd's database is not imported yet.
+    OpenMove,
 }
 
 /// The result of an inspection of the state and the log.

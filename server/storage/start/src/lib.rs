@@ -21,7 +21,7 @@ mod wait;
 
 pub use census::{Census, Claim, Cluster, Peer, Question, Until};
 pub use decide::{claim, decide};
-pub use facts::{Data, Facts, Intent, List, Memory, Survey, Survival};
+pub use facts::{Data, Facts, Hold, Intent, List, Memory, Survey, Survival};
 pub use refusal::{NoRepair, Refusal};
 pub use step::{Application, Move, Run, Step};
 pub use wait::{Obstacle, Wait};

@@ -1,7 +1,9 @@
 //! The reasons why a member does not start, each with its advice.
 
-use datadir::{Flaw, Forbidden, IF_MAJORITY_LOST, Places};
+use datadir::{Flaw, Forbidden, IF_MAJORITY_LOST, IF_NOT_FOLLOWING, Places};
 use diagnosis::GUIDES;
+
+use crate::facts::Hold;
 
 /// A reason why the member exits.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +47,8 @@ pub enum Refusal {
     ForeignLog(u64),
     /// The directory is blank, and the member's log continues a state.
     LogWithoutState,
+    /// The data is usable, but must not run in this way.
+    Held(Hold),
     /// A founder meets members of etcd.
     FounderBesideEtcd,
     /// A joining member reaches no cluster.
@@ -135,6 +139,13 @@ impl Refusal {
                 places.wal.display(),
                 places.data_dir().display()
             ),
+            Self::Held(Hold::NewerCluster { own, cluster }) => {
+                format!("invalid downgrade; server version is lower than determined cluster version: {own} < {cluster}")
+            }
+            Self::Held(Hold::GivenUp(reason)) => format!(
+                "this member has stopped following etcd: {reason}; remove it, and add a new one with an empty directory; {IF_NOT_FOLLOWING}"
+            ),
+            Self::Held(Hold::OpenMove) => "--force-new-cluster does not work during a move from etcd: run `etcdutl undo-adoption`, and then start with --force-new-cluster and --adopt".to_owned(),
             Self::FounderBesideEtcd => "the other members run etcd: run `etcdctl member add --learner`, and start this member with --initial-cluster-state=existing".to_owned(),
             Self::NoCluster => format!(
                 "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see {GUIDES}/server/docs/runbooks.md#no-member-runs; a new cluster needs --initial-cluster-state=new"

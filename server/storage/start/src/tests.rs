@@ -44,7 +44,15 @@ fn intent(size: usize) -> Intent {
 }
 
 fn survey(disk: Disk) -> Survey {
-    Survey { disk, marks: Marks::default(), data: None, covered: None, lone_log: None, repair_ban: None }
+    Survey {
+        disk,
+        marks: Marks::default(),
+        data: None,
+        covered: None,
+        lone_log: None,
+        hold: None,
+        repair_ban: None,
+    }
 }
 
 /// The cluster of `founding`, in which the members from `first_started` on have published their URLs.

@@ -39,6 +39,7 @@ enum Repair {
 struct Content {
     applied: LogId,
     members: Vec<Member>,
+    cluster_version: Option<String>,
     damage: Option<Fault>,
 }
 
@@ -93,6 +94,11 @@ impl Inspection {
     /// The members of the cluster at that entry.
     pub fn members(&self) -> &[Member] {
         &self.content.members
+    }
+
+    /// The version of the cluster at that entry.
+    pub fn cluster_version(&self) -> Option<&str> {
+        self.content.cluster_version.as_deref()
     }
 
     /// The first damaged block that was found.
@@ -182,7 +188,8 @@ impl Content {
         alarm::Table::load(&storage)?;
         auth::Store::load(&storage, applied.index)?;
         prefix_quota::Table::load(&storage)?;
-        let members = members::Table::load(&storage)?.published().load().members.values().cloned().collect();
-        Ok(Self { applied, members, damage: None })
+        let cluster = members::Table::load(&storage)?.published().load_full();
+        let members = cluster.members.values().cloned().collect();
+        Ok(Self { applied, members, cluster_version: cluster.version.clone(), damage: None })
     }
 }

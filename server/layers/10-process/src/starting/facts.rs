@@ -1,14 +1,18 @@
 //! Gathers the facts for [`start::decide`] from the flags and the disk. It changes nothing.
 
+use std::fs;
+
 use config::Config;
 use config::value::ClusterState;
+use config::version::Version;
+use datadir::mixed::{GIVEN_UP, SEALED, Waiting};
 use datadir::url::Url;
 use datadir::{Cause, DataDir, Disk, Founding, Member, Places, Repairs, new_cluster, own_urls};
 use numbering::LogIndex;
 use proto::peer::History;
 use raft::transport::http::listed;
 use recovery::{Accepts, Covered, Unusable, Usable};
-use start::{Data, Intent, List, Survey};
+use start::{Data, Hold, Intent, List, Survey};
 
 use crate::auto_membership::survivor;
 use crate::discovery;
@@ -93,9 +97,17 @@ pub(crate) fn survey(
         },
         Err(other) => Data::Unusable(other.to_string()),
     });
+    let hold = match (own, &stored) {
+        (Some(own), Some(Ok(usable))) => hold(places, own, usable, covered.is_some())?,
+        _ => None,
+    };
     let lone_log = (disk == Disk::Blank).then(|| recovery::lone_log(places)).flatten();
     let repair_ban = repairs.allow(Cause::LostLog).err();
-    Ok(Surveyed { survey: Survey { disk, marks, data, covered, lone_log, repair_ban }, stored, repairs })
+    Ok(Surveyed {
+        survey: Survey { disk, marks, data, covered, lone_log, hold, repair_ban },
+        stored,
+        repairs,
+    })
 }
 
 fn usable_data(Usable { state, log, stands_in, .. }: &Usable) -> Data {
@@ -105,6 +117,24 @@ fn usable_data(Usable { state, log, stands_in, .. }: &Usable) -> Data {
             && log.state().last.is_none(),
         members: state.members().iter().cloned().map(listed).collect(),
     }
+}
+
+/// `is_covered`: the directory has the record that only a member of Quorate's protocol writes.
+fn hold(places: &Places, own: &Founding, usable: &Usable, is_covered: bool) -> anyhow::Result<Option<Hold>> {
+    let newer = usable.state.cluster_version().filter(|it| Version::parse(it) > Some(Version::own()));
+    if let Some(cluster) = newer {
+        return Ok(Some(Hold::NewerCluster { own: Version::own().to_string(), cluster: cluster.to_owned() }));
+    }
+    if !own.follows_etcd {
+        return Ok(None);
+    }
+    let folder = places.mixed_dir();
+    if let Ok(reason) = fs::read_to_string(folder.join(GIVEN_UP)) {
+        return Ok(Some(Hold::GivenUp(reason)));
+    }
+    let is_sealed = is_covered || folder.join(SEALED).try_exists()?;
+    let is_open = !is_sealed || Waiting::find(&folder, usable.state.applied().index.get())?.is_some();
+    Ok(is_open.then_some(Hold::OpenMove))
 }
 
 /// Returns true if the member has a fence for a lost log, and has committed no entry since a restore of several members.

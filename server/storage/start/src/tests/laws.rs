@@ -93,6 +93,11 @@ fn surveys(size: usize) -> Vec<Survey> {
             ..survey(Disk::Own(own.clone()))
         });
     }
+    let newer = Hold::NewerCluster { own: "3.7".to_owned(), cluster: "3.8".to_owned() };
+    for hold in [newer, Hold::GivenUp(String::new()), Hold::OpenMove] {
+        let data = Some(Data::Usable { is_empty: false, members: Vec::new() });
+        all.push(Survey { data, hold: Some(hold), ..survey(Disk::Own(mixed.clone())) });
+    }
     all
 }
 
@@ -185,6 +190,7 @@ fn has_evidence(Case { intent, survey, others, census, step }: &Case<'_>) -> boo
             matches!(data, Some(Data::Usable { .. }))
                 && run.is_alone == (intent.forces || is_due)
                 && (intent.forces || !marks.is_removed)
+                && survey.hold.as_ref().is_none_or(|hold| *hold == Hold::OpenMove && !run.is_alone)
         }
         Step::Found(next) => {
             let is_agreed = all_agree && !marks.awaits_backup && !intent.expects_cluster;
@@ -266,8 +272,8 @@ fn each_step_has_its_evidence_and_silence_counts_only_in_known_rows() {
         Vec::from_iter(despite_silence),
         ["Apply", "Found", "Join", "Move LiftFence", "Retire", "Run"]
     );
-    // 5 steps, 10 moves and 5 waits. Of the 20 refusals, `rows.rs` has `Impossible`, `Flags` and `TooManyLearners`.
-    assert_eq!(reached.len(), 37, "{reached:#?}");
+    // 5 steps, 10 moves and 5 waits. Of the 21 refusals, `rows.rs` has `Impossible`, `Flags` and `TooManyLearners`.
+    assert_eq!(reached.len(), 38, "{reached:#?}");
 }
 
 /// A refusal is a value, and has no access to the disk. So it can only follow a change that an earlier step has made. This
