@@ -3,7 +3,8 @@
 
 # The output has the failure, and the exit status is that of a failed run.
 notices() { { "$1" --seeds 1..300 --mutant "${@:2}" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
-notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*(had acknowledged|without entry)'; }
+# The end of a log may hold entries or a vote.
+notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*(had acknowledged|without entry|both lead)'; }
 notices_in_changes() { { "$1" --seeds 1..300 --members 3 --fault membership --mutant "$2" || true; } | grep -E "^seed [0-9]+: .*$3"; }
 
 run() {
