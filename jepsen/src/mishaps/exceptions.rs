@@ -22,13 +22,8 @@ pub enum Advice {
 }
 
 impl Exception {
-    /// The exception that a member claims. Its last start counts first, because an earlier one may have had other files.
-    pub fn in_logs(last_start: &str, all_starts: &str) -> Option<Exception> {
-        Exception::in_log(last_start).or_else(|| Exception::in_log(all_starts))
-    }
-
-    /// The exception whose refusal is in this log.
-    fn in_log(log: &str) -> Option<Exception> {
+    /// The exception whose refusal is in the log of a member's last start. An earlier start may have had other files.
+    pub fn in_log(log: &str) -> Option<Exception> {
         all().find(|exception| exception.refusals().any(|refusal| log.contains(refusal)))
     }
 
@@ -75,17 +70,5 @@ mod tests {
                 assert_eq!(Exception::in_log(&format!("{{\"msg\":\"{refusal}\"}}")), Some(exception));
             }
         }
-    }
-
-    /// Regression: the tool repaired the old copy of a member that had lost its disk since.
-    #[test]
-    fn the_refusal_of_the_last_start_counts_first() {
-        let on_old_copy = "which it had acknowledged: its data directory is lost or old";
-        let on_empty_disk = "has already been bootstrapped, but";
-        let advice = |first: &str, last: &str| {
-            Exception::in_logs(last, &format!("{first}\n{last}")).map(|exception| exception.advice)
-        };
-        assert_eq!(advice(on_old_copy, on_empty_disk), Some(Advice::Replace));
-        assert_eq!(advice(on_old_copy, "starting"), Some(Advice::Repair));
     }
 }

@@ -22,7 +22,7 @@ use super::outcome::AskedChange;
 use super::script::{NEWCOMER, Role, Settings, Step};
 use crate::client::{Address, Endpoints};
 use crate::disk::Disk;
-use crate::history::Operation;
+use crate::history::{Nanos, Operation};
 use crate::say;
 use crate::stopwatch::Stopwatch;
 use copies::Copies;
@@ -104,6 +104,11 @@ impl Operator {
     /// Returns true if the steps have forced a second history, or may have destroyed every copy of a write.
     pub fn has_given_up_writes(&self) -> bool {
         self.copies.has_given_up_writes()
+    }
+
+    /// The beginning of a restored or forced history, if the steps have given up none of its writes.
+    pub fn whole_since(&self) -> Option<Nanos> {
+        self.copies.whole_since()
     }
 
     /// The names of the members that have ended by a panic or a signal of their own.

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// Two runs acknowledge different numbers of writes. So a loss is larger only if it exceeds twice the other one by this number.
+const LOST_SLACK: u64 = 5;
+
 /// The result of one trial.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
@@ -13,6 +16,8 @@ pub struct Outcome {
     pub costs: BTreeMap<Cost, String>,
     /// The number of members that should serve at the end, and do not.
     pub stuck: usize,
+    /// The number of acknowledged writes that a later read lacks.
+    pub lost: u64,
     /// The changes of the members and of the leader that the script has asked for.
     pub changes: Vec<AskedChange>,
     /// The longest time between two acknowledged writes.
@@ -72,6 +77,13 @@ pub enum Cost {
     LostSession,
 }
 
+impl Cost {
+    /// Returns true if the cluster or a member serves nobody. Leaders and timing alone can cause that on either side.
+    pub fn is_standstill(self) -> bool {
+        matches!(self, Cost::Standstill | Cost::StandstillDuringFaults | Cost::StuckMember)
+    }
+}
+
 impl Outcome {
     /// Returns true if this outcome has the cost, and the other outcome has neither this cost nor a larger one.
     pub fn is_worse_by(&self, cost: Cost, other: &Outcome) -> bool {
@@ -81,12 +93,16 @@ impl Outcome {
         if cost == Cost::Violation {
             return true;
         }
+        if cost == Cost::Crash {
+            return !other.has(cost);
+        }
         // A cluster that stands still or has broken its guarantees cannot show that it has avoided a smaller cost.
         if other.has(Cost::Violation) || other.has(Cost::Standstill) {
             return false;
         }
         match cost {
             Cost::StuckMember => self.stuck > other.stuck,
+            Cost::LostWrites if other.has(cost) => self.lost > 2 * other.lost + LOST_SLACK,
             Cost::RefusedChange => {
                 // After their first difference, the two clusters are in different states.
                 let mut pairs = self.changes.iter().zip(&other.changes);

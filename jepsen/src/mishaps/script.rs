@@ -4,6 +4,7 @@
 //!   cluster: 3 voters, old, TLS and users
 //!   replace C by a member that starts late
 //!   lose the disk of the leader
+//!   expect: Quorate does well
 //! ```
 //!
 //! The voters are called A to E, and A leads before the first step. L is the learner, and N is a new member. A step that
@@ -19,6 +20,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::kinds::{KINDS, Kind, Needs};
+use super::verdict::Verdict;
 
 /// The name of the learner.
 pub const LEARNER: char = 'L';
@@ -32,6 +34,8 @@ pub struct Script {
     pub settings: Settings,
     /// The steps, in their order.
     pub steps: Vec<Step>,
+    /// The worst verdict that is right for a stored script.
+    pub(super) expected: Option<Verdict>,
 }
 
 /// The cluster before the first step.
@@ -56,15 +60,21 @@ pub enum Feature {
     AutoMembership,
     /// Quorate's members have an archive.
     Archive,
+    /// A has founded the cluster alone, and the other voters were added one by one, as under kubeadm.
+    Grown,
+    /// The `--initial-cluster` of each voter names only that voter, as after `kubeadm upgrade`.
+    ListsOfOne,
 }
 
 /// Each feature, its words in a script, and the share of random scripts that have it.
-const FEATURES: [(Feature, &str, f64); 5] = [
+const FEATURES: [(Feature, &str, f64); 7] = [
     (Feature::Learner, "a learner", 0.15),
     (Feature::Old, "old", 0.25),
     (Feature::TlsAndUsers, "TLS and users", 0.25),
     (Feature::AutoMembership, "auto-membership", 0.25),
     (Feature::Archive, "an archive", 0.15),
+    (Feature::Grown, "grown", 0.25),
+    (Feature::ListsOfOne, "lists of one", 0.15),
 ];
 
 /// One step.
@@ -103,7 +113,7 @@ impl Script {
                 roles.push(Role::Named(NEWCOMER));
             }
         }
-        Script { settings, steps }
+        Script { settings, steps, expected: None }
     }
 
     /// Reads a script from a file.
@@ -236,8 +246,14 @@ impl FromStr for Script {
         let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let settings = lines.next().and_then(|line| line.strip_prefix("cluster: "));
         let settings: Settings = settings.context("a script begins like `cluster: 3 voters`")?.parse()?;
-        let steps = lines.map(|line| Step::parse(line, &settings)).collect::<Result<_>>()?;
-        Ok(Script { settings, steps })
+        let mut script = Script { settings, steps: Vec::new(), expected: None };
+        for line in lines {
+            match line.strip_prefix("expect: ") {
+                Some(verdict) => script.expected = Some(verdict.parse()?),
+                None => script.steps.push(Step::parse(line, &script.settings)?),
+            }
+        }
+        Ok(script)
     }
 }
 
@@ -297,13 +313,14 @@ mod tests {
     }
 
     #[test]
-    fn each_stored_script_can_be_read() {
+    fn each_stored_script_can_be_read_and_names_its_verdict() {
         let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/mishaps/scripts")).unwrap();
         let texts: Vec<String> =
             files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
         assert!(!texts.is_empty());
         for text in texts {
-            assert!(!text.parse::<Script>().expect(&text).steps.is_empty());
+            let script: Script = text.parse().expect(&text);
+            assert!(!script.steps.is_empty() && script.expected.is_some(), "{text}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -49,6 +49,8 @@ struct Running<'a> {
     trials: Semaphore,
     /// Numbers the pairs of trials, which gives each its own directory.
     pairs: AtomicUsize,
+    /// True if a script has done worse than it expects.
+    has_surprise: AtomicBool,
 }
 
 impl Search {
@@ -57,18 +59,30 @@ impl Search {
     /// # Errors
     /// If the tool has failed in a script, and no other script has shown a fault.
     pub async fn run(&self, scripts: impl Iterator<Item = (String, Script)>) -> Result<bool> {
-        let running = Running { search: self, trials: Semaphore::new(self.jobs), pairs: AtomicUsize::new(0) };
+        let running = Running {
+            search: self,
+            trials: Semaphore::new(self.jobs),
+            pairs: AtomicUsize::new(0),
+            has_surprise: AtomicBool::new(false),
+        };
         let running = &running;
         let at_once = if self.is_lazy { self.jobs } else { self.jobs.div_ceil(2) };
         let judged = stream::iter(scripts).map(|(name, script)| async move {
             let judged = running.judge(&name, &script).await;
+            if let (Ok((verdict, _)), Some(expected)) = (&judged, script.expected)
+                && !verdict.meets(expected)
+            {
+                say(format!("{name}: FAULT: the script expects \"{expected}\""));
+                running.has_surprise.store(true, Ordering::Relaxed);
+            }
             judged.inspect_err(|error| say(format!("{name}: not run: {error:#}"))).ok()
         });
         let judged: Vec<Option<(Verdict, Pair)>> = judged.buffer_unordered(at_once).collect().await;
         let not_run = judged.iter().filter(|judged| judged.is_none()).count();
         let judged: Vec<(Verdict, Pair)> = judged.into_iter().flatten().collect();
         print_counts(&judged);
-        if judged.iter().any(|(verdict, _)| matches!(verdict, Verdict::Fault(_))) {
+        let has_fault = judged.iter().any(|(verdict, _)| matches!(verdict, Verdict::Fault(_)));
+        if has_fault || running.has_surprise.load(Ordering::Relaxed) {
             return Ok(false);
         }
         ensure!(not_run == 0, "{not_run} scripts did not run; see {}", self.out.display());
@@ -95,9 +109,13 @@ impl Running<'_> {
     async fn decide(&self, script: &Script, dir: &Path) -> Result<(Verdict, Pair)> {
         let mut runs = Vec::new();
         loop {
-            runs.push(self.pair(script, dir).await?);
+            // A repetition is mainly about etcd's side.
+            runs.push(self.pair(script, dir, self.search.is_lazy && runs.is_empty()).await?);
             match Verdict::of(&runs) {
-                Some(verdict @ Verdict::Fault(_)) => return Ok((verdict, runs.swap_remove(runs.len() - 1))),
+                Some(verdict @ Verdict::Fault(cost)) => {
+                    let showing = runs.into_iter().find(|pair| pair.shows(cost));
+                    return Ok((verdict, showing.expect("a fault has a run that shows it")));
+                }
                 Some(verdict) => return Ok((verdict, runs.swap_remove(0))),
                 None => assert!(runs.len() < RUNS, "the verdict is clear after {RUNS} runs"),
             }
@@ -110,7 +128,7 @@ impl Running<'_> {
         if self.search.shrinks {
             let attempts = dir.join("shorter");
             let shows = async |script: &Script| {
-                let pair = self.pair(script, &attempts).await;
+                let pair = self.pair(script, &attempts, self.search.is_lazy).await;
                 pair.is_ok_and(|pair| pair.shows(cost))
             };
             let shorter = shrink(script.clone(), shows).await;
@@ -130,15 +148,15 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Runs a script once on each side.
-    async fn pair(&self, script: &Script, dir: &Path) -> Result<Pair> {
+    /// Runs a script once on each side. `is_lazy`: on etcd only if it has cost Quorate something.
+    async fn pair(&self, script: &Script, dir: &Path, is_lazy: bool) -> Result<Pair> {
         let dir = dir.join(format!("run-{}", self.pairs.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let file = dir.join("script.txt");
         fs::write(&file, format!("{script}\n"))?;
         let ours = self.trial(&file, &self.search.ours);
         let etcd = self.trial(&file, &self.search.etcd);
-        let (ours, etcd) = if self.search.is_lazy {
+        let (ours, etcd) = if is_lazy {
             let ours = ours.await?;
             if ours.costs.is_empty() {
                 return Ok(Pair { ours, etcd: None });

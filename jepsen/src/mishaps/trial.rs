@@ -16,7 +16,7 @@ use super::script::Script;
 use crate::check::{self, Anomaly};
 use crate::driver::Driver;
 use crate::edn;
-use crate::history::{Fault, History, Run};
+use crate::history::{self, Fault, History, Nanos, Operation, Run};
 use crate::workload::Workload;
 
 /// The file with the outcome, in the directory of a trial.
@@ -40,7 +40,7 @@ pub async fn run(script: &Script, program: Program, dir: &Path) -> Result<Outcom
     operator.keep_logs(&dir.join("logs"))?;
     let (mut outcome, history) = played?;
     edn::save(&history, dir)?;
-    judge(&history, operator.has_given_up_writes(), &mut outcome);
+    judge(&history, &operator, &mut outcome);
     std::fs::write(dir.join(OUTCOME), serde_json::to_string_pretty(&outcome)?)?;
     Ok(outcome)
 }
@@ -71,6 +71,10 @@ async fn play(script: &Script, operator: &mut Operator, is_ours: bool) -> Result
     let duration = clock.now();
     if is_ours {
         recovery = follow_advice(operator, recovery, &mut outcome).await?;
+    }
+    let crashed = operator.crashed();
+    if !crashed.is_empty() {
+        outcome.costs.insert(Cost::Crash, format!("crashed: {}", crashed.join(", ")));
     }
 
     // A watcher leaves a member only when the connection breaks.
@@ -106,10 +110,6 @@ fn note_recovery(operator: &mut Operator, recovery: &Recovery, outcome: &mut Out
         outcome.costs.insert(Cost::StuckMember, format!("stuck: {}", operator.names(&recovery.stuck)));
     }
     note_list(operator, recovery, outcome);
-    let crashed = operator.crashed();
-    if !crashed.is_empty() {
-        outcome.costs.insert(Cost::Crash, format!("crashed: {}", crashed.join(", ")));
-    }
     outcome.changes = operator.changes().to_vec();
     if let Some(change) = outcome.changes.iter().find(|change| change.reply == Reply::Refused) {
         outcome.costs.insert(Cost::RefusedChange, format!("refused: {}", change.words));
@@ -134,7 +134,7 @@ async fn follow_advice(
     outcome.has_refused_for_space = operator.has_refused_for_space();
     // The answer to one advice may be another one.
     for _ in 0..2 * outcome.stuck {
-        let Some((at, exception)) = operator.find_exception(&recovery) else { break };
+        let Some((at, exception)) = operator.find_exception(&recovery).await else { break };
         operator.follow(at, exception.advice, &recovery).await?;
         recovery = operator.recover().await?;
         claimed.get_or_insert(exception.name);
@@ -151,18 +151,41 @@ async fn follow_advice(
 }
 
 /// Adds the costs that the history shows.
-fn judge(history: &History, has_given_up_writes: bool, outcome: &mut Outcome) {
+fn judge(history: &History, operator: &Operator, outcome: &mut Outcome) {
     outcome.without_writes = Duration::from_nanos(check::availability::measure(history).longest);
-    if has_given_up_writes {
-        // The other checkers assume a single history.
-        if check::set::check(history).has("lost-element") {
-            outcome.costs.insert(Cost::LostWrites, "acknowledged writes are gone".to_owned());
+    if !operator.has_given_up_writes() {
+        if session_has_ended(history) {
+            outcome.costs.insert(Cost::LostSession, "a renewed lease has ended".to_owned());
         }
-        return;
+        return note_violations(history, outcome);
     }
-    if session_has_ended(history) {
-        outcome.costs.insert(Cost::LostSession, "a renewed lease has ended".to_owned());
+    outcome.lost = check::set::check(history).found.get("lost-element").copied().unwrap_or(0);
+    if outcome.lost > 0 {
+        outcome.costs.insert(Cost::LostWrites, format!("{} acknowledged writes are gone", outcome.lost));
     }
+    // The other checkers assume a single history.
+    if let Some(since) = operator.whole_since() {
+        note_violations(&from_beginning(history, since), outcome);
+    }
+}
+
+/// The history that begins at this time. It may or may not have each earlier write. The watchers have followed the old one.
+fn from_beginning(history: &History, since: Nanos) -> History {
+    let doubted = |operation: &Operation| match operation.outcome {
+        history::Outcome::Done(_) if operation.invoked < since => Operation {
+            outcome: history::Outcome::Unknown("another history".to_owned()),
+            ..operation.clone()
+        },
+        _ => operation.clone(),
+    };
+    History {
+        operations: history.operations.iter().map(doubted).collect(),
+        watches: Vec::new(),
+        ..history.clone()
+    }
+}
+
+fn note_violations(history: &History, outcome: &mut Outcome) {
     let verdict = check::all(history);
     // A serializable read may go back in time at a host that has a new member or an old copy.
     let counts = |anomaly: &&Anomaly| anomaly.checker != "serializable";

@@ -1,9 +1,12 @@
 //! Compares the outcomes of a script on Quorate and on etcd.
 //!
-//! Leaders and timing differ between the two sides. So a cost counts against Quorate only if it occurs in each of
-//! [`RUNS`] runs, and in none of as many runs of etcd. One violation of safety counts at once.
+//! Leaders and timing differ between the two sides. So a cost counts against Quorate if it has occurred once, and in none of
+//! [`RUNS`] runs of etcd. Only a standstill must occur in as many runs of Quorate. One violation of safety counts at once.
 
 use std::fmt;
+use std::str::FromStr;
+
+use anyhow::Context;
 
 use super::outcome::{Cost, Outcome};
 
@@ -26,7 +29,7 @@ pub enum Verdict {
     Well,
     OnlyQuorate,
     NeitherWell,
-    /// Only etcd does well in the first run, but the difference does not repeat.
+    /// Only etcd does well in one run. But another run of etcd has that cost too, or the standstill does not repeat.
     Chance,
     /// Only etcd does well, by a risk on the list of exceptions. Our advice works.
     Exception,
@@ -40,14 +43,26 @@ impl Pair {
         if cost == Cost::Violation {
             return self.ours.has(cost);
         }
-        let is_ours_only = self.etcd.as_ref().is_some_and(|etcd| self.ours.is_worse_by(cost, etcd));
-        let is_claimed = self.ours.exception.is_some();
-        let is_excused = match cost {
-            Cost::Standstill | Cost::StuckMember | Cost::Crash => is_claimed,
-            Cost::StandstillDuringFaults | Cost::LostSession => is_claimed || self.ours.has_refused_for_space,
-            _ => false,
-        };
-        is_ours_only && !is_excused
+        self.etcd.as_ref().is_some_and(|etcd| self.ours.is_worse_by(cost, etcd))
+            && !is_excused(&self.ours, cost)
+    }
+}
+
+fn is_excused(ours: &Outcome, cost: Cost) -> bool {
+    let is_claimed = ours.exception.is_some();
+    match cost {
+        Cost::Standstill | Cost::StuckMember => is_claimed,
+        Cost::StandstillDuringFaults | Cost::LostSession => is_claimed || ours.has_refused_for_space,
+        _ => false,
+    }
+}
+
+/// Returns true if the runs so far speak for a fault with this cost, which `ours` has.
+fn holds(cost: Cost, ours: &Outcome, runs: &[Pair]) -> bool {
+    let mut of_etcd = runs.iter().filter_map(|pair| pair.etcd.as_ref());
+    match cost.is_standstill() {
+        true => runs.iter().all(|pair| pair.shows(cost)),
+        false => !is_excused(ours, cost) && of_etcd.all(|etcd| ours.is_worse_by(cost, etcd)),
     }
 }
 
@@ -66,10 +81,17 @@ impl Verdict {
         if !differences.iter().any(|cost| first.shows(*cost)) {
             return Some(Verdict::Exception);
         }
-        match differences.into_iter().find(|cost| runs.iter().all(|pair| pair.shows(*cost))) {
+        // A repetition may show a cost that the first run lacks.
+        let costs = runs.iter().flat_map(|pair| pair.ours.costs.keys().map(|cost| (*cost, &pair.ours)));
+        match costs.filter(|(cost, ours)| holds(*cost, ours, runs)).map(|(cost, _)| cost).min() {
             Some(cost) => (runs.len() >= RUNS).then_some(Verdict::Fault(cost)),
             None => Some(Verdict::Chance),
         }
+    }
+
+    /// Returns true if this verdict is as good as the expected one. Timing decides whether etcd does well too.
+    pub fn meets(self, expected: Verdict) -> bool {
+        self <= expected.max(Verdict::OnlyQuorate)
     }
 
     /// Judges a run in which Quorate is not worse than etcd.
@@ -101,11 +123,23 @@ impl fmt::Display for Verdict {
     }
 }
 
+impl FromStr for Verdict {
+    type Err = anyhow::Error;
+
+    /// Reads a verdict that a script may expect.
+    fn from_str(text: &str) -> anyhow::Result<Verdict> {
+        let known = [Verdict::Well, Verdict::NeitherWell, Verdict::Exception];
+        let found = known.into_iter().find(|verdict| verdict.to_string() == text);
+        found
+            .with_context(|| format!("`{text}` is none of `{}`", known.map(|it| it.to_string()).join("`, `")))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::mishaps::outcome::{AskedChange, Reply};
-    use Cost::{LostSession, LostWrites, Standstill, StuckMember, Violation};
+    use Cost::{Crash, LostSession, LostWrites, Standstill, StuckMember, Violation, WrongList};
 
     fn outcome(costs: &[Cost]) -> Outcome {
         let stuck = usize::from(costs.contains(&StuckMember));
@@ -149,7 +183,35 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_excuses_no_lost_write() {
+    fn any_other_cost_counts_once_if_etcd_never_has_it() {
+        for cost in [Crash, WrongList, LostWrites, LostSession] {
+            let well = || pair(&[], &[]);
+            assert_eq!(Verdict::of(&[pair(&[cost], &[]), well()]), None);
+            assert_eq!(Verdict::of(&[pair(&[cost], &[]), well(), well()]), Some(Verdict::Fault(cost)));
+            assert_eq!(Verdict::of(&[pair(&[cost], &[]), pair(&[], &[cost])]), Some(Verdict::Chance));
+            let in_a_repetition = [pair(&[Standstill], &[]), pair(&[cost], &[]), well()];
+            assert_eq!(Verdict::of(&in_a_repetition), Some(Verdict::Fault(cost)));
+        }
+        assert!(pair(&[Crash], &[Standstill]).shows(Crash));
+    }
+
+    #[test]
+    fn to_lose_all_is_worse_than_to_lose_one() {
+        let losing = |lost| Outcome { lost, ..outcome(&[LostWrites]) };
+        assert!(losing(40).is_worse_by(LostWrites, &losing(1)));
+        assert!(!losing(40).is_worse_by(LostWrites, &losing(30)));
+    }
+
+    #[test]
+    fn a_script_must_do_as_well_as_it_expects() {
+        let expected: Verdict = "Quorate does well".parse().unwrap();
+        assert!(Verdict::OnlyQuorate.meets(expected) && Verdict::BothWell.meets(expected));
+        assert!(!Verdict::Exception.meets(expected) && !Verdict::NeitherWell.meets(expected));
+        assert!("FAULT: only etcd does well".parse::<Verdict>().is_err());
+    }
+
+    #[test]
+    fn an_exception_excuses_no_lost_write_and_no_crash() {
         let claimed = |costs: &[Cost]| {
             let mut pair = pair(costs, &[]);
             pair.ours.exception = Some("a risk".to_owned());
@@ -157,6 +219,7 @@ mod tests {
         };
         assert_eq!(claimed(&[Standstill]), Some(Verdict::Exception));
         assert_eq!(claimed(&[Standstill, LostWrites]), Some(Verdict::Fault(LostWrites)));
+        assert_eq!(claimed(&[StuckMember, Crash]), Some(Verdict::Fault(Crash)));
         assert_eq!(claimed(&[Violation]), Some(Verdict::Fault(Violation)));
     }
 
@@ -168,7 +231,7 @@ mod tests {
             Verdict::of(&[pair.clone(), pair.clone(), pair])
         };
         assert_eq!(refused(Cost::StandstillDuringFaults), Some(Verdict::Exception));
-        for cost in [Standstill, StuckMember, Cost::Crash] {
+        for cost in [Standstill, StuckMember, Crash] {
             assert_eq!(refused(cost), Some(Verdict::Fault(cost)));
         }
     }

@@ -1,6 +1,7 @@
 //! Starts the cluster that the settings of a script describe.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -9,6 +10,7 @@ use proto::etcdserverpb::LeaseGrantRequest;
 use tests::{Caller, Client, Cluster, Program, Shape, eventually};
 
 use super::probes::PAUSE;
+use super::processes::EXISTING;
 use super::{Change, Copies, Host, Listed, Operator, Patience};
 use crate::client::ask;
 use crate::disk::{Disk, NameSync};
@@ -33,7 +35,8 @@ impl Operator {
         let mut operator = Operator::prepare(script, program).await?;
         let settings = &script.settings;
         match operator.named(FOUNDER) {
-            Some(founder) => operator.grow_from(founder).await?,
+            Some(founder) => operator.grow_old(founder).await?,
+            None if settings.has(Feature::Grown) => operator.grow(0, 1..settings.voters).await?,
             None => operator.bootstrap(&(0..settings.voters).collect::<Vec<_>>()).await?,
         }
         if let Some(learner) = operator.named(LEARNER) {
@@ -47,6 +50,9 @@ impl Operator {
         for at in operator.all() {
             let list = operator.cluster[at].options().initial_cluster.clone();
             operator.hosts[at].old_list = list.unwrap_or_default();
+        }
+        if settings.has(Feature::ListsOfOne) {
+            operator.shorten_lists();
         }
         operator.copies = Copies::new(settings.voters);
         operator.changes.clear();
@@ -134,14 +140,32 @@ impl Operator {
         Ok(())
     }
 
-    /// Lets one member found the cluster, adds the voters, removes the founder, and fills the log until it is purged.
-    async fn grow_from(&mut self, founder: usize) -> Result<()> {
+    /// Lets one member found the cluster, and adds these voters.
+    async fn grow(&mut self, founder: usize, voters: Range<usize>) -> Result<()> {
         // The founder then accepts each change at once, and does not wait 5 s for the new connections.
         self.cluster[founder].options_mut().args.push("--strict-reconfig-check=false".to_owned());
         self.bootstrap(&[founder]).await?;
-        for at in 0..self.settings.voters {
+        for at in voters {
             self.join(at, false).await?;
         }
+        // From its next start on, it checks changes as the others do.
+        self.cluster[founder].options_mut().args.pop();
+        Ok(())
+    }
+
+    /// Gives each voter the flags that `kubeadm upgrade` writes. They count only on an empty disk.
+    fn shorten_lists(&mut self) {
+        for at in 0..self.settings.voters {
+            let list = self.initial_cluster(&[at]);
+            let options = self.cluster[at].options_mut();
+            options.initial_cluster = Some(list);
+            options.args.retain(|flag| flag != EXISTING);
+        }
+    }
+
+    /// Lets one member found the cluster, adds the voters, removes the founder, and fills the log until it is purged.
+    async fn grow_old(&mut self, founder: usize) -> Result<()> {
+        self.grow(founder, 0..self.settings.voters).await?;
         self.let_lead(0).await?;
         self.remove(founder, Patience::Waits).await?;
         ensure!(self.hosts[founder].listed != Listed::Yes, "the founder is not removed");

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use rustix::process::Signal;
-use tests::free_port;
 use tokio::time::timeout;
 
 use super::{Listed, Operator};
@@ -91,14 +90,14 @@ impl Operator {
         self.kill(at).await
     }
 
-    /// Lets a member form a cluster of its own beside the others. No client reaches it, so nobody sees its history. Once
-    /// it has been ready and has ended, nobody starts it again.
+    /// Lets a member form a cluster of its own beside the others, with its clients. Once it has been ready and has ended,
+    /// nobody starts it again.
     pub async fn force_by_mistake(&mut self, at: usize) -> Result<()> {
-        let hidden = with_port(&self.cluster[at].client_url(), free_port());
-        self.start_wrongly(at, |options| {
-            options.args.extend([FORCE.to_owned(), format!("--listen-client-urls={hidden}")]);
-        })
-        .await?;
+        if self.hosts[at].is_retired {
+            return Ok(());
+        }
+        self.copies.fork();
+        self.start_wrongly(at, |options| options.args.push(FORCE.to_owned())).await?;
         self.wait_until_ready(at).await;
         // etcd may panic at the old leader's first heartbeat. systemd starts it again, and it then ends the other members.
         for _ in 0..FORCED_RESTARTS {
@@ -116,10 +115,8 @@ impl Operator {
         if self.hosts[at].is_retired {
             return Ok(());
         }
+        let has_peers = self.others(at).iter().any(|other| self.hosts[*other].listed != Listed::No);
         for other in self.others(at) {
-            if self.hosts[other].listed != Listed::No {
-                self.copies.fork();
-            }
             self.retire(other).await?;
             self.hosts[other].listed = Listed::No;
         }
@@ -128,6 +125,9 @@ impl Operator {
         self.hosts[at].listed = Listed::Yes;
         // The only member of a cluster must vote.
         self.hosts[at].is_learner = false;
+        if has_peers {
+            self.copies.begin_anew(1, self.clock.now());
+        }
         self.copies.shrink_to(1);
         self.cluster[at].options_mut().args.push(FORCE.to_owned());
         self.start_and_wait(at).await?;

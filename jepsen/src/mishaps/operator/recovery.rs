@@ -19,6 +19,8 @@ const RECOVERY_MAX: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// How long the members must serve. A member may be about to stop for a fault that has just ended.
 const STEADY_FOR: Duration = Duration::from_secs(2);
+/// How long a member may take from its start to its refusal.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// A member that has exited so often is given up.
 const STARTS_MAX: u32 = 10;
 
@@ -133,13 +135,18 @@ impl Operator {
         members.iter().map(|&at| self.hosts[at].name.to_string()).collect::<Vec<_>>().join(", ")
     }
 
-    /// The first stuck member whose log has the refusal of a listed exception.
-    pub fn find_exception(&self, recovery: &Recovery) -> Option<(usize, Exception)> {
-        let of = |&at: &usize| {
-            let member = &self.cluster[at];
-            Some((at, Exception::in_logs(&member.log(), &member.all_logs())?))
-        };
-        recovery.stuck.iter().find_map(of)
+    /// The first stuck member whose last start has logged the refusal of a listed exception.
+    pub async fn find_exception(&self, recovery: &Recovery) -> Option<(usize, Exception)> {
+        let of = |&at: &usize| Some((at, Exception::in_log(&self.cluster[at].log())?));
+        // That start may have just begun.
+        let deadline = Instant::now() + REFUSAL_TIME_MAX;
+        loop {
+            let found = recovery.stuck.iter().find_map(of);
+            if found.is_some() || recovery.stuck.is_empty() || Instant::now() > deadline {
+                return found;
+            }
+            sleep(PAUSE).await;
+        }
     }
 
     /// Returns true if a member has refused writes for a full disk.

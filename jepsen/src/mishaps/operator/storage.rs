@@ -7,7 +7,7 @@ use proto::etcdserverpb::SnapshotRequest;
 use rustix::process::Signal;
 use tokio::process::Command;
 
-use super::processes::{EXISTING, FORCE};
+use super::processes::EXISTING;
 use super::{Listed, Operator};
 use crate::disk::Disk;
 
@@ -67,10 +67,6 @@ impl Operator {
         if !self.cluster[other].data_dir().exists() {
             return Ok(());
         }
-        // No client reaches a member that was forced by mistake, but clients reach this copy of its history.
-        if self.cluster[other].options().args.iter().any(|flag| flag == FORCE) {
-            self.copies.fork();
-        }
         let twin = tempfile::tempdir_in(self.cluster.dir())?.keep().join("data");
         self.copy_directory(other, &twin).await?;
         self.start_wrongly(at, |options| options.data_dir = Some(twin)).await
@@ -80,10 +76,6 @@ impl Operator {
     pub async fn restore_on(&mut self, at: usize) -> Result<()> {
         if self.hosts[at].is_retired {
             return Ok(());
-        }
-        // The restored member of a cluster of one leads at once.
-        if !self.cluster[at].options().initial_cluster.as_ref().is_some_and(|list| list.contains(',')) {
-            self.copies.fork();
         }
         self.lose_disk(at).await?;
         self.restore(at).await?;
@@ -111,7 +103,6 @@ impl Operator {
         let is_voter = |at: &usize| self.hosts[*at].listed == Listed::Yes && !self.hosts[*at].is_learner;
         let voters: Vec<usize> = self.all().into_iter().filter(is_voter).collect();
         let list = self.initial_cluster(&voters);
-        self.copies.fork();
         for at in self.all() {
             self.retire(at).await?;
             self.hosts[at].listed = Listed::No;
@@ -122,6 +113,7 @@ impl Operator {
             self.hosts[at].listed = Listed::Yes;
             self.hosts[at].is_retired = false;
         }
+        self.copies.begin_anew(voters.len(), self.clock.now());
         Ok(voters)
     }
 
@@ -145,6 +137,10 @@ impl Operator {
         }
         if self.cluster[at].data_dir().exists() {
             self.copies.empty(at);
+        }
+        // A member that names only itself serves by itself, unless a peer reaches it in time.
+        if !self.cluster[at].options().initial_cluster.as_ref().is_some_and(|list| list.contains(',')) {
+            self.copies.fork();
         }
         Ok(())
     }
