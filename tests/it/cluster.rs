@@ -13,6 +13,7 @@ mod disk_hang;
 pub mod divergence;
 mod failover;
 mod group_commit;
+mod histories;
 mod leadership;
 mod leases;
 mod links;
@@ -24,7 +25,6 @@ mod peers;
 mod preference;
 mod removal;
 mod replicas;
-mod restored_alone;
 mod rolling;
 mod slow_links;
 mod twin;
@@ -97,6 +97,25 @@ pub async fn move_leader(cluster: &mut Cluster, to: usize) -> Result<()> {
         }
     }
     Err(anyhow!("member {to} does not become the leader"))
+}
+
+/// Copies the directories of these members, one after the other. [`put_copies_back`] uses the copies.
+async fn copy_directories(cluster: &mut Cluster, members: &[usize]) -> Result<()> {
+    for &at in members {
+        cluster[at].terminate().await?;
+        tests::files::copy(&cluster[at].data_dir(), &cluster[at].dir().join("copy"))?;
+        cluster[at].start_again().await?;
+    }
+    Ok(())
+}
+
+/// Starts these members on their old copies. They keep the ID of their history, and have forgotten its later entries.
+async fn put_copies_back(cluster: &mut Cluster, members: &[usize]) -> Result<()> {
+    for &at in members {
+        cluster[at].kill().await?;
+        tests::files::copy(&cluster[at].dir().join("copy"), &cluster[at].data_dir())?;
+    }
+    members.iter().try_for_each(|&at| cluster[at].spawn())
 }
 
 /// Retries a put until it succeeds, and returns the revision.

@@ -93,7 +93,8 @@ fn to_format_1(member: &Path) -> Result<()> {
         std::fs::rename(log.join(segment), log.join(segment.with_extension("log")))?;
     }
     let text = std::fs::read_to_string(&identity)?;
-    let rest = text.strip_prefix("format 6\nformat 2\n").with_context(|| text.clone())?;
+    let rest = text.strip_prefix("format 7\nformat 2\n").with_context(|| text.clone())?;
+    let (rest, _) = rest.split_once("lineage ").with_context(|| text.clone())?;
     Ok(std::fs::write(identity, format!("format 1\n{rest}"))?)
 }
 

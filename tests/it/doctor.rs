@@ -73,10 +73,12 @@ async fn finds_nothing_in_a_healthy_cluster_and_then_the_stopped_member() -> Res
 /// Such a member has its former ID and other data, so it looked corrupt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finds_a_member_that_has_founded_its_own_cluster() -> Result<()> {
-    let mut cluster = Cluster::start(Shape::new(program(), 3)).await?;
+    let mut cluster = Cluster::start(Shape::new(program(), 3).with_network()).await?;
     cluster[2].terminate().await?;
     cluster[2].wipe()?;
     cluster[2].options_mut().initial_cluster = None;
+    // A call of its former peers would stop it.
+    cluster.network().isolate(&[2]);
     cluster[2].start_again().await?;
     eventually("a finding about the other cluster", || async {
         let examination = examine(&cluster.endpoints()[0], &[])?;
@@ -93,13 +95,14 @@ async fn finds_a_member_that_has_founded_its_own_cluster() -> Result<()> {
 /// Regression: the doctor took the replica's list of members, and advised to make a new cluster from the replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finds_a_replica_of_the_cluster_before_a_restore() -> Result<()> {
-    let mut cluster = Cluster::start(Shape::new(program(), 1)).await?;
+    let mut cluster = Cluster::start(Shape::new(program(), 1).with_network()).await?;
     let replica = cluster.add_learner(program(), &["--serve-as-learner"]).await?;
     cluster[replica].start_again().await?;
     for _ in 0..20 {
         cluster.client(replica).put("k", "v").await?;
     }
-    // Like a restored member, it has its former ID and a short log.
+    // Like a restored member, it has its former ID and a short log, and no call of the replica stops it.
+    cluster.network().isolate(&[replica]);
     cluster[0].terminate().await?;
     cluster[0].wipe()?;
     cluster[0].start_again().await?;

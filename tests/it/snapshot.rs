@@ -411,7 +411,7 @@ async fn three_members_start_on_one_snapshot() -> Result<()> {
     let seen = Content::read(&client).await?;
     let file = source.dir().join("file");
     std::fs::write(&file, stream(&client).await?)?;
-    let mut members = start_three_restored(true, |_| &file).await?;
+    let mut members = start_three_restored(&file).await?;
     let mut clients = Vec::new();
     for member in &members {
         let client = member.connect().await?;
@@ -450,55 +450,24 @@ async fn three_members_start_on_one_snapshot() -> Result<()> {
 }
 
 /// Starts the three members of one cluster. The member with index `at` is restored from `file(at)`.
-async fn start_three_restored<'a>(
-    corrupt_check: bool,
-    file: impl Fn(usize) -> &'a Path,
-) -> Result<Vec<Member>> {
+async fn start_three_restored(file: &Path) -> Result<Vec<Member>> {
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
         let mut options = Options::new(program());
         options.name = name.to_owned();
-        options.args.push(format!("--feature-gates=InitialCorruptCheck={corrupt_check}"));
+        options.args.push("--feature-gates=InitialCorruptCheck=true".to_owned());
         members.push(Member::prepare(options)?);
     }
     let cluster: Vec<_> = members.iter().map(|m| format!("{}={}", m.name(), m.peer_url())).collect();
-    for (at, member) in members.iter_mut().enumerate() {
+    for member in &mut members {
         member.options_mut().initial_cluster = Some(cluster.join(","));
-        restore_for(member, file(at), 0)?;
+        restore_for(member, file, 0)?;
         member.spawn()?;
     }
     for member in &mut members {
         member.ready().await?;
     }
     Ok(members)
-}
-
-/// Members that were restored from different snapshots must refuse requests. etcd continues, and its members give
-/// different responses.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_restored_from_different_snapshots_refuse_requests() -> Result<()> {
-    if !program().is_ours() {
-        return Ok(());
-    }
-    let source = Member::start(program()).await?;
-    let client = source.connect().await?;
-    let files = [source.dir().join("first"), source.dir().join("second")];
-    for file in &files {
-        client.put("k", "v").await?;
-        std::fs::write(file, stream(&client).await?)?;
-    }
-    let members = start_three_restored(false, |at| &files[usize::from(at == 2)]).await?;
-    eventually("one of them is refused", || async {
-        for member in &members {
-            if let Err(status) = member.connect().await?.get("k").await
-                && status.code() == tonic::Code::DataLoss
-            {
-                return Ok(());
-            }
-        }
-        bail!("none is")
-    })
-    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

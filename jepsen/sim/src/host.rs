@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use datadir::url::Url;
 use datadir::{DataDir, Founding, Identity, Places};
+use histories::{Origin, Pedigree};
 use numbering::LogIndex;
 use parking_lot::Mutex;
 use raftlog::fake::{End, FakeDisk, Fault};
@@ -247,7 +248,7 @@ impl Host {
         let Some((mixed_dir, rules)) = &parts.mixed else { return Ok(()) };
         let founding = new_cluster(self.id, founders);
         let nodes = raftformat::founders(&founding);
-        let known = Founding::of_joiner(founding.identity, founding.founders);
+        let known = Founding::of_joiner(founding.identity, founding.founders, Pedigree::ZERO);
         let dir = DataDir::lock(self.places())?;
         dir.save_founding(Founding { follows_etcd: true, ..known })?;
         dir.set_marker(true);
@@ -261,6 +262,7 @@ impl Host {
             name: name(self.id),
             places: self.places(),
             peer_urls: vec![self.url.clone()],
+            client_urls: vec![self.url.clone()],
             configured_urls: Vec::new(),
             expects_cluster: !founders.contains(&self.id),
             is_automatic: false,
@@ -269,6 +271,7 @@ impl Host {
             forces: false,
             survivor: None,
             learners_max: usize::MAX,
+            election_timeout: Duration::from_secs(1),
         }
     }
 
@@ -289,7 +292,10 @@ impl Host {
             peer_urls: vec![self.url.clone()],
             cluster_id: CLUSTER,
             initial_members: Vec::new(),
+            client_urls: vec![self.url.clone()],
             force_new_cluster: false,
+            has_force_flag: false,
+            lineage: Default::default(),
             first_term: None,
             pre_vote: common.plan.pre_vote,
             dialer: Dialer::over(common.net.of(self.id)),
@@ -485,7 +491,10 @@ fn new_cluster(member_id: Id, founders: &[Id]) -> Founding {
         ..datadir::Member::default()
     });
     let identity = Identity { cluster_id: CLUSTER, member_id };
-    Founding { founders: members.collect(), ..Founding::of_joiner(identity, Vec::new()) }
+    Founding {
+        founders: members.collect(),
+        ..Founding::of_joiner(identity, Vec::new(), Pedigree::newcomer(Origin::Empty))
+    }
 }
 
 /// The value of `--initial-cluster` for the member with this id.

@@ -9,7 +9,7 @@ use tests::{Client, Cluster, Member, eventually};
 
 use super::catch_up::{ENTRIES, fill};
 use super::load::Load;
-use super::{move_leader, put_eventually, shape};
+use super::{copy_directories, move_leader, put_copies_back, put_eventually, shape};
 use crate::program;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,11 +110,12 @@ async fn a_member_whose_log_is_older_than_its_state_becomes_a_new_cluster() -> R
     Ok(())
 }
 
-/// Regression test: two members founded the cluster again on empty disks, and replaced the state of the third.
+/// Regression test: two members that had forgotten their entries elected a leader, and replaced the state of the third.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_on_empty_disks_do_not_replace_a_longer_history() -> Result<()> {
+async fn members_on_old_copies_do_not_replace_a_longer_history() -> Result<()> {
     let mut cluster =
         Cluster::start(shape(3).arg("--snapshot-count=100").arg("--snapshot-catchup-entries=10")).await?;
+    copy_directories(&mut cluster, &[0, 1]).await?;
     let survivor = cluster.client(2);
     let fill = async |client: &Client, count| {
         // Each attempt of `eventually` has a time limit.
@@ -127,13 +128,7 @@ async fn members_on_empty_disks_do_not_replace_a_longer_history() -> Result<()> 
     fill(&survivor, 3 * ENTRIES).await?;
     cluster[2].terminate().await?;
     let term = cluster.client(0).status().await?.raft_term;
-    for at in [0, 1] {
-        cluster[at].kill().await?;
-        cluster[at].wipe()?;
-    }
-    for at in [0, 1] {
-        cluster[at].spawn()?;
-    }
+    put_copies_back(&mut cluster, &[0, 1]).await?;
     let leader = cluster.ready().await?;
     for turn in 1..=term + 1 {
         move_leader(&mut cluster, (leader + turn as usize) % 2).await?;

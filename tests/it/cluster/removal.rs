@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Member, Options, Program, Shape, eventually};
 
 use super::auto_membership::{has, lose_disk, restart_all, used};
-use super::{put_eventually, released, shape};
+use super::{copy_directories, put_copies_back, put_eventually, released, shape};
 use crate::damage::{content, ends_with, is_unchanged};
 use crate::mutant::rules;
 
@@ -191,16 +191,17 @@ async fn a_forced_member_does_not_end_a_majority_for_good() -> Result<()> {
     cluster.finish().await
 }
 
-/// Two members found the cluster again on empty disks, and remove the one with the last copy.
+/// Two members start on old copies of their directories, and remove the one with the last copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_in_another_history_marks_nothing() -> Result<()> {
     let mut cluster = used(shape(3).without_turn()).await?;
     let id = cluster.id(2).await?;
-    cluster[2].terminate().await?;
-    for at in [0, 1] {
-        lose_disk(&mut cluster[at]).await?;
+    copy_directories(&mut cluster, &[0, 1]).await?;
+    for _ in 0..10 {
+        put_eventually(&cluster, 2, "later", "").await?;
     }
-    (0..2).try_for_each(|at| cluster[at].spawn())?;
+    cluster[2].terminate().await?;
+    put_copies_back(&mut cluster, &[0, 1]).await?;
     for _ in 0..30 {
         put_eventually(&cluster, 0, "other", "").await?;
     }

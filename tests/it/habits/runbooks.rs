@@ -250,9 +250,6 @@ async fn a_cluster_whose_members_are_all_emptied_begins_again() -> Result<()> {
     let mut cluster = Cluster::start(Shape::new(Program::ours(), 3).without_turn()).await?;
     cluster.client(0).put("old", "").await?;
     for at in 0..3 {
-        cluster[at].logs("now has format 6").await?;
-    }
-    for at in 0..3 {
         cluster[at].terminate().await?;
         script(&cluster[at].data_dir(), EMPTY)?;
     }

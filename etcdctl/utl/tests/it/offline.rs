@@ -145,6 +145,7 @@ fn member_directory(folder: &Path) {
     let data = DataDir::lock(datadir::Places::in_data_dir(&dir)).expect("a new directory");
     let identity = Identity { cluster_id: 1, member_id: 2 };
     data.save_founding(Founding {
+        lineage: Default::default(),
         identity,
         founders: vec![],
         peers: vec![],

@@ -68,6 +68,17 @@ pub fn stop_following(reason: &dyn Display) -> ! {
         "this member stops following etcd; {}",
         datadir::IF_NOT_FOLLOWING
     );
+    exit_for(reason)
+}
+
+/// Ends the process, because the member has lost data that it had acknowledged. That is a decision, and no crash.
+pub fn refuse_to_go_on(reason: &dyn Display) -> ! {
+    tracing::error!(error = %reason, "the member stops");
+    exit_for(reason)
+}
+
+#[cfg_attr(not(feature = "simulation"), expect(unused_variables, reason = "only the simulation needs it"))]
+fn exit_for(reason: &dyn Display) -> ! {
     flush_log();
     #[cfg(feature = "simulation")]
     crate::simulation::end_member(&format!("{reason:#}"));

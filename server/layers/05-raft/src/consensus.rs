@@ -2,7 +2,6 @@
 
 pub(super) mod config;
 pub(super) mod forged;
-pub(super) mod restored;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,9 +17,9 @@ use proto::peer::History;
 use raftformat::RESTORED_TERM;
 use raftlog::Log;
 use recovery::history;
-use restored::RestoreCheck;
 use tonic::Status;
 
+use crate::lineage::Ancestry;
 use crate::replication::heartbeats::Heartbeats;
 use crate::replication::network::{Network, Parts};
 use crate::status::Shared;
@@ -61,7 +60,7 @@ pub(crate) struct Consensus {
     pub heartbeats: Arc<Heartbeats>,
     pub snapshots: Arc<SendState>,
     pub retention: Arc<Retention>,
-    pub restore_check: Arc<RestoreCheck>,
+    pub ancestry: Arc<Ancestry>,
     pub transports: Arc<Transports>,
     pub openraft: Current,
 }

@@ -23,7 +23,7 @@ use crate::status::Leader;
 use crate::storage::log_store::last_log_id;
 use crate::transport::link::Link;
 use crate::types::preference::Preference;
-use crate::types::{Candidate, Indexed, TypeConfig};
+use crate::types::{Candidate, TypeConfig};
 
 /// This member's part in the elections.
 pub(crate) struct Elections {
@@ -152,9 +152,6 @@ impl Elections {
 }
 
 async fn start_election(consensus: &Consensus, pre_vote: bool) {
-    if consensus.restore_check.abstains(last_log_id(&consensus.log).log_index()) {
-        return;
-    }
     consensus.skip_to_first_term().await;
     let core = consensus.core();
     let transport = consensus.transport();
@@ -168,7 +165,7 @@ async fn start_election(consensus: &Consensus, pre_vote: bool) {
 }
 
 fn facts(consensus: &Consensus) -> Facts {
-    let Consensus { config, status, peers, heartbeats, log, restore_check, .. } = consensus;
+    let Consensus { config, status, peers, heartbeats, log, .. } = consensus;
     let transport = consensus.transport();
     let progress = status.status();
     let metrics = consensus.core().metrics().borrow_watched().clone();
@@ -178,10 +175,8 @@ fn facts(consensus: &Consensus) -> Facts {
         let id = link.id;
         let probed = *link.probed.lock();
         let answering = probed.active_since.zip(probed.last);
-        let is_just_restored = answering.is_some_and(|(_, answer)| answer.is_just_restored);
         let peer = Peer {
             answering,
-            has_forgotten: is_just_restored && restore_check.has_run(id),
             has_stream: transport.has_stream_from(id),
             is_undialable: peers.cannot_call(id) && peers.dial_error(link).is_some(),
             accepted_at: accepted.get(&id).copied(),

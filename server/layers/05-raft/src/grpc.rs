@@ -17,6 +17,7 @@ use std::sync::Arc;
 use base::error::Unavailable;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use histories::Standing;
 use numbering::LogIndex;
 use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -27,7 +28,6 @@ use to_leader::ToLeader;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
-use crate::consensus::restored::RestoreCheck;
 use crate::replication::heartbeats::Heartbeats;
 use crate::status::Shared;
 use crate::storage::send_snapshot::SendState;
@@ -43,7 +43,6 @@ pub(crate) struct Grpc {
     peers: Peers,
     heartbeats: Arc<Heartbeats>,
     snapshots: Arc<SendState>,
-    restore_check: Arc<RestoreCheck>,
     proposals: Arc<ToLeader>,
     reads: Arc<ToLeader>,
 }
@@ -54,12 +53,11 @@ impl Grpc {
         status: &Arc<Shared>,
         heartbeats: Arc<Heartbeats>,
         snapshots: Arc<SendState>,
-        restore_check: Arc<RestoreCheck>,
     ) -> Self {
         let to_leader = |kind| Arc::new(ToLeader::new(peers.clone(), Arc::clone(status), kind));
         let proposals = to_leader(ConnectionKind::Append);
         let reads = to_leader(ConnectionKind::Control);
-        Self { peers, heartbeats, snapshots, restore_check, proposals, reads }
+        Self { peers, heartbeats, snapshots, proposals, reads }
     }
 }
 
@@ -114,7 +112,8 @@ impl Transport for Grpc {
         request: VoteRequest<TypeConfig>,
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, Status> {
-        let request = wire::vote_request(&request, self.restore_check.has_run(to));
+        let has_run = self.peers.ancestry().standing(to) == Standing::HasRun;
+        let request = wire::vote_request(&request, has_run);
         let limit = self.peers.timeouts().request();
         let answer = self.peers.control(to, limit, request, |mut client, r| async move {
             if is_pre_vote { client.pre_vote(r).await } else { client.vote(r).await }

@@ -12,7 +12,7 @@
 //! heartbeat. `log-flush` and `log-spare` belong to the log. `apply` applies
 //! committed entries.
 //!
-//! Each module uses only those before it: `types`, `status`, `transport`, `storage`, `replication`, `consensus`, `election`,
+//! Each module uses only those before it: `types`, `status`, `lineage`, `transport`, `storage`, `replication`, `consensus`, `election`,
 //! `requests`, the protocols `grpc` and [`etcd`], and `member`.
 //!
 //! Invariants
@@ -24,6 +24,7 @@ mod consensus;
 mod election;
 pub mod etcd;
 mod grpc;
+mod lineage;
 mod member;
 mod replication;
 mod requests;
@@ -39,6 +40,8 @@ mod types;
 pub use consensus::config::RaftConfig;
 pub use grpc::keepalive::pulses;
 pub use grpc::service::Service;
+pub use lineage::claims::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER, call_of};
+pub use lineage::{Ancestry, Pass};
 pub use member::{Contact, LogSummary, Raft};
 pub use requests::membership::Turn as MembershipTurn;
 pub use status::Status;
@@ -48,7 +51,6 @@ pub use storage::apply::ApplySink;
 pub use storage::machine::Opened;
 #[cfg(feature = "simulation")]
 pub use storage::machine::{Checkpointer, Machine, Persistent, Verifier};
-pub use transport::link::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 pub use transport::peers::{
     HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, is_refusal_of_removed, refusal_of_removed,
 };

@@ -15,7 +15,7 @@ use std::time::Duration;
 use base::error::Unavailable;
 use base::threads;
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, ready};
 pub use history::LogSummary;
 use numbering::{EtcdTerm, LogIndex};
 use openraft::async_runtime::WatchReceiver;
@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use crate::consensus::Consensus;
 use crate::etcd::{self, Etcd};
 use crate::grpc::service::Service;
+use crate::lineage::Ancestry;
 use crate::requests::membership::Turn as MembershipTurn;
 use crate::status::Status;
 use crate::status::divergence::{self, Divergence};
@@ -58,6 +59,11 @@ impl Raft {
         &self.parts.service
     }
 
+    /// This member's history.
+    pub fn ancestry(&self) -> &Arc<Ancestry> {
+        &self.consensus().ancestry
+    }
+
     /// Returns true if this member speaks etcd's protocol. In such a cluster:
     ///
     /// - each command is converted to one of etcd's, and a token names the entry before its login;
@@ -78,9 +84,12 @@ impl Raft {
 
     /// Proposes an encoded command. Returns the reply once this member has applied the command. The command is queued
     /// at once, even if the future is never polled, unless too many bytes are waiting. Dropping the future does not
-    /// withdraw a queued command.
+    /// withdraw a queued command. Until its history has begun, a member proposes nothing.
     pub fn propose(&self, command: Bytes) -> impl Future<Output = Result<Reply, Unavailable>> + Send + use<> {
-        self.service().requests.propose(command)
+        match self.ancestry().has_history() {
+            true => Either::Left(self.service().requests.propose(command)),
+            false => Either::Right(ready(Err(Unavailable::NoLeader))),
+        }
     }
 
     /// Like [`Raft::propose`], but valid only while this member leads in `term`. The command
@@ -90,7 +99,10 @@ impl Raft {
         term: EtcdTerm,
         command: Bytes,
     ) -> impl Future<Output = Result<Reply, Unavailable>> + Send + use<> {
-        self.service().requests.propose_in(term.to_consensus(), command)
+        match self.ancestry().has_history() {
+            true => Either::Left(self.service().requests.propose_in(term.to_consensus(), command)),
+            false => Either::Right(ready(Err(Unavailable::NoLeader))),
+        }
     }
 
     /// Returns a read index. A read that waits until this entry is applied sees all writes acknowledged before this

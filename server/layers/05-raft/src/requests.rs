@@ -3,6 +3,7 @@
 //! A task takes all waiting requests of a queue at once. On the leader, the proposals become one append, and the reads
 //! share one read index ([`crate::requests::reads`]). Other members send them to the leader together.
 
+pub(super) mod begin;
 mod group_commit;
 pub(super) mod membership;
 mod queue;

@@ -1,7 +1,7 @@
 //! Requests between members.
 
 pub mod calls;
-pub(super) mod history;
+pub(super) mod contradiction;
 pub mod inbox;
 pub mod port;
 pub mod service;

@@ -21,6 +21,7 @@ use cluster::stopped::{Decision, StoppedCluster};
 use config::Config;
 use config::value::V2Deprecation;
 use datadir::{DataDir, EtcdFiles, Founding, Member};
+use histories::Pedigree;
 use net::dial::Dialer;
 use raft::transport::http::PeerHttp;
 use snapshot::bbolt::Database;
@@ -35,7 +36,7 @@ const UNCHANGED: &str = "this member cannot move alone, and has changed nothing"
 
 /// Converts a directory of etcd's format to the data directory of a member.
 ///
-/// In a cluster that has stopped, this waits until all voters have reported. `http` answers them.
+/// In a cluster that has stopped, this waits until the voters have reported. `http` answers them.
 ///
 /// # Errors
 /// When the database is invalid, the disk fails, or a running member does not have the data of this one.
@@ -76,7 +77,9 @@ pub async fn adopt(dir: DataDir, config: &Config, dialer: &Dialer, http: &PeerHt
             }
         };
         match decision {
-            Decision::Join { peers, adopted } => return join(dir, left, peers, adopted).await,
+            Decision::Join { peers, adopted, pedigree } => {
+                return join(dir, left, peers, adopted, pedigree).await;
+            }
             Decision::Continue { is_confirmed, .. } => {
                 standing = Standing { is_alone: is_forced, is_confirmed }
             }
@@ -89,7 +92,9 @@ pub async fn adopt(dir: DataDir, config: &Config, dialer: &Dialer, http: &PeerHt
     // The conversion can take minutes. Meanwhile, somebody may have started etcd again on the other members.
     if let Some(stopped) = &mut stopped {
         match systemd::wait_for(stopped.decide(dialer, http)).await? {
-            Decision::Join { peers, adopted } => return join(dir, left, peers, adopted).await,
+            Decision::Join { peers, adopted, pedigree } => {
+                return join(dir, left, peers, adopted, pedigree).await;
+            }
             Decision::Continue { adopted, .. } => founding.adopted = Some(adopted),
         }
     }
@@ -129,9 +134,10 @@ async fn join(
     left: Arc<EtcdFiles>,
     peers: Vec<Member>,
     adopted: Position,
+    pedigree: Pedigree,
 ) -> anyhow::Result<()> {
     let founding =
-        Founding { adopted: Some(adopted), ..Founding::of_joiner(identity(&left.restored), peers) };
+        Founding { adopted: Some(adopted), ..Founding::of_joiner(identity(&left.restored), peers, pedigree) };
     info!("another member has continued the cluster: this one joins it, and gets the data from there");
     blocking(move || dir.recreate_dirs().and_then(|_| dir.take_over(&left, founding))).await
 }

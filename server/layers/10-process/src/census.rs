@@ -11,14 +11,16 @@ use http::{Response, StatusCode};
 use net::dial::Dialer;
 use numbering::{EtcdTerm, LogIndex};
 use raft::transport::http::{
-    CLUSTER_ID, EMPTY, FORCED, FOUNDING, LOG_END, MEMBER_ID, MEMBERS, PROGRAM, PeerHttp, RESTORED, SERVING,
+    CLUSTER_ID, EMPTY, FORCED, FOUNDING, LOG_END, MEMBER_ID, MEMBERS, PEDIGREE, PROGRAM, PeerHttp, SERVING,
 };
-use start::{Census, Claim, Cluster, Peer, Question, Until};
-use tokio::time::timeout;
+use start::{Census, Cluster, Peer, Question, Until, Vacancy};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, warn};
 
 /// As in etcd, a member that exits without an answer waits at least this long for one.
 const LIMIT_BEFORE_EXIT: Duration = Duration::from_secs(10);
+/// After the first answer with a cluster, the others get the time of that answer again, and this time.
+const GRACE: Duration = Duration::from_millis(250);
 
 /// Asks all peers of the question at once.
 pub(crate) async fn take(Question { urls, until }: &Question, dialer: &Dialer) -> Census {
@@ -29,6 +31,7 @@ pub(crate) async fn take(Question { urls, until }: &Question, dialer: &Dialer) -
     let mut answers: FuturesUnordered<_> =
         urls.iter().map(|url| async move { (url, Asking { url, dialer, limit }.peer().await) }).collect();
     let mut census = Census::default();
+    let began = Instant::now();
     while let Some((url, answer)) = answers.next().await {
         let peer = answer.unwrap_or_else(|error| silence(url, &error, *until));
         let is_enough = *until != Until::AllAnswer && peer.cluster().is_some();
@@ -36,6 +39,11 @@ pub(crate) async fn take(Question { urls, until }: &Question, dialer: &Dialer) -
         if is_enough {
             break;
         }
+    }
+    // The first peer may lag, and not know that this member has run. But a lost host must not delay each start.
+    let end = Instant::now() + began.elapsed() + GRACE;
+    while let Ok(Some((url, answer))) = timeout_at(end, answers.next()).await {
+        census.0.extend(answer.ok().map(|peer| (url.clone(), peer)));
     }
     census
 }
@@ -55,15 +63,11 @@ pub(crate) async fn cluster_at(url: &str, dialer: &Dialer) -> anyhow::Result<Clu
 }
 
 /// Sets the answers of this member to the census of others. An offer stays until the member runs.
-pub(crate) fn announce(claim: Option<Claim>, http: &PeerHttp) {
-    if let Some(Claim::Empty { offer: Some(offer), .. }) = claim {
+pub(crate) fn announce(vacancy: Option<Vacancy>, http: &PeerHttp) {
+    if let Some(offer) = vacancy.and_then(|vacancy| vacancy.offer) {
         http.offer_founding(offer);
     }
-    http.set_empty(matches!(claim, Some(Claim::Empty { is_automatic: true, .. })));
-    http.set_restored(match claim {
-        Some(Claim::Restored { cluster_id }) => Some(cluster_id),
-        _ => None,
-    });
+    http.set_empty(vacancy.is_some_and(|vacancy| vacancy.is_automatic));
 }
 
 /// The requests to one URL. Each one has the time limit.
@@ -77,7 +81,7 @@ impl Asking<'_> {
     async fn peer(self) -> anyhow::Result<Peer> {
         let listed = self.get(MEMBERS).await?;
         if listed.status() == StatusCode::SERVICE_UNAVAILABLE {
-            return self.claim().await.map(Peer::Waiting);
+            return self.vacancy().await.map(Peer::Waiting);
         }
         let mut cluster = parse_cluster(&listed)?;
         if !cluster.is_of_etcd && cluster.members.iter().all(|member| member.client_urls.is_empty()) {
@@ -86,16 +90,12 @@ impl Asking<'_> {
         Ok(Peer::Running(cluster))
     }
 
-    async fn claim(&self) -> anyhow::Result<Claim> {
-        let (founding, empty, restored) =
-            tokio::try_join!(self.get(FOUNDING), self.get(EMPTY), self.get(RESTORED))?;
-        if let Some(cluster_id) = number_in(&restored) {
-            return Ok(Claim::Restored { cluster_id });
-        }
+    async fn vacancy(&self) -> anyhow::Result<Vacancy> {
+        let (founding, empty) = tokio::try_join!(self.get(FOUNDING), self.get(EMPTY))?;
         let offer = number_in(&founding);
         let is_automatic = empty.status().is_success();
         ensure!(offer.is_some() || is_automatic, "the member is starting");
-        Ok(Claim::Empty { offer, is_automatic })
+        Ok(Vacancy { offer, is_automatic })
     }
 
     async fn get(&self, path: &str) -> anyhow::Result<Response<Bytes>> {
@@ -122,6 +122,7 @@ fn parse_cluster(listed: &Response<Bytes>) -> anyhow::Result<Cluster> {
     members.sort_by_key(|member| member.id);
     Ok(Cluster {
         id,
+        pedigree: header(listed, PEDIGREE).map(serde_json::from_str).transpose()?.unwrap_or_default(),
         answering: header(listed, MEMBER_ID).and_then(hexadecimal),
         members,
         is_of_etcd: header(listed, PROGRAM).is_none(),

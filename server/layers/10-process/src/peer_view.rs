@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use datadir::{Founding, Identity, Member as PeerMember};
+use histories::Pedigree;
 use node::Node;
 use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
@@ -41,6 +42,10 @@ impl Cluster for PeerView {
 
     fn member_id(&self) -> Option<u64> {
         Some(self.node.member_id())
+    }
+
+    fn pedigree(&self) -> Pedigree {
+        self.node.raft().ancestry().pedigree()
     }
 
     fn members(&self) -> Vec<pb::Member> {

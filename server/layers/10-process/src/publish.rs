@@ -21,6 +21,8 @@ pub async fn publish(node: &Node, config: &Config) {
     if let Some(import) = node.import() {
         super::systemd::wait_for(import).await;
     }
+    // Others conclude from the URLs that this member has a history.
+    node.raft().ancestry().until_stored().await;
     let attributes = MemberAttributes {
         member_id: node.member_id(),
         name: config.flags.name.clone(),
@@ -31,10 +33,6 @@ pub async fn publish(node: &Node, config: &Config) {
     let logged = Repeats::every(REPEAT);
     let propose = async || {
         node.raft().fence().until_stuck(false).await;
-        // Others conclude from the URLs that this member has entries, so it catches up first (`raft/consensus/restored.rs`).
-        if node.reader().just_restored_at().is_some() {
-            node.linearizable_view().await?;
-        }
         node.propose(attributes.clone()).await
     };
     while let Err(failure) = propose().await {

@@ -24,7 +24,7 @@ use proto::command::EtcdEntry;
 use raft::transport::http::PeerHttp;
 use raft::{ApplySink, Checkpointer, Fence, Machine, Opened, Persistent, Raft, RaftConfig, Verifier, etcd};
 use recovery::Usable;
-use start::{Census, Facts, Intent, List, Memory, Step, Survey};
+use start::{Census, Facts, Heard, Intent, List, Memory, Step, Survey};
 use state::auth::TokenChange;
 use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply};
 use watch::Hub;
@@ -102,6 +102,7 @@ pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Memb
     dir.prepare()?;
     dir.set_marker(true);
     parts.raft.initial_members = raftformat::founders(&founding);
+    parts.raft.lineage = founding.lineage;
     parts.raft.known_peers = founding.peers.into_iter().map(|peer| (peer.id, peer.peer_urls)).collect();
     parts.raft.fence = Fence::open(dir.format(), usable.fence)?;
     observer.fence.get_or_init(|| parts.raft.fence.clone());
@@ -163,11 +164,14 @@ async fn until_ready<W>(dir: &DataDir, parts: &mut Parts<W>) -> anyhow::Result<(
             (Step::Run(_), Survey { disk: Disk::Own(founding), .. }, Some(Ok(usable))) => {
                 return Ok((founding, usable));
             }
+            // No simulated cluster has grown from a member that is later emptied.
+            (Step::Listen(..), ..) => memory.heard = Heard::Nobody,
             (Step::Discover, ..) => memory.list = Some((parts.list)()),
             (Step::Ask(question), ..) => {
                 census.0.append(&mut census::take(&question, &parts.raft.dialer).await.0)
             }
-            (Step::Found(next) | Step::Join(next), ..) => {
+            (Step::Found(mut next) | Step::Join(mut next), ..) => {
+                next.begin_if_alone();
                 dir.save_founding(next)?;
                 memory.is_new = true;
             }
@@ -185,6 +189,7 @@ async fn until_ready<W>(dir: &DataDir, parts: &mut Parts<W>) -> anyhow::Result<(
 
 /// Forgets the peers of the first start once the member has caught up. A real member does so when it has published its name.
 pub async fn catch_up(node: Node) {
+    node.raft().ancestry().until_stored().await;
     while node.linearizable_view().await.is_err() {
         tokio::time::sleep(node.raft().timeouts().election).await;
     }
@@ -253,6 +258,10 @@ impl<W: ApplyObserver> Machine for ObservedMachine<W> {
 
     fn awaits_import(&self) -> bool {
         self.machine.awaits_import()
+    }
+
+    fn reader(&self) -> Option<Reader> {
+        self.machine.reader()
     }
 
     fn persisted(&self) -> Result<LogId, Fault> {

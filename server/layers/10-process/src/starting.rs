@@ -5,6 +5,7 @@
 mod etcdutl;
 pub(crate) mod facts;
 mod leader;
+mod listening;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -21,7 +22,9 @@ use observe::repeats::{Repeats, without_current_time};
 use proto::peer::RetireRequest;
 use raft::transport::http::PeerHttp;
 use recovery::Unusable;
-use start::{Application, Census, Data, Facts, Intent, Memory, Move, Obstacle, Run, Step, Survey, Wait};
+use start::{
+    Application, Census, Data, Facts, Heard, Intent, Memory, Move, Obstacle, Run, Step, Survey, Wait,
+};
 use tracing::{error, info, warn};
 
 use self::facts::Surveyed;
@@ -61,6 +64,7 @@ pub(crate) async fn until_ready(
         census: Census::default(),
         memory: Memory::default(),
         logged,
+        first_pause: None,
     };
     let observer = Arc::new(StateObserver::default());
     loop {
@@ -97,13 +101,14 @@ struct Start<'a> {
     census: Census,
     memory: Memory,
     logged: Repeats,
+    first_pause: Option<Instant>,
 }
 
 /// The result of a step.
 enum Taken {
     /// The survey still holds.
     SameDisk,
-    /// The files have changed.
+    /// The files have changed, or the flags by which the survey has read them.
     OtherDisk,
     /// The member may run.
     Last(Run),
@@ -129,7 +134,7 @@ impl Start<'_> {
                 census: &self.census,
                 memory: &self.memory,
             };
-            census::announce(start::claim(facts), self.http);
+            census::announce(start::vacancy(facts), self.http);
             match self.take(start::decide(facts), surveyed).await? {
                 Taken::SameDisk => {}
                 Taken::OtherDisk => return Ok(None),
@@ -163,6 +168,18 @@ impl Start<'_> {
                 self.census.0.append(&mut census::take(&question, self.dialer).await.0);
                 Ok(Taken::SameDisk)
             }
+            Step::Listen(member, limit) => {
+                self.memory.heard = listening::listen(&member, limit, self.http).await;
+                Ok(Taken::SameDisk)
+            }
+            Step::IgnoreForce => {
+                warn!(
+                    "--force-new-cluster is ignored, because it was set at the last start too, and a majority of this cluster runs: \
+                     remove the flag"
+                );
+                self.intent.forces = false;
+                Ok(Taken::OtherDisk)
+            }
             Step::Wait(wait) => Ok(self.wait(wait).await),
             Step::Refuse(refusal) => bail!(refusal.explain(self.dir.places(), &self.intent.name)),
         }
@@ -181,7 +198,10 @@ impl Start<'_> {
                 etcdutl::restore_backup(config, dir).await
             }
             Move::MakeWayForRestore => dir.make_way_for_restore(),
-            Move::Convert => adoption::adopt(dir.clone(), config, dialer, http).await,
+            Move::Convert => {
+                self.memory.has_converted = true;
+                adoption::adopt(dir.clone(), config, dialer, http).await
+            }
             Move::SetAside => dir.set_removed_aside(),
             Move::RecordRepair => {
                 let rejoin =
@@ -194,16 +214,12 @@ impl Start<'_> {
                 );
                 Ok(())
             }
-            Move::LiftFence => {
-                dir.format().lift_fence()?;
-                warn!("the fence is lifted: the members that answer are restored too");
-                Ok(())
-            }
         }
     }
 
     /// Stores the first id.
-    fn begin(&mut self, founding: Founding) -> anyhow::Result<Taken> {
+    fn begin(&mut self, mut founding: Founding) -> anyhow::Result<Taken> {
+        founding.begin_if_alone();
         census::announce(None, self.http);
         self.dir.save_founding(founding)?;
         self.memory.is_new = true;
@@ -263,7 +279,10 @@ impl Start<'_> {
                 warn!("--survivor names this member, which has no data: name a member that has data");
             }
         }
+        let first_pause = *self.first_pause.get_or_insert_with(Instant::now);
         tokio::time::sleep(PAUSE).await;
+        self.memory.waited = first_pause.elapsed();
+        self.memory.heard = Heard::NotYet;
         self.census = Census::default();
         Taken::SameDisk
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use datadir::{DataDir, Disk, EtcdFiles, Founding, Identity, Member, Places, storage_files_max};
+use histories::{Lineage, Origin, Pedigree};
 use numbering::EtcdTerm;
 use raftformat::founders;
 use snapshot::bbolt::Database;
@@ -149,6 +150,11 @@ pub fn convert(
     if state.keys_without_lease > 0 {
         warn!(keys = state.keys_without_lease, "keys are attached to leases that the snapshot does not have");
     }
+    founding.lineage = Lineage::of(match left.log_end {
+        Some(_) => Pedigree::draw(Origin::Etcd),
+        None => Pedigree::newcomer(origin_of_restore(state.checksum, &voters)),
+    });
+    founding.begin_if_alone();
     let requests = commands.len();
     first_log::create_log(&places.wal, founding.identity.member_id, applied, &voters, commands)?;
     info!(
@@ -160,6 +166,11 @@ pub fn convert(
         "took over the directory"
     );
     Ok(founding)
+}
+
+/// With `--archive`, a restore keeps the cluster's id, whatever its members are. So only the origin tells two lists apart.
+fn origin_of_restore(checksum: u64, voters: &BTreeSet<u64>) -> Origin {
+    Origin::Restore(checksum ^ datadir::ids::cluster_id(&Vec::from_iter(voters.iter().copied())))
 }
 
 /// The commands that follow the state of the database in the log of the member `own`.
@@ -203,7 +214,7 @@ pub(super) fn founding(restored: Restored) -> Founding {
         is_learner: member.is_learner,
         ..Member::default()
     });
-    Founding { identity, founders: founders.collect(), peers: Vec::new(), adopted: None, follows_etcd: false }
+    Founding { founders: founders.collect(), ..Founding::of_joiner(identity, Vec::new(), Pedigree::ZERO) }
 }
 
 /// The ids of the cluster and the member. They stay.

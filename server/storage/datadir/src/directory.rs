@@ -123,8 +123,9 @@ impl DataDir {
             batch.create_folder(&places.states()).context("create the directory of the state")?;
             batch.replace(&places.disks(), disks::describe(places)).context("record the disks")?;
             marker::create_socket(&places.database());
-            record_copy::store(places, &Record::new(founding), &mut batch)?;
-            upgrade::announce_format(places);
+            let record = Record::new(founding);
+            record_copy::store(places, &record, &mut batch)?;
+            upgrade::announce_format(places, &record);
             Ok(())
         })
     }

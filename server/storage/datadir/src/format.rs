@@ -1,10 +1,11 @@
-//! The changes of the identity file while its member runs: a new format, and the fence.
+//! The changes of the identity file while its member runs: a new format, the history, and the fence.
 
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use durable::Batch;
+use histories::Lineage;
 
 use crate::layout::Places;
 use crate::record::{Fence, Record};
@@ -22,7 +23,7 @@ impl Format {
         Self { places: Places::in_folder(member.to_owned()) }
     }
 
-    /// Returns true if the directory has format 6.
+    /// Returns true if the directory has format 6 or 7.
     pub fn is_newest(&self) -> bool {
         self.read().is_ok_and(|record| record.is_newest)
     }
@@ -41,6 +42,17 @@ impl Format {
     pub fn with_records<T>(&self, use_folder: impl FnOnce(&Path) -> T) -> T {
         let _changing = changing();
         use_folder(&if self.is_newest() { self.places.snap() } else { self.places.member.clone() })
+    }
+
+    /// Stores the lineage durably. The directory must have format 6 or 7.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn set_lineage(&self, lineage: Lineage) -> anyhow::Result<()> {
+        let _changing = changing();
+        let mut record = self.read()?;
+        record.founding.lineage = lineage;
+        record_copy::store(&self.places, &record, &mut Batch::default())
     }
 
     /// The stored fence.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use histories::{Lineage, Origin, Pedigree};
 use serde::{Deserialize, Serialize};
 use snapshot::directory::Position;
 
@@ -39,12 +40,22 @@ pub struct Founding {
     pub adopted: Option<Position>,
     /// True if the member joined a running cluster of etcd, or replaced a member in it.
     pub follows_etcd: bool,
+    /// The history of its cluster. Only this part changes after the first start.
+    pub lineage: Lineage,
 }
 
 impl Founding {
-    /// The record of a member that joins a cluster of this server.
-    pub fn of_joiner(identity: Identity, peers: Vec<Member>) -> Self {
-        Self { identity, founders: Vec::new(), peers, adopted: None, follows_etcd: false }
+    /// The record of a member that joins a cluster of this server, which has this history.
+    pub fn of_joiner(identity: Identity, peers: Vec<Member>, pedigree: Pedigree) -> Self {
+        let lineage = Lineage::of(pedigree);
+        Self { identity, founders: Vec::new(), peers, adopted: None, follows_etcd: false, lineage }
+    }
+
+    /// Draws the history if this member founds its cluster alone. It then needs no entry in the log for that.
+    pub fn begin_if_alone(&mut self) {
+        if self.founders.len() == 1 {
+            self.lineage.pedigree = Pedigree::draw(self.lineage.pedigree.origin);
+        }
     }
 
     /// Returns true if the member began without data, and got it from other members of this server.
@@ -110,7 +121,8 @@ pub fn new_cluster(members: &Named, name: &str, token: &str, advertised: &[Url])
     let all: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let own = founders.iter().find(|member| member.name == name).map_or(0, |member| member.id);
     let identity = Identity { cluster_id: ids::cluster_id(&all), member_id: own };
-    Ok(Founding { identity, founders, peers: Vec::new(), adopted: None, follows_etcd: false })
+    let lineage = Lineage::of(Pedigree::newcomer(Origin::Empty));
+    Ok(Founding { identity, founders, peers: Vec::new(), adopted: None, follows_etcd: false, lineage })
 }
 
 /// The peer URLs of the member with this name.

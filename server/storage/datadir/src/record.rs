@@ -1,6 +1,7 @@
 //! The identity file `quorate-format`. A release refuses a higher format than it knows.
 //!
 //! ```text
+//!   format 7              format 6, with the line `lineage`
 //!   format 6              the log has no file `*.log`, and `snap` has all records that the data needs
 //!   format 5              only in a fenced directory that never got format 6
 //!   format 2              the format of the state and the log
@@ -8,6 +9,7 @@
 //!   member 2e1259d415f2a040
 //!   founders […]
 //!   peers […]
+//!   lineage {…}           the history, unless it is history 0
 //!   adopted {…}           optional, as are the following lines
 //!   beside-etcd           format 4 was raised from format 3
 //!   taking-over           files still have to be moved to their places
@@ -17,6 +19,7 @@
 use std::fmt;
 use std::num::ParseIntError;
 
+use histories::Lineage;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -31,14 +34,17 @@ const MIXED: u32 = 3;
 /// Format 2 or 3, with a state whose files may need Zstandard.
 pub(crate) const WITH_ZSTD: u32 = 4;
 const WITH_FENCE: u32 = 5;
-/// The highest format that this release reads.
-pub(crate) const NEWEST: u32 = 6;
+/// The format of each directory of history 0, after its first start with this release.
+pub(crate) const WITH_RECORDS_IN_SNAP: u32 = 6;
+/// The format of all other histories, and the highest one that this release reads.
+pub(crate) const NEWEST: u32 = 7;
 
 const FORMAT: &str = "format";
 const CLUSTER: &str = "cluster";
 const MEMBER: &str = "member";
 const FOUNDERS: &str = "founders";
 const PEERS: &str = "peers";
+const LINEAGE: &str = "lineage";
 const ADOPTED: &str = "adopted";
 const WAS_MIXED: &str = "beside-etcd";
 const MOVES_PENDING: &str = "taking-over";
@@ -47,7 +53,7 @@ const FENCED: &str = "fenced";
 /// The content of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// True if the directory has format 6.
+    /// True if the directory has format 6 or 7.
     pub is_newest: bool,
     /// The format of the state and the log, from 1 to 4.
     pub files: u32,
@@ -110,13 +116,20 @@ impl Record {
     }
 
     pub fn parse(text: &str) -> Result<Self, Unreadable> {
-        let after_newest = text.strip_prefix(&format!("{FORMAT} {NEWEST}\n"));
+        let after_7 = text.strip_prefix(&format!("{FORMAT} {NEWEST}\n"));
+        let after_newest =
+            after_7.or_else(|| text.strip_prefix(&format!("{FORMAT} {WITH_RECORDS_IN_SNAP}\n")));
         let rest = without_fence(after_newest.unwrap_or(text));
         let files = required(&rest, FORMAT)?.parse().map_err(|error| Unreadable::Number(FORMAT, error))?;
         if files > WITH_ZSTD {
             return Err(Unreadable::Newer(files));
         }
+        let lineage = json(&rest, LINEAGE)?;
+        if after_7.is_some() && lineage.is_none() {
+            return Err(Unreadable::Missing(LINEAGE));
+        }
         let founding = Founding {
+            lineage: lineage.unwrap_or_default(),
             identity: Identity { cluster_id: id(&rest, CLUSTER)?, member_id: id(&rest, MEMBER)? },
             // The first release did not write these lists: its clusters had a single member.
             founders: json(&rest, FOUNDERS)?.unwrap_or_default(),
@@ -133,6 +146,11 @@ impl Record {
         })
     }
 
+    /// The format in the first line, if it is 6 or higher.
+    pub fn newest_format(&self) -> u32 {
+        if self.founding.lineage == Lineage::default() { WITH_RECORDS_IN_SNAP } else { NEWEST }
+    }
+
     pub fn has_pending_moves(&self) -> bool {
         self.is_taking_over || self.files == STATE_IN_SNAP
     }
@@ -140,9 +158,9 @@ impl Record {
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Founding { identity, founders, peers, adopted, follows_etcd } = &self.founding;
+        let Founding { identity, founders, peers, adopted, follows_etcd, lineage } = &self.founding;
         if self.is_newest {
-            writeln!(f, "{FORMAT} {NEWEST}")?;
+            writeln!(f, "{FORMAT} {}", self.newest_format())?;
         } else if self.fence.is_some() {
             writeln!(f, "{FORMAT} {WITH_FENCE}")?;
         }
@@ -151,6 +169,9 @@ impl fmt::Display for Record {
         writeln!(f, "{MEMBER} {:x}", identity.member_id)?;
         writeln!(f, "{FOUNDERS} {}", to_json(founders))?;
         writeln!(f, "{PEERS} {}", to_json(peers))?;
+        if self.newest_format() == NEWEST {
+            writeln!(f, "{LINEAGE} {}", to_json(lineage))?;
+        }
         if let Some(position) = adopted {
             writeln!(f, "{ADOPTED} {}", to_json(position))?;
         }
@@ -216,7 +237,18 @@ mod tests {
     fn the_text_of_each_format_is_written_as_it_was_read() {
         let ids = "cluster c1\nmember 2\nfounders []\npeers [{\"id\":3,\"peerURLs\":[\"http://a:1\"]}]\n";
         let fence = "fenced {\"cause\":\"lost-log\",\"reason\":\"short\"}\n";
+        let lineage = |history: &str, origin: &str| {
+            let pedigree = format!(r#"{{"history":{history},"origin":{origin}}}"#);
+            format!(
+                r#"lineage {{"pedigree":{pedigree},"formers":[0],"was_forced":true,"was_challenged":false}}"#
+            )
+        };
+        let begun = r#"{"id":9,"since":1800000000}"#;
         for (text, follows_etcd) in [
+            (format!("format 7\nformat 2\n{ids}{}\n", lineage("null", r#""empty""#)), false),
+            (format!("format 7\nformat 2\n{ids}{}\n", lineage(begun, r#"{"restore":5}"#)), false),
+            (format!("format 7\nformat 2\n{ids}{}\n", lineage(begun, r#""etcd""#)), false),
+            (format!("format 7\nformat 4\n{ids}{}\n{fence}", lineage(begun, r#""force""#)), false),
             (format!("format 1\n{ids}"), false),
             (format!("format 2\n{ids}adopted {{\"term\":7,\"index\":9}}\n"), false),
             (format!("format 3\n{ids}taking-over\n"), true),
@@ -235,7 +267,9 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_refused_and_a_damaged_fence_stays_one() {
-        assert!(matches!(Record::parse("format 7\nformat 2\n"), Err(Unreadable::Newer(7))));
+        assert!(matches!(Record::parse("format 8\nformat 2\n"), Err(Unreadable::Newer(8))));
+        let without_lineage = Record::parse("format 7\nformat 2\ncluster 1\nmember 2\n");
+        assert!(matches!(without_lineage, Err(Unreadable::Missing(LINEAGE))));
         let record = Record::parse("format 6\nformat 5\nformat 2\ncluster 1\nmember 2\nfenced {\n").unwrap();
         assert_eq!(record.fence.unwrap().cause, Cause::LostLog);
     }

@@ -13,7 +13,7 @@ use tracing::warn;
 
 use crate::files::{holds_files, write_at};
 use crate::layout::{Places, RECORD, RECORD_COPY};
-use crate::record::{NEWEST, Record, WITH_ZSTD, first_format, without_fence};
+use crate::record::{NEWEST, Record, WITH_RECORDS_IN_SNAP, WITH_ZSTD, first_format, without_fence};
 
 const FORMAT_LINE_BYTES: usize = "format 2".len();
 
@@ -52,7 +52,7 @@ pub(crate) fn mend(places: &Places) -> anyhow::Result<()> {
     let Ok(text) = fs::read_to_string(places.record()) else { return Ok(()) };
     let copy = places.snap().join(RECORD_COPY);
     // A failure costs only the copy. An older format gets its copy when it is raised.
-    if first_format(&text) == Some(NEWEST)
+    if first_format(&text) >= Some(WITH_RECORDS_IN_SNAP)
         && read(&copy).as_ref() != Some(&text)
         && let Err(error) = write_at(&copy, with_checksum(&text))
     {
@@ -81,9 +81,11 @@ fn replacement(places: &Places) -> Option<String> {
     })
 }
 
+/// Members of two histories may have the same ids.
 fn are_of_two_members(original: &str, copy: &str) -> bool {
     let (Ok(original), Ok(copy)) = (Record::parse(original), Record::parse(copy)) else { return false };
-    original.founding.identity != copy.founding.identity
+    let [original, copy] = [original, copy].map(|it| (it.founding.identity, it.founding.lineage.pedigree));
+    original != copy
 }
 
 /// Damage is a text that does not parse, is cut short, or has one other byte. No release makes such a change, except to format 4.
@@ -93,7 +95,7 @@ fn is_damaged(original: &[u8], copy: &str) -> bool {
     if text.as_bytes() != original || Record::parse(&text).is_err() {
         return format.is_none_or(|format| format <= NEWEST);
     }
-    let may_be_raised = format == Some(WITH_ZSTD) && first_format(copy) != Some(NEWEST);
+    let may_be_raised = format == Some(WITH_ZSTD) && first_format(copy) < Some(WITH_RECORDS_IN_SNAP);
     let text = without_fence(&text);
     let copy = without_fence(copy);
     let differences = text.bytes().zip(copy.bytes()).filter(|(one, other)| one != other).count();

@@ -12,7 +12,7 @@ use crate::{DataDir, Disk, Founding, Identity, Places};
 const SEGMENT: &str = "0000000000000001-0000000000000001.seg";
 
 fn founding(member_id: u64) -> Founding {
-    Founding::of_joiner(Identity { cluster_id: 0x1234, member_id }, Vec::new())
+    Founding::of_joiner(Identity { cluster_id: 0x1234, member_id }, Vec::new(), histories::Pedigree::ZERO)
 }
 
 /// The content after all interrupted moves.

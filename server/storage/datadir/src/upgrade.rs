@@ -13,7 +13,7 @@ use tracing::info;
 use crate::files::{entries, files, name_of, remove_all};
 use crate::layout::{LOG_END_FILE, Places, RECORD_COPY, STAGING};
 use crate::lock::Lock;
-use crate::record::{NEWEST, Record};
+use crate::record::Record;
 use crate::record_copy;
 
 /// The restored files, after an earlier release has replaced them.
@@ -32,15 +32,16 @@ pub(crate) fn to_format_6(places: &Places, record: Record) -> anyhow::Result<()>
         // If the file cannot be read, its copy is empty, which `LogEnd::read` treats as missing.
         let copied = batch.replace(&log_end, fs::read(&old_log_end).unwrap_or_default());
         copied.and_then(|()| batch.sync()).with_context(|| format!("write {}", log_end.display()))?;
-        record_copy::store(places, &Record { is_newest: true, ..record }, &mut batch)?;
-        announce_format(places);
+        let record = Record { is_newest: true, ..record };
+        record_copy::store(places, &record, &mut batch)?;
+        announce_format(places, &record);
     }
     remove_all(&[old_copy, old_log_end])
 }
 
-pub(crate) fn announce_format(places: &Places) {
+pub(crate) fn announce_format(places: &Places, record: &Record) {
     let dir = places.member.display();
-    info!(%dir, "the directory now has format {NEWEST}: earlier releases cannot open it");
+    info!(%dir, "the directory now has format {}: earlier releases cannot open it", record.newest_format());
 }
 
 /// The files of format 1 in `snap`: the directories of the state, its pointer file, and the states that were being sent

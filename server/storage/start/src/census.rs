@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use datadir::Member;
+use histories::Pedigree;
 use numbering::{EtcdTerm, LogIndex};
 
 /// The answer at one peer URL.
@@ -10,27 +11,19 @@ use numbering::{EtcdTerm, LogIndex};
 pub enum Peer {
     /// Nobody answers, or the member is still starting. The text is the cause. It may have any data.
     Silent(String),
-    /// A member that does not run says something about its data.
-    Waiting(Claim),
+    /// A member that does not run says that it has no data.
+    Waiting(Vacancy),
     /// A member runs.
     Running(Cluster),
 }
 
-/// The statement of a member that does not run yet.
+/// The statement of a member that has no data, and does not run yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Claim {
-    /// It has no data.
-    Empty {
-        /// The number of the new cluster that it would found. `None`: it founds none.
-        offer: Option<u64>,
-        /// True: it has `--auto-membership`, and so never votes under an old id in an existing cluster.
-        is_automatic: bool,
-    },
-    /// It was restored, and its old leader has fenced it.
-    Restored {
-        /// The id of its cluster.
-        cluster_id: u64,
-    },
+pub struct Vacancy {
+    /// The number of the new cluster that it would found. `None`: it founds none.
+    pub offer: Option<u64>,
+    /// True: it has `--auto-membership`, and so never votes under an old id in an existing cluster.
+    pub is_automatic: bool,
 }
 
 /// A running cluster, as one of its members describes it.
@@ -38,6 +31,8 @@ pub enum Claim {
 pub struct Cluster {
     /// Its id.
     pub id: u64,
+    /// Its history.
+    pub pedigree: Pedigree,
     /// The id of the member that has answered, if it tells it.
     pub answering: Option<u64>,
     /// Its members, ordered by id.
@@ -68,7 +63,7 @@ pub struct Question {
 pub enum Until {
     /// Each peer has answered.
     AllAnswer,
-    /// One peer answers with a cluster.
+    /// One peer answers with a cluster, and the others have had a moment to answer too.
     OneRuns,
     /// The same, but the start fails without such an answer. So a silent peer gets etcd's longer limit, and a warning.
     OneRunsOrExit,
@@ -104,17 +99,23 @@ impl Census {
         Ok(answers.into_iter().filter_map(Peer::cluster).collect())
     }
 
-    /// The first member that runs, with its cluster. `None`: all were asked, and none runs.
-    pub(crate) fn first_running<'a>(
-        &'a self,
-        members: &'a [Member],
+    /// The cluster of the first member that runs. `None`: all were asked, and none runs.
+    pub(crate) fn first_running(
+        &self,
+        members: &[Member],
         until: Until,
-    ) -> Result<Option<(&'a Member, &'a Cluster)>, Question> {
-        let found = members.iter().find_map(|member| Some((member, self.of(&member.peer_urls)?.cluster()?)));
+    ) -> Result<Option<&Cluster>, Question> {
+        let found = members.iter().find_map(|member| self.of(&member.peer_urls)?.cluster());
         match found {
             None if self.of_all(members).is_err() => Err(self.open(urls_of(members), until)),
             found => Ok(found),
         }
+    }
+
+    /// The first member that has answered that the member with this id has run.
+    pub(crate) fn witness<'a>(&self, members: &'a [Member], member_id: u64) -> Option<&'a Member> {
+        let cluster_of = |member: &Member| self.of(&member.peer_urls).and_then(Peer::cluster);
+        members.iter().find(|member| cluster_of(member).is_some_and(|it| it.lists_as_started(member_id)))
     }
 
     fn open(&self, mut urls: Vec<String>, until: Until) -> Question {
@@ -131,13 +132,13 @@ impl Peer {
 
     /// Returns true if it has no data, and will get a new id in any existing cluster.
     pub fn has_lost_its_vote(&self) -> bool {
-        matches!(self, Self::Waiting(Claim::Empty { is_automatic: true, .. }))
+        matches!(self, Self::Waiting(Vacancy { is_automatic: true, .. }))
     }
 
     /// The number of the new cluster that it would found, or has just founded.
     pub(crate) fn offer(&self) -> Option<u64> {
         match self {
-            Self::Waiting(Claim::Empty { offer, .. }) => *offer,
+            Self::Waiting(Vacancy { offer, .. }) => *offer,
             Self::Running(cluster) if cluster.is_unused => Some(cluster.id),
             _ => None,
         }

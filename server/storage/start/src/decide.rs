@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   decide ─┬─ an unfinished move, a removal, files of etcd or of an older format ─► move, or refuse
-//!           ├─ own files ─┬─ usable ──────► with_usable_data
+//!           ├─ own files ─┬─ usable ──────► with_usable_data ─► forced_again, listen_first
 //!           │             └─ log is lost ─► with_lost_log
 //!           └─ no data ───┬─ has given up its id ───────────► rejoin
 //!                         ├─ --auto-membership ─────────────► found_or_apply ─┐
-//!                         ├─ --initial-cluster-state=existing ─► join ────────┼─► before_first_id
+//!                         ├─ --initial-cluster-state=existing ─► join ────────┼─► before_first_id ─► listen_first
 //!                         └─ --initial-cluster-state=new ────► found ─────────┘
 //! ```
 //!
@@ -20,15 +20,25 @@
 //!  3. A member that was removed never founds a cluster: its old files may be the last copy of the data.
 //!  4. A silent peer may have any data. The rows that act in spite of it are marked SILENCE.
 
+use std::time::Duration;
+
 use datadir::{Disk, Emptied, Founding, Identity, Member, Rejoin, Replaced, check_duplicates};
+use histories::{LoneMember, Origin, TIMEOUTS_OF_SILENCE};
 use mutants::Rule;
 
-use crate::census::{Claim, Cluster, Peer, Question, Until, urls_of, without};
-use crate::facts::{Data, Facts, Hold, Intent, List, Survey};
+use crate::census::{Cluster, Peer, Question, Until, Vacancy, urls_of, without};
+use crate::facts::{Data, Facts, Heard, Hold, Intent, List, Survey};
 use crate::matching;
 use crate::refusal::{NoRepair, Refusal};
 use crate::step::{Application, Move, Run, Step};
 use crate::wait::{Obstacle, Wait};
+
+/// A repeated `--force-new-cluster` waits this number of election timeouts for silent voters. Their hosts may still boot.
+const TIMEOUTS_BEFORE_FORCE: u32 = 60;
+/// A lone member listens no longer than this at its first start. Peers try to connect every 100 ms.
+const LISTEN_MAX: Duration = Duration::from_millis(500);
+/// No other host can call this peer URL, which is the default.
+const LOCAL_URL: &str = "http://localhost:2380";
 
 /// A step, or the question that must be answered first.
 type Decided = Result<Step, Question>;
@@ -68,9 +78,7 @@ pub fn decide(facts: Facts<'_>) -> Step {
         Disk::Own(_) if marks.replaced.is_some() => change(Move::RecordRepair),
         Disk::Own(own) => match data {
             Some(Data::Usable { is_empty, members }) => with_usable_data(facts, own, *is_empty, members),
-            Some(Data::LostLog { reason, is_fenced_restore }) => {
-                with_lost_log(facts, own, reason, *is_fenced_restore)
-            }
+            Some(Data::LostLog(reason)) => with_lost_log(facts, own, reason),
             Some(Data::Unusable(reason)) => refuse(Refusal::Damaged(reason.clone())),
             None => impossible("a member whose data was not inspected"),
         },
@@ -81,22 +89,19 @@ pub fn decide(facts: Facts<'_>) -> Step {
 }
 
 /// The statement of this member to the peers that ask it, until its next step.
-pub fn claim(Facts { intent, survey, memory, .. }: Facts<'_>) -> Option<Claim> {
+pub fn vacancy(Facts { intent, survey, memory, .. }: Facts<'_>) -> Option<Vacancy> {
     let new = memory.list.as_ref().and_then(|list| list.new_cluster.as_ref().ok());
-    match (&survey.disk, &survey.data) {
-        (Disk::Own(own), Some(Data::LostLog { is_fenced_restore: true, .. })) => {
-            memory.retiring.is_none().then_some(Claim::Restored { cluster_id: own.identity.cluster_id })
-        }
+    match &survey.disk {
         _ if survey.marks.replaced.is_some() => None,
-        (Disk::Emptied(Emptied { may_be_unmounted: true, .. }), _) => None,
-        (Disk::Blank | Disk::Emptied(_), _) if intent.is_automatic => {
+        Disk::Emptied(Emptied { may_be_unmounted: true, .. }) => None,
+        Disk::Blank | Disk::Emptied(_) if intent.is_automatic => {
             let new = new?;
             let offer = bar_to_founding(intent, survey).is_none().then(|| offer(intent, new));
-            Some(Claim::Empty { offer, is_automatic: true })
+            Some(Vacancy { offer, is_automatic: true })
         }
-        (Disk::Emptied(Emptied { former, .. }), _) => {
+        Disk::Emptied(Emptied { former, .. }) => {
             let next = if intent.expects_cluster { former } else { new? };
-            Some(Claim::Empty { offer: Some(next.identity.cluster_id), is_automatic: false })
+            Some(Vacancy { offer: Some(next.identity.cluster_id), is_automatic: false })
         }
         _ => None,
     }
@@ -133,40 +138,79 @@ fn with_usable_data(facts: Facts<'_>, own: &Founding, is_empty: bool, stored: &[
     {
         return refuse(Refusal::Twin(member_id, owner.peer_urls.join(",")));
     }
-    Ok(run)
+    let members = survey.covered.as_deref().unwrap_or(if stored.is_empty() { &own.founders } else { stored });
+    let other_voters: Vec<Member> =
+        without(members, member_id).into_iter().filter(|it| !it.is_learner).collect();
+    if intent.forces && own.lineage.was_forced {
+        return forced_again(facts, own, &other_voters, stored, run);
+    }
+    let is_doubtful = memory.has_converted || own.lineage.was_challenged;
+    let is_lone = other_voters.is_empty() && !own.has_joined();
+    Ok(if is_doubtful && is_lone && !is_alone { listen_first(facts, own, run) } else { run })
+}
+
+/// The last start had `--force-new-cluster` too. If the cluster has grown since, the flag was probably forgotten.
+fn forced_again(
+    facts: Facts<'_>,
+    own: &Founding,
+    others: &[Member],
+    stored: &[Member],
+    force: Step,
+) -> Decided {
+    let Facts { intent, census, memory, .. } = facts;
+    let is_own = |cluster: &Cluster| cluster.pedigree.id() == own.lineage.pedigree.id();
+    let has_never_run = |id: u64| stored.iter().any(|it| it.id == id && it.client_urls.is_empty());
+    let answers = census.of_all(others)?;
+    let running = answers.iter().filter(|(_, peer)| peer.cluster().is_some_and(is_own)).count();
+    let silent = answers.iter().filter(|(it, peer)| matches!(peer, Peer::Silent(_)) && !has_never_run(it.id));
+    let silent: Vec<&Member> = silent.map(|(member, _)| *member).collect();
+    // With this member, so many others are a majority. A member that has no other voter means its flag.
+    let needed = others.len().div_ceil(2).max(1);
+    let patience = intent.election_timeout * TIMEOUTS_BEFORE_FORCE;
+    Ok(if running >= needed {
+        Step::IgnoreForce
+    } else if running + silent.len() >= needed && memory.waited < patience {
+        Step::Wait(Wait::ForcedAgain(urls_of(silent).join(", "), patience.as_secs()))
+    } else {
+        // SILENCE: this looks like a second disaster.
+        force
+    })
+}
+
+/// A member that is a cluster by itself has nobody to ask. But if it has run in another cluster, its peers still call it.
+fn listen_first(Facts { intent, memory, .. }: Facts<'_>, own: &Founding, step: Step) -> Step {
+    let origin = own.lineage.pedigree.origin;
+    if !matches!(origin, Origin::Empty | Origin::Restore(_)) || intent.peer_urls == [LOCAL_URL] {
+        return step;
+    }
+    match &memory.heard {
+        Heard::NotYet => {
+            let limit = match memory.waited.is_zero() || origin == Origin::Empty {
+                true => LISTEN_MAX.min(intent.election_timeout / 2),
+                false => intent.election_timeout * TIMEOUTS_OF_SILENCE,
+            };
+            let member = LoneMember {
+                cluster_id: own.identity.cluster_id,
+                peer_urls: intent.peer_urls.clone(),
+                client_urls: intent.client_urls.clone(),
+                lineage: own.lineage.clone(),
+            };
+            Step::Listen(member, limit)
+        }
+        // SILENCE: the member serves until the first call.
+        Heard::Nobody => step,
+        Heard::Caller(call) if origin == Origin::Empty => {
+            Step::Refuse(Refusal::Missed(own.identity.member_id, call.clone()))
+        }
+        Heard::Caller(call) => Step::Wait(Wait::OldLeader(call.clone())),
+    }
 }
 
 /// A member with a damaged log gives up its id, if the operator allows that (`decisions/0031-repairs.md`).
-fn with_lost_log(facts: Facts<'_>, own: &Founding, reason: &str, is_fenced_restore: bool) -> Decided {
+fn with_lost_log(facts: Facts<'_>, own: &Founding, reason: &str) -> Decided {
     let Facts { intent, survey, census, memory } = facts;
     let Identity { cluster_id, member_id } = own.identity;
     let is_wanted = intent.is_automatic || survey.marks.wants_repair;
-
-    // A member that was restored before the others was fenced by its old leader. Once they are restored too, that history is gone.
-    // A member that retires has heard that the history still exists. Later silence does not undo that.
-    if is_fenced_restore && memory.retiring.is_none() {
-        let others = without(survey.covered.as_deref().unwrap_or_default(), member_id);
-        let answers = census.of_all(&others)?;
-        let knew_it: Vec<bool> = answers
-            .into_iter()
-            .filter_map(|(_, peer)| match peer {
-                Peer::Waiting(claim) => (*claim == Claim::Restored { cluster_id }).then_some(false),
-                Peer::Running(other) if other.id == cluster_id => Some(other.may_have_seen_run(member_id)),
-                _ => None,
-            })
-            .collect();
-        if knew_it.is_empty() {
-            return Ok(Step::Wait(Wait::FencedRestore(urls_of(&others).join(", "))));
-        }
-        // SILENCE: if a silent peer returns with the old history, `raft/consensus/restored.rs` protects that.
-        if !knew_it.contains(&true) {
-            return change(Move::LiftFence);
-        }
-        if !is_wanted {
-            return refuse(Refusal::RestoredAlone(reason.to_owned()));
-        }
-    }
-
     let mut rejoin = memory.retiring.clone().unwrap_or_else(|| as_stored(facts, own, reason));
     let has_peers = !rejoin.peer_urls.is_empty();
     let rule = match &survey.covered {
@@ -198,12 +242,17 @@ fn without_data(facts: Facts<'_>) -> Decided {
     }
     let Some(list) = &memory.list else { return Ok(Step::Discover) };
     let step = match &list.new_cluster {
-        _ if intent.expects_cluster && !intent.is_automatic => join(facts, list, Until::OneRunsOrExit)?,
+        _ if intent.expects_cluster && !intent.is_automatic => join_or_wait(facts, list)?,
         Err(text) => Step::Refuse(Refusal::Flags(text.clone())),
         Ok(new) if intent.is_automatic => found_or_apply(facts, list, new)?,
         Ok(new) => found(facts, list, new)?,
     };
-    before_first_id(facts, step)
+    Ok(match before_first_id(facts, step)? {
+        Step::Found(next) if next.founders.len() == 1 => {
+            listen_first(facts, &next, Step::Found(next.clone()))
+        }
+        step => step,
+    })
 }
 
 /// A member that has given up its id joins only the cluster that has removed it.
@@ -224,49 +273,68 @@ fn rejoin(facts: Facts<'_>, Replaced { rejoin, old_files }: &Replaced) -> Decide
     apply(facts, application, |obstacle| Wait::WithoutId(old_files, obstacle))
 }
 
-/// `--initial-cluster-state=new`: the ids follow from the flags. As in etcd, the first peer that runs decides.
+/// `--initial-cluster-state=new`: the ids follow from the flags.
 fn found(facts: Facts<'_>, list: &List, new: &Founding) -> Decided {
     let member_id = new.identity.member_id;
     let others = list.others(&facts.intent.name);
-    Ok(match facts.census.first_running(&others, Until::OneRuns)? {
-        // SILENCE: the other founders often do not run yet.
+    let first = facts.census.first_running(&others, Until::OneRuns)?;
+    if let Some(witness) = facts.census.witness(&others, member_id) {
+        return Ok(has_run(facts, member_id, witness));
+    }
+    Ok(match first {
+        // SILENCE: the other founders often do not run yet. The member starts as a newcomer, which a later call can stop.
         None => Step::Found(new.clone()),
-        Some((peer, cluster)) if cluster.lists_as_started(member_id) => has_run(facts, member_id, peer),
-        Some((_, cluster)) if cluster.is_of_etcd => Step::Refuse(Refusal::FounderBesideEtcd),
+        Some(cluster) if cluster.is_of_etcd => Step::Refuse(Refusal::FounderBesideEtcd),
         // The members may have changed since the cluster began. So a late founder writes no first entry, and waits for the leader.
-        Some((_, cluster))
+        Some(cluster)
             if cluster.id == new.identity.cluster_id
                 && cluster.members.iter().any(|member| !member.client_urls.is_empty()) =>
         {
-            Step::Found(Founding::of_joiner(new.identity, without(&cluster.members, member_id)))
+            Step::Found(Founding::of_joiner(
+                new.identity,
+                without(&cluster.members, member_id),
+                cluster.pedigree,
+            ))
         }
         Some(_) => Step::Found(new.clone()),
     })
 }
 
-/// `--initial-cluster-state=existing`: the member takes the id that `etcdctl member add` has made. As in etcd, the first peer
-/// that runs decides. SILENCE: another peer may know that the member has run.
+/// An emptied member does not exit while no cluster runs: the first member begins anew only if all others answer.
+fn join_or_wait(facts: Facts<'_>, list: &List) -> Decided {
+    let Disk::Emptied(Emptied { may_be_unmounted: false, .. }) = facts.survey.disk else {
+        return join(facts, list, Until::OneRunsOrExit);
+    };
+    Ok(match join(facts, list, Until::OneRuns)? {
+        Step::Refuse(Refusal::NoCluster) if list.named.len() > 1 => Step::Wait(Wait::EmptiedJoiner),
+        step => step,
+    })
+}
+
+/// `--initial-cluster-state=existing`: the member takes the id that `etcdctl member add` has made. SILENCE: another peer may
+/// know that the member has run.
 fn join(facts: Facts<'_>, list: &List, until: Until) -> Decided {
     let Facts { intent, census, .. } = facts;
     if let Err(text) = check_duplicates(&list.named) {
         return refuse(Refusal::Flags(text));
     }
     let others = list.others(&intent.name);
-    let Some((peer, cluster)) = census.first_running(&others, until)? else {
+    let Some(cluster) = census.first_running(&others, until)? else {
         return refuse(Refusal::NoCluster);
     };
     let member_id = match matching::own_id(list, cluster, &intent.name) {
         Ok(member_id) => member_id,
         Err(text) => return refuse(Refusal::OtherMembers(text)),
     };
-    if cluster.lists_as_started(member_id) {
-        return Ok(has_run(facts, member_id, peer));
+    if let Some(witness) = census.witness(&others, member_id) {
+        return Ok(has_run(facts, member_id, witness));
     }
     let peers = without(&cluster.members, member_id);
     if !cluster.is_of_etcd && peers.iter().filter(|peer| peer.is_learner).count() > intent.learners_max {
         return refuse(Refusal::TooManyLearners);
     }
-    let founding = Founding::of_joiner(Identity { cluster_id: cluster.id, member_id }, peers);
+    let founding =
+        Founding::of_joiner(Identity { cluster_id: cluster.id, member_id }, peers, cluster.pedigree);
     Ok(Step::Join(Founding { follows_etcd: cluster.is_of_etcd, ..founding }))
 }
 
@@ -347,19 +415,24 @@ fn before_first_id(Facts { survey, census, .. }: Facts<'_>, step: Step) -> Decid
         // An operator has added it to a running cluster.
         _ if has_new_id && next.founders.is_empty() => return Ok(step),
         _ if emptied.may_be_unmounted => return refuse(Refusal::MaybeUnmounted),
-        // SILENCE: new flags give a new id, and the former peers are not asked.
-        _ if has_new_id => return Ok(step),
+        None if has_new_id => return Ok(step),
         None => return refuse(Refusal::EmptiedWithoutMembers),
         Some(members) => without(members, former_id),
     };
-    // It has forgotten its votes. So it takes its old id only if each former peer answers that it has no old data either.
+    // It has forgotten its votes. So it takes its old id only if each former peer answers that it has no old data either. Under
+    // a new id, it would still serve an empty store beside the old one.
+    let is_former = |cluster: &Cluster| !has_new_id || cluster.id == emptied.former.identity.cluster_id;
     let mut with_data = Vec::new();
     let mut silent = Vec::new();
     for (member, peer) in census.of_all(&members)? {
         match peer {
             _ if peer.offer().is_some() => {}
-            Peer::Running(cluster) if cluster.may_have_seen_run(former_id) => with_data.push(member),
+            Peer::Running(cluster) if is_former(cluster) && cluster.may_have_seen_run(former_id) => {
+                with_data.push(member);
+            }
             Peer::Running(_) => {}
+            // SILENCE: the new flags may mean that the old hosts are gone.
+            _ if has_new_id => {}
             Peer::Silent(_) | Peer::Waiting(_) => silent.push(member),
         }
     }

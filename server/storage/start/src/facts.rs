@@ -1,5 +1,7 @@
 //! The facts from which a start decides.
 
+use std::time::Duration;
+
 use datadir::url::Url;
 use datadir::{Disk, Forbidden, Founding, LoneLog, Marks, Member, Places, Rejoin};
 
@@ -27,6 +29,8 @@ pub struct Intent {
     pub places: Places,
     /// `--initial-advertise-peer-urls`.
     pub peer_urls: Vec<String>,
+    /// `--advertise-client-urls`.
+    pub client_urls: Vec<String>,
     /// All URLs in `--initial-cluster`.
     pub configured_urls: Vec<String>,
     /// `--initial-cluster-state=existing`.
@@ -43,6 +47,8 @@ pub struct Intent {
     pub survivor: Option<Survival>,
     /// `--max-learners`.
     pub learners_max: usize,
+    /// `--election-timeout`.
+    pub election_timeout: Duration,
 }
 
 /// The progress of `--survivor` on the member that it names.
@@ -118,13 +124,8 @@ pub enum Data {
         /// The members in the state. It has none before its first flush.
         members: Vec<Member>,
     },
-    /// The log may lack a vote or an acknowledged entry. Raft must not run under this id.
-    LostLog {
-        /// The finding.
-        reason: String,
-        /// True if a leader has fenced the member, and it has committed no entry since a restore.
-        is_fenced_restore: bool,
-    },
+    /// The log may lack a vote or an acknowledged entry. Raft must not run under this id. The text is the finding.
+    LostLog(String),
     /// The operator must look at the files. The text is the finding.
     Unusable(String),
 }
@@ -138,6 +139,24 @@ pub struct Memory {
     pub is_new: bool,
     /// The facts of the last try to give up the id. The cluster may have removed it, and then no longer knows its role.
     pub retiring: Option<Rejoin>,
+    /// True if this process has converted a restore, or the files of etcd.
+    pub has_converted: bool,
+    /// The result of [`Step::Listen`](crate::Step::Listen), since the last pause.
+    pub heard: Heard,
+    /// The time since the first pause began.
+    pub waited: Duration,
+}
+
+/// The calls that a lone member has heard on its peer port.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Heard {
+    /// It has not listened.
+    #[default]
+    NotYet,
+    /// No cluster misses it.
+    Nobody,
+    /// A cluster misses it. The text describes the call.
+    Caller(String),
 }
 
 /// The first members, from `--initial-cluster` or from discovery. This member's name is among them.

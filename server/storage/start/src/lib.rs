@@ -19,9 +19,9 @@ pub mod survivor;
 mod tests;
 mod wait;
 
-pub use census::{Census, Claim, Cluster, Peer, Question, Until};
-pub use decide::{claim, decide};
-pub use facts::{Data, Facts, Hold, Intent, List, Memory, Survey, Survival};
+pub use census::{Census, Cluster, Peer, Question, Until, Vacancy};
+pub use decide::{decide, vacancy};
+pub use facts::{Data, Facts, Heard, Hold, Intent, List, Memory, Survey, Survival};
 pub use refusal::{NoRepair, Refusal};
 pub use step::{Application, Move, Run, Step};
 pub use wait::{Obstacle, Wait};

@@ -25,8 +25,8 @@ pub enum Refusal {
         /// True if it knows other members.
         has_peers: bool,
     },
-    /// The member was restored, and others still run on their old data. The text is the finding.
-    RestoredAlone(String),
+    /// The member with this id would serve a new store by itself, but another cluster misses it. The text describes the call.
+    Missed(u64, String),
     /// The member with this id runs at this URL, on the original of this directory.
     Twin(u64, String),
     /// `--force-new-cluster` on a member that has joined, and has received nothing. True: it has moved from etcd in place.
@@ -89,7 +89,11 @@ impl Refusal {
                 let rule = rule.explain(places);
                 format!("{reason}; it does not repair itself: {rule}{others}; {}", places.if_damaged())
             }
-            Self::RestoredAlone(reason) => format!("{RESTORED_ALONE}; {}; {reason}", if_restored_alone()),
+            Self::Missed(id, call) => format!(
+                "member {id:x} has already been bootstrapped, but {data_dir} lacks the data of its cluster: {call}; first check --data-dir, and \
+                 that its disk is mounted; a member that lost its data directory must be removed from the cluster and added as a new one: see \
+                 {replace}; if you mean to begin a new cluster, stop the old members first"
+            ),
             Self::Twin(id, url) => format!(
                 "{data_dir} is a copy of the data directory of member {id:x}, which runs at {url}: start {name} on its own directory; if that is lost, see {replace}"
             ),
@@ -169,16 +173,6 @@ impl NoRepair {
             Self::Banned(forbidden) => format!("{forbidden}; {command}"),
         }
     }
-}
-
-pub(crate) const RESTORED_ALONE: &str = "this member was restored while others ran on their old data";
-
-/// This names no repair, because the others usually refuse it as another history.
-pub(crate) fn if_restored_alone() -> String {
-    format!(
-        "to take the whole cluster back, restore and start them in the same way, and then start this one again if it has \
-         exited; to keep their data, replace this member; see {GUIDES}/server/docs/runbooks.md#members-have-different-histories"
-    )
 }
 
 pub(crate) fn as_emptied(places: &Places) -> String {

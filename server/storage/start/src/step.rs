@@ -1,13 +1,16 @@
 //! The steps of a start.
 
+use std::time::Duration;
+
 use datadir::{Founding, Interrupted, Member, Rejoin};
+use histories::LoneMember;
 
 use crate::census::{Cluster, Question};
 use crate::facts::Survival;
 use crate::refusal::Refusal;
 use crate::wait::Wait;
 
-/// The next step. Only `Run` and `Refuse` end the start. `Discover`, `Ask`, `Wait` and `Refuse` change no file.
+/// The next step. Only `Run` and `Refuse` end the start. `Discover`, `Ask`, `Listen`, `IgnoreForce`, `Wait` and `Refuse` change no file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Opens the state and the log, and starts Raft.
@@ -31,6 +34,10 @@ pub enum Step {
     Discover,
     /// Adds the answers to the census.
     Ask(Question),
+    /// Waits up to this time for a call that challenges the member.
+    Listen(LoneMember, Duration),
+    /// Begins again without `--force-new-cluster`.
+    IgnoreForce,
     /// Pauses, and begins a new census.
     Wait(Wait),
     /// Exits.
@@ -58,8 +65,6 @@ pub enum Move {
     SetAside,
     /// Records a repair, and moves the old files to `member/damaged`.
     RecordRepair,
-    /// Removes the fence of a restored member.
-    LiftFence,
 }
 
 /// The settings of a run.

@@ -4,12 +4,15 @@ mod laws;
 mod rows;
 
 use std::path::Path;
+use std::time::Duration;
 
 use datadir::url::Url;
 use datadir::{
     Disk, Emptied, Flaw, Forbidden, Founding, Identity, Interrupted, LoneLog, Marks, Member, Places, Rejoin,
     Replaced,
 };
+
+use histories::{Lineage, Origin, Pedigree};
 
 use crate::*;
 
@@ -32,6 +35,7 @@ fn intent(size: usize) -> Intent {
         name: "m0".to_owned(),
         places: Places::in_data_dir(Path::new("data")),
         peer_urls: vec![url(0)],
+        client_urls: vec!["url".to_owned()],
         configured_urls: (0..size).map(url).collect(),
         expects_cluster: false,
         is_automatic: false,
@@ -40,6 +44,7 @@ fn intent(size: usize) -> Intent {
         forces: false,
         survivor: None,
         learners_max: 1,
+        election_timeout: Duration::from_secs(1),
     }
 }
 
@@ -64,7 +69,17 @@ fn cluster(size: usize, first_started: usize) -> Cluster {
 
 /// Takes the steps that only gather facts. Returns the first other one, and the answers that it has used.
 fn settle(intent: &Intent, survey: &Survey, list: &List, peers: &[Peer]) -> (Step, Census) {
-    let mut memory = Memory::default();
+    settle_after(Memory::default(), intent, survey, list, peers)
+}
+
+/// The same, after earlier steps. Nobody calls a member that listens.
+fn settle_after(
+    mut memory: Memory,
+    intent: &Intent,
+    survey: &Survey,
+    list: &List,
+    peers: &[Peer],
+) -> (Step, Census) {
     let mut census = Census::default();
     loop {
         match decide(Facts { intent, survey, census: &census, memory: &memory }) {
@@ -76,6 +91,7 @@ fn settle(intent: &Intent, survey: &Survey, list: &List, peers: &[Peer]) -> (Ste
                     census.0.insert(asked, peers[at].clone());
                 }
             }
+            Step::Listen(..) => memory.heard = Heard::Nobody,
             step => return (step, census),
         }
     }

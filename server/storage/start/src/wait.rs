@@ -2,8 +2,9 @@
 
 use datadir::{IF_MAJORITY_LOST, Places};
 use diagnosis::GUIDES;
+use histories::RUNBOOK;
 
-use crate::refusal::{RESTORED_ALONE, as_emptied, if_emptied, if_restored_alone};
+use crate::refusal::{as_emptied, if_emptied};
 
 /// A reason why the member asks again later.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,8 +13,12 @@ pub enum Wait {
     Empty(Obstacle),
     /// It was emptied, and the members at these URLs are silent.
     Emptied(String),
-    /// It was restored and then fenced, and the members at these URLs are silent.
-    FencedRestore(String),
+    /// It was emptied, would join, and no cluster runs.
+    EmptiedJoiner,
+    /// It was restored as a cluster of one, and its old cluster still has a leader. The text describes the call.
+    OldLeader(String),
+    /// It has `--force-new-cluster` again, and the voters at these URLs are silent. It waits this number of seconds for them.
+    ForcedAgain(String, u64),
     /// Its log is damaged, for this reason, and the others have not removed it.
     Unrepaired(String, Obstacle),
     /// It has given up its id, and has no new one. The text is the folder of its old files.
@@ -82,9 +87,16 @@ impl Wait {
                 as_emptied(places),
                 if_emptied()
             ),
-            Self::FencedRestore(urls) => format!(
-                "{RESTORED_ALONE}: it waits until one of the members at {urls} answers; {}",
-                if_restored_alone()
+            Self::EmptiedJoiner => {
+                format!("{}: it waits until another member runs; {}", as_emptied(places), if_emptied())
+            }
+            Self::OldLeader(call) => format!(
+                "this member was restored alone, and waits, because its old cluster has another history and a leader: {call}; to go back \
+                 to the snapshot, stop the old members; to keep their data, replace this member; see {GUIDES}/{RUNBOOK}"
+            ),
+            Self::ForcedAgain(urls, seconds) => format!(
+                "--force-new-cluster was set at the last start too, so it may have been forgotten: this member waits up to {seconds} s \
+                 for the voters at {urls}, and removes them if they stay silent; if they have their data, stop this member, and remove the flag"
             ),
             Self::Unrepaired(_, obstacle) => format!(
                 "this member has not repaired itself: {obstacle}; if the others serve the data that counts, replace this member, see {GUIDES}/server/docs/runbooks.md#replace-a-dead-member; {IF_MAJORITY_LOST}; if it has the last copy, stop it and run `{}`",

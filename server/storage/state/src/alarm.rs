@@ -125,6 +125,7 @@ pub(crate) fn check(active: &[pb::AlarmMember], op: &Op) -> Result<(), Refusal> 
         | Op::LeaseRevoke(_) => true,
         Op::LeaseCheckpoint(_)
         | Op::Alarm(_)
+        | Op::Begin(_)
         | Op::MemberAttributes(_)
         | Op::ClusterVersion(_)
         | Op::Downgrade(_)

@@ -389,6 +389,10 @@ impl State {
                 Response::Done
             }
             Op::Alarm(request) => Response::Alarm(self.alarms.apply(mvcc.batch(), &request)),
+            Op::Begin(begin) => {
+                self.members.begin(mvcc.batch(), begin.history);
+                Response::Done
+            }
             Op::MemberAttributes(attributes) => {
                 self.members.set_attributes(mvcc.batch(), attributes);
                 Response::Done

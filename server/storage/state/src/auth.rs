@@ -253,6 +253,7 @@ impl Users {
             | Op::LeaseGrant(_)
             | Op::LeaseCheckpoint(_)
             | Op::Alarm(_)
+            | Op::Begin(_)
             | Op::MemberAttributes(_)
             | Op::ClusterVersion(_)
             | Op::Downgrade(_)

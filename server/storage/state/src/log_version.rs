@@ -6,15 +6,17 @@
 use proto::command::command::Op;
 
 /// The newest version of the log that this build knows.
-pub const LOG_VERSION: u32 = WITH_ARCHIVE_MARKS;
+pub const LOG_VERSION: u32 = WITH_HISTORIES;
 /// The version of [`OLDEST_RELEASE`].
 pub const OLDEST_PEER: u32 = 10;
 /// The oldest release from which a rolling upgrade works.
 pub const OLDEST_RELEASE: &str = "1.0.0-rc.2";
-/// The first version that opens a data directory of the newest format.
+/// The first version that opens a data directory of format 6.
 pub const WITH_NEWEST_FORMAT: u32 = OLDEST_PEER;
 /// The first version that reads the objects `*.entries` of an archive, and writes its marks. It has no new command.
 pub const WITH_ARCHIVE_MARKS: u32 = 11;
+/// The first version with the command `Begin`. Older members refuse all calls from a log that has it.
+const WITH_HISTORIES: u32 = 12;
 
 /// The version that all members need for this command. A new command gets a new version.
 pub fn log_version(op: &Op) -> u32 {
@@ -37,5 +39,6 @@ pub fn log_version(op: &Op) -> u32 {
         | Op::PrefixQuotas(_)
         | Op::Limited(_)
         | Op::EtcdEntry(_) => OLDEST_PEER,
+        Op::Begin(_) => WITH_HISTORIES,
     }
 }

@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use numbering::LogIndex;
 use prost::Message;
-use proto::command::MemberAttributes;
+use proto::command::{Begin, MemberAttributes};
 use proto::etcdserverpb as pb;
 
 use crate::storage::{Batch, Column, Read, Storage};
@@ -33,6 +33,8 @@ const CLUSTER_VERSION: &[u8] = b"cluster_version";
 const STORAGE_VERSION: &[u8] = b"storage_version";
 /// The row of an encoded `DowngradeInfo`. It exists once a downgrade was requested.
 const DOWNGRADE: &[u8] = b"downgrade";
+/// The row of the first `Begin`, encoded. Snapshots do not contain it.
+const BEGIN: &[u8] = b"begin";
 
 /// The cluster version until all members have published theirs. The storage version does not follow it.
 const UNDECIDED: &str = "3.0.0";
@@ -55,6 +57,8 @@ pub(crate) struct Cluster {
     pub(crate) storage_version: Option<String>,
     /// Stays here after it was cancelled, as in etcd. `None`: no downgrade was ever requested.
     pub(crate) downgrade: Option<pb::DowngradeInfo>,
+    /// The history that the first `Begin` names.
+    pub(crate) begun: Option<u64>,
 }
 
 /// The entry that has removed a member.
@@ -141,6 +145,15 @@ impl Table {
         }
     }
 
+    /// Stores the history, unless an earlier entry has named one.
+    pub(crate) fn begin(&mut self, batch: &mut Batch, history: u64) {
+        if self.cluster.begun.is_none() {
+            batch.put(Column::Meta, BEGIN, &Begin { history }.encode_to_vec());
+            self.cluster.begun = Some(history);
+            self.publish();
+        }
+    }
+
     pub(crate) fn set_version(&mut self, batch: &mut Batch, version: String) {
         batch.put(Column::Meta, CLUSTER_VERSION, version.as_bytes());
         self.cluster.version = Some(version);
@@ -185,8 +198,10 @@ impl Cluster {
             members.insert(member.id, member);
         }
         let downgrade = from.get(Column::Meta, DOWNGRADE)?.map(pb::DowngradeInfo::decode).transpose();
+        let begin = from.get(Column::Meta, BEGIN)?.map(Begin::decode).transpose();
         Ok(Self {
             members,
+            begun: begin.map_err(|e| corrupt("history", e))?.map(|begin| begin.history),
             removed: removed(from)?,
             version: text(from, CLUSTER_VERSION, "cluster version")?,
             storage_version: text(from, STORAGE_VERSION, "storage version")?,

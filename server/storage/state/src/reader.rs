@@ -147,17 +147,22 @@ impl Reader {
         cluster.members.get(&id).is_some_and(|member| !member.client_ur_ls.is_empty())
     }
 
-    /// The index of the entry at which a restore of several members has put this state, if it has applied none since.
-    pub fn just_restored_at(&self) -> Option<LogIndex> {
-        let view = self.view();
-        let applied = view.applied().index;
+    /// The first client URL that this member has published.
+    pub fn client_url(&self, id: u64) -> Option<String> {
+        self.source.load().cluster.load().members.get(&id)?.client_ur_ls.first().cloned()
+    }
+
+    /// The history in which the log has begun. It is 0 if a member has published its URLs without a `Begin`. `None`: the state has
+    /// applied neither.
+    pub fn first_history(&self) -> Option<u64> {
         let cluster = self.source.load().cluster.load();
-        let members = &cluster.members;
-        // A restore counts one entry for each member. The hash also begins anew in a state of the first release, but there
-        // the members have published their URLs.
-        let is_restore = view.entry_hash().since == applied && applied.get() == members.len() as u64;
-        let is_unused = members.values().all(|member| member.client_ur_ls.is_empty());
-        (members.len() > 1 && is_restore && is_unused).then_some(applied)
+        let has_served = cluster.members.values().any(|member| !member.client_ur_ls.is_empty());
+        cluster.begun.or(has_served.then_some(0))
+    }
+
+    /// Returns true if this entry has removed a member.
+    pub fn has_removed_at(&self, entry: LogId) -> bool {
+        self.source.load().cluster.load().removed.values().flatten().any(|removal| removal.entry == entry)
     }
 
     /// Whether the member with this id was removed from the cluster. Such an id is never used again.

@@ -105,6 +105,8 @@ pub struct Member {
     pub repair_obstacle: String,
     /// The ids of removed members that have entries which it lacks.
     pub removed_with_other_entries: Vec<u64>,
+    /// One text for each member of another history that it has met.
+    pub other_histories: Vec<String>,
     /// Its last repairs, the oldest first.
     pub repairs: Vec<insight::Repair>,
     /// True if it leads and cannot write to the archive.
@@ -241,6 +243,7 @@ impl Member {
             damage: String::new(),
             repair_obstacle: String::new(),
             removed_with_other_entries: Vec::new(),
+            other_histories: Vec::new(),
             repairs: Vec::new(),
             archive_failing: false,
             archive: None,
@@ -283,6 +286,7 @@ impl Member {
         self.repair_obstacle.clone_from(&health.repair_obstacle);
         self.removed_with_other_entries.clone_from(&health.removed_with_other_entries);
         self.repairs.clone_from(&health.repairs);
+        self.other_histories.clone_from(&health.other_histories);
         if health.is_fenced {
             self.status = Err(CORRUPT.to_owned());
         }

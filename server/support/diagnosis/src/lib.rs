@@ -7,6 +7,7 @@
 //!   facts    the known facts about the members
 //!   state    the state of a member: running, without a leader, not running, not reachable, not checked
 //!   answers  the majority, and members that do not answer
+//!   histories  members that were restored or emptied beside others
 //!   members  votes, changes of the leader, versions, lag
 //!   following  a learner of an etcd cluster
 //!   storage  alarms, the quota, different data, backups
@@ -25,6 +26,7 @@ mod clients;
 mod facts;
 mod following;
 pub mod histogram;
+mod histories;
 mod host;
 mod members;
 mod place;
@@ -42,6 +44,7 @@ pub use answers::describe_repair;
 pub use facts::{
     Certificate, Clock, Cluster, Disk, Flags, Hash, INTERVAL_SECONDS, LeaderChanges, Member, Space,
 };
+pub use histories::OTHER_HISTORY;
 pub use state::{State, Unchecked};
 pub use timing::Timing;
 
@@ -122,6 +125,10 @@ impl Finding {
 /// All findings about a cluster. The most urgent ones come first.
 pub fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = host::ended_own_certificate(cluster);
+    findings.extend(histories::check(cluster));
+    if histories::has_closed_a_member(cluster) {
+        return findings;
+    }
     findings.extend(answers::check(cluster));
     findings.extend(following::check(cluster));
     findings.extend(members::check(cluster));

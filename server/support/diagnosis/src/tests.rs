@@ -56,6 +56,18 @@ fn silence(member: &mut Member) {
     member.seconds_without_snapshot = None;
 }
 
+/// Regression: the doctor advised to replace the only member that still had the old data.
+#[test]
+fn a_member_beside_another_history_is_not_taken_for_a_damaged_one() {
+    let mut cluster = healthy();
+    let other_histories = vec!["member 2 has another history".to_owned()];
+    cluster.members[0].other_histories = other_histories;
+    cluster.members[0].status = Err(proto::refusal::CORRUPT.to_owned());
+    let findings = diagnose(&cluster);
+    assert_eq!(Vec::from_iter(findings.iter().map(|it| (it.check, it.commands.len()))), [("history", 0)]);
+    assert!(findings[0].fact.ends_with("member 2 has another history"), "{findings:?}");
+}
+
 #[test]
 fn a_healthy_cluster_has_no_findings() {
     assert_eq!(diagnose(&healthy()), []);

@@ -2,7 +2,7 @@
 
 use crate::{Simulated, simulated};
 
-/// A rule of the decisions 0007 and 0030 to 0034 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
+/// A rule of the decisions 0007 and 0030 to 0035 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// A start opens the state for writing only after it has read the log.
@@ -39,6 +39,16 @@ pub enum Rule {
     LogBeyondState,
     /// A salvage names lost leases.
     NameEachLoss,
+    /// Members of two histories do not work together.
+    OneHistory,
+    /// A newcomer works only with members that have begun with the same data.
+    OneOrigin,
+    /// A newcomer takes no part in a history in which it has run.
+    NewcomerHasNotRun,
+    /// A member with a history neither follows a newcomer nor votes for one.
+    NoNewcomerLeads,
+    /// A forced cluster stops the members of its former histories.
+    ForceStopsOld,
 }
 
 /// Returns true if this process runs the mutant for this rule.
@@ -47,6 +57,7 @@ pub fn breaks(rule: Rule) -> bool {
     let in_simulation = match rule {
         Rule::NoticeLoss => simulated(Simulated::LossUnnoticed),
         Rule::VoteAtOnce => simulated(Simulated::VoteDelayed),
+        Rule::NewcomerHasNotRun => simulated(Simulated::EmptiedVotes),
         _ => false,
     };
     in_simulation

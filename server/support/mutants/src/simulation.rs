@@ -21,6 +21,8 @@ pub enum Simulated {
     LossUnnoticed,
     /// Each new voter waits for its vote until it has caught up.
     VoteDelayed,
+    /// A founder on an empty disk takes part under its old id.
+    EmptiedVotes,
 }
 
 #[cfg(feature = "simulation")]

@@ -13,6 +13,10 @@ use tonic::{Code, Status};
 pub const OTHER_CLUSTER: &str = "cluster ID mismatch";
 /// The refusal of a call for another member begins with this text.
 pub const OTHER_MEMBER: &str = "this is member";
+/// The refusal of a call from another history begins with this text.
+pub const OTHER_HISTORY: &str = "it belongs to another history";
+/// Release 1.0.0-rc.2 refuses the calls of a later history with this text.
+const WITHOUT_CLAIMS: &str = "a peer must send the header quorate-to";
 /// In tonic's error for a response that is not gRPC, the HTTP status follows this text.
 const HTTP_STATUS: &str = "mapped from HTTP status code ";
 /// The first bytes of a TLS alert and of an HTTP/1.1 response. No HTTP/2 connection begins with them.
@@ -152,6 +156,12 @@ fn describe_refusal(status: &Status) -> String {
         Code::FailedPrecondition if message == OTHER_CLUSTER => {
             "it belongs to another cluster (cluster ID mismatch); compare --initial-cluster and --initial-cluster-token, \
              and look for a data directory from before a restore"
+                .to_owned()
+        }
+        Code::FailedPrecondition if message.starts_with(OTHER_HISTORY) => message.to_owned(),
+        Code::Unauthenticated if message == WITHOUT_CLAIMS => {
+            "it runs 1.0.0-rc.2, which cannot join a cluster that a later release has founded, restored or forced: replace it by a \
+             member of this release"
                 .to_owned()
         }
         Code::FailedPrecondition => {

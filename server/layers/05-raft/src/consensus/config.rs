@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use histories::Lineage;
 use net::dial::Dialer;
 use numbering::LogIndex;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
@@ -24,6 +25,8 @@ pub struct RaftConfig {
     pub name: String,
     /// The URLs on which other members reach this member.
     pub peer_urls: Vec<String>,
+    /// The URLs on which clients reach this member.
+    pub client_urls: Vec<String>,
     /// The cluster's id. Members refuse calls from other clusters.
     pub cluster_id: u64,
     /// The members of a new cluster. Ignored if the log is not new. Empty: the member waits until the leader of a
@@ -31,6 +34,10 @@ pub struct RaftConfig {
     pub initial_members: Vec<state::Node>,
     /// True: makes this member the only one of its cluster, whatever membership the log contains.
     pub force_new_cluster: bool,
+    /// True if `--force-new-cluster` is set, also if the member ignores it.
+    pub has_force_flag: bool,
+    /// The history in the identity file.
+    pub lineage: Lineage,
     /// If no leader has run since a restore, this member campaigns in a term above this one.
     pub first_term: Option<u64>,
     /// Whether a member first asks if it would get enough votes, before it starts an election.
@@ -53,7 +60,7 @@ pub struct RaftConfig {
     pub timeouts: Timeouts,
     /// The directory of the log.
     pub wal_dir: PathBuf,
-    /// The folder `member`, for the record of the log's end. `None`: there is no record.
+    /// The folder `member`, for the identity file and the record of the log's end. `None`: there are no such files.
     pub log_end_dir: Option<PathBuf>,
     /// The member's fence.
     pub fence: Fence,

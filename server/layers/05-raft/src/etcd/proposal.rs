@@ -83,6 +83,7 @@ impl Proposal {
             Op::ClusterVersion(request) => Body::ClusterVersion(ClusterVersion { version: request.version }),
             Op::Downgrade(_) => return Err(Unsupported::Version),
             Op::Login(_)
+            | Op::Begin(_)
             | Op::Archived(_)
             | Op::Quota(_)
             | Op::PrefixQuotas(_)

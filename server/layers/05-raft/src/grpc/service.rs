@@ -60,9 +60,6 @@ impl Service {
     /// # Errors
     /// When the request is malformed, or consensus has ended.
     pub async fn on_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        if let Some(refusal) = self.refuse_after_restore(&request) {
-            return Ok(refusal);
-        }
         Ok(wire::vote_response(&self.elections.vote(wire::to_candidate(request)?).await.map_err(ended)?))
     }
 
@@ -71,16 +68,7 @@ impl Service {
     /// # Errors
     /// When the request is malformed.
     pub fn on_pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        if let Some(refusal) = self.refuse_after_restore(&request) {
-            return Ok(refusal);
-        }
         Ok(wire::vote_response(&self.elections.pre_vote(&wire::to_candidate(request)?)))
-    }
-
-    fn refuse_after_restore(&self, request: &pb::VoteRequest) -> Option<pb::VoteResponse> {
-        let log_end = last_log_id(&self.consensus.log).log_index();
-        let refuses = self.consensus.restore_check.refuses(request, log_end);
-        refuses.then(|| wire::vote_response(&self.elections.vote_response(false)))
     }
 
     /// Accepts entries and heartbeats from a leader. `from` is the leader's name in metrics. Responses come in the
@@ -195,7 +183,7 @@ impl Service {
         remote: Option<SocketAddr>,
         request: pb::ProbeRequest,
     ) -> pb::ProbeResponse {
-        let Consensus { status, peers, log, restore_check, .. } = &*self.consensus;
+        let Consensus { status, peers, .. } = &*self.consensus;
         let link = peers.link(from).ok();
         if let (Some(link), Some(remote)) = (&link, remote) {
             peers.called_from(link, remote.ip());
@@ -214,7 +202,6 @@ impl Service {
             peers_reached: peers.answers().len() as u32,
             cannot_call_back,
             is_fenced: status.fence.finding().is_some(),
-            is_just_restored: restore_check.is_just_restored(last_log_id(log).log_index()),
         }
     }
 

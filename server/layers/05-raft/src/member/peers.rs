@@ -70,6 +70,11 @@ impl Raft {
         peers.links().iter().filter_map(|link| Some((link.id, reason(link)?))).collect()
     }
 
+    /// One text for each member of another history that this one has met.
+    pub fn other_histories(&self) -> Vec<String> {
+        self.ancestry().describe_others(|id| self.consensus().peers.link(id).is_ok())
+    }
+
     /// Records that the state has all entries from before this member's first start. The log then names all its peers.
     pub fn forget_first_peers(&self) {
         self.consensus().peers.learn(Fact::CaughtUp);

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use base::shutdown::fatal;
 use base::threads;
+use datadir::Format;
+use histories::LoneMember;
 use numbering::ClusterId;
 use parking_lot::Mutex;
 use raftformat::log_options;
@@ -15,14 +17,14 @@ use super::repair::Repair;
 use super::supervise::supervise;
 use super::{Parts, Raft};
 use crate::consensus::config::RaftConfig;
-use crate::consensus::restored::RestoreCheck;
 use crate::consensus::{Consensus, Current};
 use crate::election::Elections;
 use crate::etcd::{self, Etcd};
 use crate::grpc::service::Service;
 use crate::grpc::{Grpc, probe_all};
+use crate::lineage::Ancestry;
 use crate::replication::heartbeats::Heartbeats;
-use crate::requests::{self, Requests, reads};
+use crate::requests::{self, Requests, begin, reads};
 use crate::status::{Leader, Shared};
 use crate::storage::apply::{Applier, ApplySink, Record, Surroundings, Thread};
 use crate::storage::apply_timing::Timing;
@@ -70,12 +72,6 @@ impl Raft {
         let status = new_status(&config);
         let options = raftlog::Options { fsync: config.fsync, ..log_options(config.member_id) };
         let log = open_log::open(log, &config.wal_dir, options, &status)?;
-        if config.force_new_cluster {
-            let name = config.name.clone();
-            let peer_urls = config.peer_urls.clone();
-            let own = state::Node { id: config.member_id, name, peer_urls, learner: false };
-            force_new_cluster(config.cluster_id, own, &log, machine.applied())?;
-        }
         let senders = Senders::start(config.replication_threads)?;
         let (ready, started) = std::sync::mpsc::channel();
         std::thread::Builder::new().name("raft".into()).spawn(move || {
@@ -157,6 +153,16 @@ fn assemble(
     machine: impl Machine,
     sink: impl ApplySink,
 ) -> anyhow::Result<(Member, Thread, Ending)> {
+    let forced_entry = if config.force_new_cluster { force(&config, &log, &machine)? } else { None };
+    let reader = machine.reader();
+    let sources = reader.clone().map(|reader| (reader, log.clone()));
+    let place = LoneMember {
+        cluster_id: config.cluster_id,
+        peer_urls: config.peer_urls.clone(),
+        client_urls: config.client_urls.clone(),
+        lineage: config.lineage.clone(),
+    };
+    let ancestry = Arc::new(Ancestry::new(place, Arc::clone(&status), sources));
     let recorder = Recorder::start(log.clone(), config.log_end_dir.clone(), config.member_id);
     let snapshots = SendState::new(machine.checkpointer(), config.receive_dir.with_file_name("send"))?;
     snapshots.set_bytes(machine.bytes());
@@ -168,6 +174,7 @@ fn assemble(
     let peers = Peers::with_senders(
         ClusterId::new(config.cluster_id),
         config.member_id,
+        Arc::clone(&ancestry),
         config.dialer.clone(),
         config.timeouts,
         senders,
@@ -187,21 +194,16 @@ fn assemble(
         record: Record::new(config.log_end_dir.clone(), config.member_id),
         repairs: config.repairs.clone(),
     };
-    let restore_check = Arc::new(RestoreCheck::new(machine.reader(), config.timeouts.election));
     let (applier, thread) = Applier::start(machine, sink, surroundings)?;
+    let has_removed = reader.zip(forced_entry).is_some_and(|(reader, entry)| reader.has_removed_at(entry));
+    ancestry.start(config.has_force_flag, has_removed, identity_file(&config).as_ref())?;
     let retention = Consensus::retention(&config, &log, &snapshots);
     let mut store = LogStore::new(log.clone(), Arc::clone(&status));
     store.peers = Some(peers.clone());
     let behind_max = config.snapshot_count.saturating_mul(5);
     let machine = StateMachine::new(config.member_id, applier, store, behind_max, Arc::clone(&retention));
     let heartbeats = Arc::new(Heartbeats::new(peers.clone(), Arc::clone(&status)));
-    let grpc = Grpc::new(
-        peers.clone(),
-        &status,
-        Arc::clone(&heartbeats),
-        Arc::clone(&snapshots),
-        Arc::clone(&restore_check),
-    );
+    let grpc = Grpc::new(peers.clone(), &status, Arc::clone(&heartbeats), Arc::clone(&snapshots));
     let transports = Arc::new(Transports::new(Arc::new(grpc)));
     let openraft = Current::default();
     let ending = Ending(log.clone(), recorder.clone());
@@ -213,7 +215,7 @@ fn assemble(
         heartbeats,
         snapshots,
         retention,
-        restore_check,
+        ancestry,
         transports,
         openraft,
     };
@@ -221,6 +223,17 @@ fn assemble(
     let repair =
         Repair { consensus: Arc::clone(&consensus), applier: machine.applier().clone(), receive: fetched };
     Ok((Member { consensus, machine, receive, lent, repair, recorder }, thread, ending))
+}
+
+fn force(config: &RaftConfig, log: &Log, machine: &impl Machine) -> anyhow::Result<Option<state::LogId>> {
+    let name = config.name.clone();
+    let peer_urls = config.peer_urls.clone();
+    let own = state::Node { id: config.member_id, name, peer_urls, learner: false };
+    force_new_cluster(config.cluster_id, own, log, machine.applied())
+}
+
+fn identity_file(config: &RaftConfig) -> Option<Format> {
+    config.log_end_dir.as_deref().map(Format::of)
 }
 
 impl Member {
@@ -269,7 +282,15 @@ async fn run(
         tokio::spawn(probe_all(consensus.peers.clone()));
         supervise(&service).await
     };
+    let config = &consensus.config;
+    let storing = consensus.ancestry.keep_stored(
+        identity_file(config),
+        config.lineage.clone(),
+        config.timeouts.request(),
+    );
     let done = tokio::select! {
+        never = storing => match never {},
+        never = begin::propose_history(requests, consensus) => match never {},
         done = stopped => done.ok(),
         fault = taking_part => fatal(&fault),
         never = repair.run() => match never {},

@@ -12,14 +12,14 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::consensus::{Consensus, Openraft};
 use crate::grpc::service::Service;
 use crate::requests::membership;
-use crate::types::{Indexed, StoredMembership};
+use crate::types::{Indexed, StoredMembership, is_quorum};
 
 /// The longest pause between two checks. With a long heartbeat interval, the log must still be purged in time.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Runs the checks. Returns when openraft has ended, with the reason.
 pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. }: &Service) -> String {
-    let Consensus { status, peers, .. } = &**consensus;
+    let Consensus { status, peers, ancestry, .. } = &**consensus;
     let raft = &consensus.core();
     let me = peers.member_id();
     // The loop wakes when the vote changes. It does not wait on openraft's other channels, which change with each append.
@@ -40,7 +40,14 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
         }
         let others_serve =
             members.voter_ids().any(|id| id != me && !peers.cannot_call(id) && !peers.is_fenced(id));
-        status.fence.check(is_alone(&members, me), status.fingerprints.diverged(), others_serve);
+        let is_outnumbered = ancestry.is_outnumbered(peers.timeouts().election, |strangers| {
+            is_quorum(members.membership(), |id| !strangers.contains(&id))
+        });
+        status.fence.check(
+            is_alone(&members, me),
+            status.fingerprints.diverged() || is_outnumbered,
+            others_serve,
+        );
         let next_step = elections.step(&mut campaign).min(PAUSE_MAX);
         // The only member has no election to watch, once it leads.
         let pause = tokio::time::sleep(status.read_index_alone().map_or(next_step, |_| PAUSE_MAX));

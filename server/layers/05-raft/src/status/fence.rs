@@ -6,6 +6,7 @@
 //! | a log entry needs the damaged block, or the state does not open | no: it applies nothing more. A lone member serves serializable reads | yes, after a restart | only to hand over |
 //! | a majority has other data | no | yes | only to hand over |
 //! | its fingerprint differs from the leader's, and no majority has decided | no | yes | only to hand over |
+//! | the members of another history outnumber it, or miss it (`lineage.rs`) | no | in its own history | only to hand over |
 //! | the log is lost | no | no: the process ends | no |
 //!
 //! A fenced member must be able to lead: it may have the only log that the others accept. `member/repair.rs` ends the fence.
@@ -14,7 +15,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::shutdown::{fatal, if_damaged};
+use base::shutdown::{if_damaged, refuse_to_go_on};
 use datadir::{Cause, Format, IF_MAJORITY_LOST};
 use diagnosis::GUIDES;
 use numbering::LogIndex;
@@ -164,7 +165,8 @@ impl Fence {
         log(&finding);
     }
 
-    /// Decides whether this member serves clients. `is_disputed`: its fingerprint differs from the leader's.
+    /// Decides whether this member serves clients. `is_disputed`: its fingerprint differs from the leader's, or it
+    /// gives way to another history.
     pub(crate) fn check(&self, is_alone: bool, is_disputed: bool, others_serve: bool) {
         match self.decide(is_alone, is_disputed, others_serve) {
             None => {}
@@ -216,10 +218,22 @@ impl Fence {
             "it lacks the entry {index}, which it had acknowledged: its data directory is lost or old"
         );
         self.raise(Cause::LostLog, &reason);
-        fatal(&format_args!(
-            "this member is fenced: {reason}; check --data-dir; if you have restored a snapshot here, see \
+        refuse_to_go_on(&format_args!(
+            "this member is fenced: {reason}; check --data-dir; if you have put a copy here, see \
              {GUIDES}/server/docs/runbooks.md#members-have-different-histories first; \
              the next start on this directory says how the member can rejoin; {IF_MAJORITY_LOST}"
+        ))
+    }
+
+    /// Ends the process for good, because this member has started on an empty disk, and the peer `witness` has seen it run.
+    pub(crate) fn lose_disk(&self, own: u64, witness: u64) -> ! {
+        let reason = format!(
+            "member {own:x} has already been bootstrapped, but it has started without the data that member {witness:x} has"
+        );
+        self.raise(Cause::LostLog, &reason);
+        refuse_to_go_on(&format_args!(
+            "{reason}: first check --data-dir, and that its disk is mounted; a member that lost its data directory must be removed \
+             from the cluster and added as a new one: see {GUIDES}/server/docs/runbooks.md#replace-a-dead-member"
         ))
     }
 

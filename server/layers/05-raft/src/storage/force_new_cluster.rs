@@ -9,20 +9,20 @@ use super::codec;
 use crate::types::{Indexed, Membership, OpenraftEntry, Vote, new_log_id};
 
 /// Appends a membership to the log in which this member is alone, and marks all earlier entries as committed. No other
-/// member is left that could have a different log.
+/// member is left that could have a different log. Returns that entry, unless the member has no data.
 pub(crate) fn force_new_cluster(
     cluster_id: u64,
     own: state::Node,
     log: &Log,
     applied: state::LogId,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<state::LogId>> {
     let last = match log.state().last {
         Some(last) if applied.index <= last.log_index() => last,
         // The log has lost its end, or the state has just been received from a leader. The new entry must come after
         // the last applied one, because the state ignores older entries.
         _ => {
             // A new member creates a new cluster anyway.
-            let Some(last) = raftformat::log_id(applied) else { return Ok(()) };
+            let Some(last) = raftformat::log_id(applied) else { return Ok(None) };
             log.purge(last)?;
             last
         }
@@ -51,5 +51,5 @@ pub(crate) fn force_new_cluster(
         log_index = at.log_index().get(),
         "forced a new cluster: all other members are removed"
     );
-    Ok(())
+    Ok(Some(raftformat::state_id(at)))
 }

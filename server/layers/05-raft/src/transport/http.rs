@@ -13,6 +13,7 @@ use base::clock;
 use bytes::Bytes;
 use config::help::QUORATE_VERSION;
 use datadir::Member;
+use histories::{Call, Pedigree};
 use http::header::{HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -20,7 +21,13 @@ use hyper::body::Incoming;
 use net::http::{plain_error, respond, version_body};
 use numbering::{EtcdTerm, LogIndex};
 use proto::etcdserverpb as pb;
+use tokio::sync::broadcast;
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+
+use crate::lineage::claims::call_of;
+
+const EARLY_CALLS_MAX: usize = 16;
 
 /// The header that names the cluster in hexadecimal.
 pub const CLUSTER_ID: &str = "x-etcd-cluster-id";
@@ -43,8 +50,8 @@ pub const FOUNDING: &str = "/founding";
 
 /// The path that answers with status 200 while a member has no data, and waits for a cluster.
 pub const EMPTY: &str = "/empty";
-/// The path under which a restored member names the id of its cluster, while a fence keeps it from starting.
-pub const RESTORED: &str = "/restored";
+/// The header of [`MEMBERS`] with the member's [`Pedigree`], as JSON. Without it, the history is 0.
+pub const PEDIGREE: &str = "x-quorate-history";
 /// The header of a member that serves clients, or is about to.
 pub const SERVING: &str = "x-quorate-serving";
 /// The header of a member that runs with `--force-new-cluster`.
@@ -59,6 +66,10 @@ pub trait Cluster: Send + Sync + 'static {
     /// The id of the answering member.
     fn member_id(&self) -> Option<u64> {
         None
+    }
+    /// The history of the answering member.
+    fn pedigree(&self) -> Pedigree {
+        Pedigree::ZERO
     }
     /// The members.
     fn members(&self) -> Vec<pb::Member>;
@@ -117,8 +128,8 @@ pub struct PeerHttp {
     adoption: Arc<parking_lot::Mutex<Option<String>>>,
     /// The answer to [`FOUNDING`] until the cluster is set.
     would_found: Arc<OnceLock<u64>>,
-    /// The answer to [`RESTORED`] until the cluster is set.
-    restored_in: Arc<parking_lot::Mutex<Option<u64>>>,
+    /// Gets the calls that the port refuses during a start, once somebody listens.
+    early_calls: Arc<OnceLock<broadcast::Sender<Call>>>,
     is_empty: Arc<AtomicBool>,
     is_serving: Arc<AtomicBool>,
     is_forced: Arc<AtomicBool>,
@@ -145,9 +156,20 @@ impl PeerHttp {
         self.would_found.get_or_init(|| cluster_id);
     }
 
-    /// Sets the answer to [`RESTORED`], or takes it back.
-    pub fn set_restored(&self, cluster_id: Option<u64>) {
-        *self.restored_in.lock() = cluster_id;
+    /// The calls of peers from now on, until the member runs.
+    pub fn early_calls(&self) -> broadcast::Receiver<Call> {
+        // A receiver that lags misses calls. Peers repeat them.
+        self.early_calls.get_or_init(|| broadcast::Sender::new(EARLY_CALLS_MAX)).subscribe()
+    }
+
+    /// Passes on the headers of a call that the port has refused, because the member is starting.
+    pub(super) fn note_early_call(&self, headers: http::HeaderMap) {
+        if let (Some(calls), Ok(call)) =
+            (self.early_calls.get(), call_of(&MetadataMap::from_headers(headers)))
+        {
+            // This fails if nobody listens any more.
+            calls.send(call).ok();
+        }
     }
 
     /// Sets the answer to [`EMPTY`].
@@ -188,11 +210,6 @@ impl PeerHttp {
             return respond(StatusCode::OK, "text/plain", String::new());
         }
         let Some(cluster) = self.cluster.get() else {
-            if path == RESTORED
-                && let Some(cluster_id) = *self.restored_in.lock()
-            {
-                return respond(StatusCode::OK, "text/plain", format!("{cluster_id:x}"));
-            }
             return match &*self.adoption.lock() {
                 Some(report) if path == ADOPTION => {
                     respond(StatusCode::OK, "application/json", report.clone())
@@ -218,6 +235,8 @@ impl PeerHttp {
                 if let Some(id) = cluster.member_id().and_then(|id| format!("{id:x}").parse().ok()) {
                     response.headers_mut().insert(MEMBER_ID, id);
                 }
+                let pedigree = serde_json::to_string(&cluster.pedigree()).expect("names and numbers");
+                response.headers_mut().insert(PEDIGREE, pedigree.parse().expect("it is ASCII"));
                 for (name, is_set) in [(SERVING, &self.is_serving), (FORCED, &self.is_forced)] {
                     if is_set.load(Ordering::SeqCst) {
                         response.headers_mut().insert(name, HeaderValue::from_static("true"));

@@ -1,32 +1,29 @@
 //! One peer: its connections, and this member's knowledge of it. A link lasts as long as its peer is a member.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use datadir::url::Url;
+use histories::Call;
 use numbering::{ClusterId, LogIndex};
 use observe::metrics::METRICS;
 use openraft::raft::{AppendError, AppendResult};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
-use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 
 use super::connections::Connections;
 use super::probes::Probed;
+use crate::lineage::{Ancestry, claims};
 use crate::types::{Indexed, TypeConfig};
-
-/// The header with the cluster's id. Every call has all three headers.
-pub const CLUSTER_HEADER: &str = "quorate-cluster";
-/// The header with the caller's member id.
-pub const FROM_HEADER: &str = "quorate-from";
-/// The header with the member id of the receiver.
-pub const TO_HEADER: &str = "quorate-to";
 
 /// One peer.
 pub(crate) struct Link {
     pub id: u64,
     pub connections: Connections,
-    headers: MetadataMap,
+    cluster_id: ClusterId,
+    from: u64,
+    ancestry: Arc<Ancestry>,
     pub probed: Mutex<Probed>,
     /// The term of the leader that got the last acknowledgement, and the acknowledged entry.
     matched: Mutex<(u64, LogIndex)>,
@@ -38,18 +35,20 @@ pub(crate) struct Link {
 
 impl Link {
     /// The link from the member `from` to the member `id`.
-    pub(super) fn new(cluster_id: ClusterId, from: u64, id: u64, urls: Vec<String>) -> Self {
-        let mut headers = MetadataMap::new();
-        for (name, id) in [(CLUSTER_HEADER, cluster_id.get()), (FROM_HEADER, from), (TO_HEADER, id)] {
-            let value: MetadataValue<Ascii> =
-                format!("{id:x}").parse().expect("hexadecimal digits are ASCII");
-            headers.insert(name, value);
-        }
+    pub(super) fn new(
+        cluster_id: ClusterId,
+        from: u64,
+        id: u64,
+        urls: Vec<String>,
+        ancestry: Arc<Ancestry>,
+    ) -> Self {
         let name = format!("{id:x}");
         Self {
             id,
             connections: Connections::new(urls),
-            headers,
+            cluster_id,
+            from,
+            ancestry,
             probed: Mutex::default(),
             matched: Mutex::default(),
             loss_logged: AtomicBool::new(false),
@@ -137,7 +136,14 @@ impl Link {
     /// Adds the headers to a message.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        *request.metadata_mut() = self.headers.clone();
+        *request.metadata_mut() = claims::headers(Call {
+            cluster_id: self.cluster_id.get(),
+            from: self.from,
+            to: self.id,
+            url: self.connections.url(),
+            client_url: self.ancestry.client_url(self.id),
+            claim: self.ancestry.claim(self.id),
+        });
         request
     }
 }

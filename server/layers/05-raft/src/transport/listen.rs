@@ -317,6 +317,7 @@ async fn route<G: Grpc>(
     let kind = request.headers().get(CONTENT_TYPE).map(|kind| kind.as_bytes());
     if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
         let Some(mut grpc) = grpc else {
+            http.note_early_call(request.into_parts().0.headers);
             return Ok(Status::unavailable("the member is starting").into_http());
         };
         std::future::poll_fn(|context| grpc.poll_ready(context)).await?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use net::dial::Dialer;
-use net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
+use net::dial::connection_errors::{OTHER_CLUSTER, OTHER_HISTORY, OTHER_MEMBER};
 use net::dial::progress::{Progress, REPLACED};
 use numbering::ClusterId;
 use observe::metrics::METRICS;
@@ -26,6 +26,7 @@ use super::connections::{Connection, ConnectionKind};
 use super::link::Link;
 use super::roster::{Fact, Roster};
 use super::senders::Senders;
+use crate::lineage::Ancestry;
 use crate::types::timeouts::Timeouts;
 
 /// The header of a stream that has only heartbeats.
@@ -52,6 +53,7 @@ pub(crate) struct Peers {
 struct Shared {
     cluster_id: ClusterId,
     member_id: u64,
+    ancestry: Arc<Ancestry>,
     dialer: Dialer,
     timeouts: Timeouts,
     runtime: Handle,
@@ -67,7 +69,9 @@ struct Shared {
 impl Peers {
     #[cfg(test)]
     pub fn new(cluster_id: ClusterId, member_id: u64, dialer: Dialer, timeouts: Timeouts) -> Self {
-        Self::with_senders(cluster_id, member_id, dialer, timeouts, Senders::default())
+        let status = Arc::new(crate::status::Shared::new(member_id, timeouts));
+        let ancestry = Ancestry::new(Default::default(), status, None);
+        Self::with_senders(cluster_id, member_id, Arc::new(ancestry), dialer, timeouts, Senders::default())
     }
 
     /// Makes this the only peer that is no member, and returns its link.
@@ -81,6 +85,7 @@ impl Peers {
     pub fn with_senders(
         cluster_id: ClusterId,
         member_id: u64,
+        ancestry: Arc<Ancestry>,
         dialer: Dialer,
         timeouts: Timeouts,
         senders: Senders,
@@ -88,6 +93,7 @@ impl Peers {
         let shared = Shared {
             cluster_id,
             member_id,
+            ancestry,
             dialer,
             timeouts,
             runtime: Handle::current(),
@@ -103,6 +109,10 @@ impl Peers {
     /// This member's id.
     pub fn member_id(&self) -> u64 {
         self.shared.member_id
+    }
+
+    pub fn ancestry(&self) -> &Arc<Ancestry> {
+        &self.shared.ancestry
     }
 
     pub fn timeouts(&self) -> Timeouts {
@@ -132,9 +142,9 @@ impl Peers {
         let mut gone = self.shared.links.lock().clone();
         let mut links = BTreeMap::new();
         for (id, urls) in members {
-            let link = gone
-                .remove(&id)
-                .unwrap_or_else(|| Arc::new(Link::new(cluster_id, member_id, id, urls.clone())));
+            let link = gone.remove(&id).unwrap_or_else(|| {
+                Arc::new(Link::new(cluster_id, member_id, id, urls.clone(), Arc::clone(self.ancestry())))
+            });
             link.connections.set_urls(urls);
             links.insert(id, link);
         }
@@ -150,8 +160,9 @@ impl Peers {
         self.shared.refusers.subscribe()
     }
 
-    /// Records the error of a call, if it is that refusal.
+    /// Records the error of a call, if it is that refusal, or one for another history.
     pub fn note_refusal(&self, link: &Link, status: &Status) {
+        self.ancestry().note_refusal(link.id, status);
         if is_refusal_of_removed(status, self.member_id()) {
             self.shared.refusers.send_modify(|refusers| refusers.extend([link.id]));
         }
@@ -270,7 +281,8 @@ impl Peers {
 
 /// Whether another member than the peer has refused a call, without reading it.
 pub(crate) fn is_of_other_member(status: &Status) -> bool {
-    status.message() == OTHER_CLUSTER || status.message().starts_with(OTHER_MEMBER)
+    let text = status.message();
+    text == OTHER_CLUSTER || text.starts_with(OTHER_MEMBER) || text.starts_with(OTHER_HISTORY)
 }
 
 /// Whether a broken connection, or another server than the peer, can cause an error with this code.

@@ -85,8 +85,6 @@ pub(crate) struct Answer {
     pub cannot_call_back: bool,
     /// True if the peer's data is damaged, or was outvoted.
     pub is_fenced: bool,
-    /// True if the peer's log ends at a restore of a snapshot.
-    pub is_just_restored: bool,
 }
 
 impl Answer {
@@ -102,7 +100,6 @@ impl Answer {
             peers_reached: 0,
             cannot_call_back: false,
             is_fenced: false,
-            is_just_restored: false,
         }
     }
 }
@@ -167,6 +164,7 @@ impl Peers {
                 return;
             }
         };
+        self.ancestry().note_answer(link.id);
         let was_active = {
             let mut probed = link.probed.lock();
             probed.answered = Instant::now();

@@ -1,10 +1,11 @@
-//! Answers the calls of other members. Refuses calls for another cluster or member, and calls of removed members.
+//! Answers the calls of other members. Refuses calls for another cluster, member or history, and calls of removed members.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
+use histories::{Call, Meeting, Need};
 use net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
 use observe::metrics::METRICS;
 use observe::repeats::Repeats;
@@ -12,9 +13,7 @@ use parking_lot::Mutex;
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{self as pb, MESSAGE_BYTES_MAX};
 use raft::transport::listen::Connection;
-use raft::{
-    CLUSTER_HEADER, FROM_HEADER, HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, TO_HEADER, refusal_of_removed,
-};
+use raft::{HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, Pass, call_of, refusal_of_removed};
 use tokio::runtime::Handle;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
@@ -22,7 +21,7 @@ use tracing::{info, warn};
 
 use crate::Node;
 use crate::peers::calls;
-use crate::peers::history::History;
+use crate::peers::contradiction::LeaderCheck;
 
 /// The maximum number of unknown callers with their own metrics. Any caller can invent ids.
 const STRANGERS_MAX: usize = 32;
@@ -33,40 +32,69 @@ static LOGGED: Repeats = Repeats::every(Duration::from_secs(60));
 /// The gRPC service for other members.
 pub struct PeerService {
     node: Node,
-    history: History,
+    leader_check: LeaderCheck,
     /// The start of the current transfer of a state.
     receiving: Mutex<Option<Instant>>,
     /// Callers that were unknown when they called. During its start, this member knows no other members.
     strangers: Mutex<BTreeSet<u64>>,
 }
 
+/// A member whose history may make its call.
+struct Caller {
+    from: u64,
+    pass: Pass,
+    /// True if this member has forced a cluster from the caller's history. It may not know the caller, which is removed anyway.
+    is_replaced: bool,
+}
+
 impl PeerService {
     /// Creates the service for the peer port.
     pub fn new(node: Node) -> PeerServer<Self> {
-        let history = History::new(node.clone());
-        PeerServer::new(Self { node, history, receiving: Mutex::default(), strangers: Mutex::default() })
+        let leader_check = LeaderCheck::new(node.clone());
+        PeerServer::new(Self { node, leader_check, receiving: Mutex::default(), strangers: Mutex::default() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// The caller's member id and the request, if the call is for this cluster and this member.
-    async fn accept<T>(&self, request: Request<T>) -> Result<(u64, T), Status> {
-        let from = self.check(request.metadata())?;
+    /// The caller's member id and the request, if the call is for this cluster, this member and this history.
+    async fn accept<T>(&self, request: Request<T>, need: Need) -> Result<(u64, T), Status> {
+        let (Caller { from, .. }, request) = self.accept_caller(request, need).await?;
+        Ok((from, request))
+    }
+
+    /// The same for a stream. It ends if this member gets a history that the caller's claim does not fit.
+    async fn accept_stream<T>(
+        &self,
+        request: Request<Streaming<T>>,
+        need: Need,
+    ) -> Result<(u64, impl Stream<Item = Result<T, Status>> + use<T>), Status> {
+        let (Caller { from, mut pass, .. }, messages) = self.accept_caller(request, need).await?;
+        Ok((from, messages.take_while(move |_| std::future::ready(pass.holds()))))
+    }
+
+    async fn accept_caller<T>(&self, request: Request<T>, need: Need) -> Result<(Caller, T), Status> {
+        let caller = self.check_caller(request.metadata(), need)?;
+        self.refuse_removed(caller.from, caller.is_replaced)?;
         if !self.node.takes_own_protocol().await {
             return Err(Status::failed_precondition("this member speaks etcd's peer protocol"));
         }
-        Ok((from, request.into_inner()))
+        Ok((caller, request.into_inner()))
     }
 
-    fn check(&self, metadata: &MetadataMap) -> Result<u64, Status> {
-        let from = self.check_receiver(metadata)?;
-        self.refuse_removed(from).map(|()| from)
+    fn check_caller(&self, metadata: &MetadataMap, need: Need) -> Result<Caller, Status> {
+        let call = call_of(metadata)?;
+        let raft = self.node.raft();
+        raft.ancestry().note_call(&call, || raft.voters() == [self.node.member_id()]);
+        self.check_receiver(&call)?;
+        // A member without an id has no history. It asks for an id, or gives up one whose entries it proves by checksums.
+        if call.from == 0 && need == Need::Contact {
+            return Ok(Caller { from: 0, pass: Pass::FINAL, is_replaced: false });
+        }
+        let (meeting, pass) = raft.ancestry().admit(call.from, &call.claim, need)?;
+        Ok(Caller { from: call.from, pass, is_replaced: meeting == Meeting::HasReplaced })
     }
 
-    fn check_receiver(&self, metadata: &MetadataMap) -> Result<u64, Status> {
-        let cluster = id(metadata, CLUSTER_HEADER)?;
-        let from = id(metadata, FROM_HEADER)?;
-        let to = id(metadata, TO_HEADER)?;
+    fn check_receiver(&self, &Call { cluster_id: cluster, from, to, .. }: &Call) -> Result<(), Status> {
         let logs = |reason: &str| LOGGED.allow(&format!("{reason} {cluster:x} {from:x} {to:x}"));
         if cluster != self.node.cluster_id() {
             if logs("cluster") {
@@ -93,11 +121,11 @@ impl PeerService {
             }
             return Err(Status::failed_precondition(format!("{OTHER_MEMBER} {:x}", self.node.member_id())));
         }
-        Ok(from)
+        Ok(())
     }
 
-    fn refuse_removed(&self, from: u64) -> Result<(), Status> {
-        if !self.node.reader().removed(from) {
+    fn refuse_removed(&self, from: u64, is_replaced: bool) -> Result<(), Status> {
+        if !is_replaced && !self.node.reader().removed(from) {
             return Ok(());
         }
         if LOGGED.allow(&format!("removed {from:x}")) {
@@ -154,12 +182,6 @@ fn is_among_first(first: &mut BTreeSet<u64>, id: u64) -> bool {
     first.contains(&id)
 }
 
-fn id(metadata: &MetadataMap, name: &str) -> Result<u64, Status> {
-    let value = metadata.get(name).and_then(|value| value.to_str().ok());
-    let id = value.and_then(|text| u64::from_str_radix(text, 16).ok());
-    id.ok_or_else(|| Status::unauthenticated(format!("a peer must send the header {name}")))
-}
-
 type Answer<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
@@ -172,16 +194,16 @@ impl Peer for PeerService {
 
     async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> Answer<Self::AppendStream> {
         let only_heartbeats = request.metadata().contains_key(HEARTBEATS_HEADER);
-        let (from, requests) = self.accept(request).await?;
+        let (from, requests) = self.accept_stream(request, Need::CallerLeads).await?;
         let from = self.label(from);
         let failures = METRICS.network.peer_received_failures.with_label_values(&[&from]);
         let requests = requests.inspect(move |request| failures.inc_by(u64::from(request.is_err())));
         if only_heartbeats {
             return Ok(Response::new(Box::pin(self.node.raft().service().on_heartbeats(&from, requests))));
         }
-        let history = self.history.clone();
+        let check = self.leader_check.clone();
         let requests = requests
-            .map(move |request| request.and_then(|request| history.check_append(&request).map(|()| request)));
+            .map(move |request| request.and_then(|request| check.check_append(&request).map(|()| request)));
         let mut response: Response<Self::AppendStream> =
             Response::new(Box::pin(self.node.raft().service().on_append(&from, requests)));
         response.metadata_mut().insert(OMITS_RESPONSES_HEADER, MetadataValue::from_static("true"));
@@ -189,23 +211,23 @@ impl Peer for PeerService {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
-        let (_, request) = self.accept(request).await?;
+        let (_, request) = self.accept(request, Need::CallerLeads).await?;
         self.node.raft().service().on_vote(request).await.map(Response::new)
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
-        let (_, request) = self.accept(request).await?;
+        let (_, request) = self.accept(request, Need::CallerLeads).await?;
         self.node.raft().service().on_pre_vote(request).map(Response::new)
     }
 
     async fn transfer_leader(&self, request: Request<pb::TransferRequest>) -> Answer<pb::TransferResponse> {
-        let (_, request) = self.accept(request).await?;
+        let (_, request) = self.accept(request, Need::CallerLeads).await?;
         self.node.raft().service().on_transfer_leader(request).await.map(Response::new)
     }
 
     async fn lead(&self, request: Request<Streaming<pb::LeadRequest>>) -> Answer<Self::LeadStream> {
         let reader = request.extensions().get().map(|connection: &Connection| connection.runtime.clone());
-        let (from, requests) = self.accept(request).await?;
+        let (from, requests) = self.accept_stream(request, Need::ReceiverLeads).await?;
         let answers =
             self.node.raft().service().on_lead(from, requests, reader.unwrap_or_else(Handle::current));
         Ok(Response::new(Box::pin(answers)))
@@ -213,10 +235,10 @@ impl Peer for PeerService {
 
     async fn call(&self, request: Request<pb::CallRequest>) -> Answer<pb::CallResponse> {
         // Members also make these calls while their Raft speaks etcd's protocol.
-        let from = self.check_receiver(request.metadata())?;
+        let Caller { from, is_replaced, .. } = self.check_caller(request.metadata(), Need::Contact)?;
         let request = request.into_inner();
         if request.method() != pb::Method::Removal {
-            self.refuse_removed(from)?;
+            self.refuse_removed(from, is_replaced)?;
         }
         let method = request.method();
         let body = request.body;
@@ -237,7 +259,7 @@ impl Peer for PeerService {
 
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
         let remote = request.extensions().get().and_then(|connection: &Connection| connection.remote);
-        let (from, request) = self.accept(request).await?;
+        let (from, request) = self.accept(request, Need::Contact).await?;
         Ok(Response::new(self.node.raft().service().on_probe(from, remote, request).await))
     }
 
@@ -245,25 +267,25 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::TunnelWantedRequest>,
     ) -> Answer<pb::TunnelWantedResponse> {
-        let (from, _) = self.accept(request).await?;
+        let (from, _) = self.accept(request, Need::Contact).await?;
         self.node.raft().service().on_tunnel_wanted(from).await?;
         // So a removed member learns of its removal at once, and not at its next probe.
-        self.refuse_removed(from)?;
+        self.refuse_removed(from, false)?;
         Ok(Response::new(pb::TunnelWantedResponse {}))
     }
 
     async fn tunnel(&self, request: Request<Streaming<pb::Chunk>>) -> Answer<Self::TunnelStream> {
-        let (from, chunks) = self.accept(request).await?;
+        let (from, chunks) = self.accept(request, Need::Contact).await?;
         Ok(Response::new(Box::pin(self.node.raft().service().on_tunnel(from, chunks).await?.map(Ok))))
     }
 
     async fn pulses(&self, request: Request<pb::PulseRequest>) -> Answer<Self::PulsesStream> {
-        self.accept(request).await?;
+        self.accept(request, Need::Contact).await?;
         Ok(Response::new(Box::pin(raft::pulses())))
     }
 
     async fn offer_state(&self, request: Request<pb::StateManifest>) -> Answer<pb::StateProgress> {
-        let (from, manifest) = self.accept(request).await?;
+        let (from, manifest) = self.accept(request, Need::CallerLeads).await?;
         METRICS.network.snapshot_receive_inflight.with_label_values(&[&self.label(from)]).set(1);
         self.receiving.lock().get_or_insert_with(Instant::now);
         let progress = self.node.raft().service().on_offer_state(manifest).await;
@@ -271,7 +293,7 @@ impl Peer for PeerService {
     }
 
     async fn send_state(&self, request: Request<Streaming<pb::StateChunk>>) -> Answer<pb::StateProgress> {
-        let (from, mut chunks) = self.accept(request).await?;
+        let (from, mut chunks) = self.accept(request, Need::CallerLeads).await?;
         while let Some(chunk) = chunks.next().await {
             let taken = async { self.node.raft().service().on_state_chunk(chunk?).await };
             taken.await.inspect_err(|failure| self.record_transfer(from, Some(failure)))?;
@@ -280,8 +302,8 @@ impl Peer for PeerService {
     }
 
     async fn install_state(&self, request: Request<pb::InstallRequest>) -> Answer<pb::InstallResponse> {
-        let (from, request) = self.accept(request).await?;
-        self.history
+        let (from, request) = self.accept(request, Need::CallerLeads).await?;
+        self.leader_check
             .check_install(&request)
             .inspect_err(|failure| self.record_transfer(from, Some(failure)))?;
         let answer = self.node.raft().service().on_install_state(request).await;
@@ -290,7 +312,7 @@ impl Peer for PeerService {
     }
 
     async fn lend_state(&self, request: Request<pb::LendRequest>) -> Answer<pb::LentState> {
-        let (from, request) = self.accept(request).await?;
+        let (from, request) = self.accept(request, Need::ReceiverLeads).await?;
         self.node.raft().service().on_lend_state(from, request).await.map(Response::new)
     }
 
@@ -298,7 +320,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::FetchRequest>>,
     ) -> Answer<Self::FetchStateStream> {
-        let (from, requests) = self.accept(request).await?;
+        let (from, requests) = self.accept(request, Need::ReceiverLeads).await?;
         Ok(Response::new(Box::pin(self.node.raft().service().on_fetch_state(from, requests).await?.map(Ok))))
     }
 }

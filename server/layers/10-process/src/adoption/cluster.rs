@@ -8,8 +8,11 @@
 //!
 //! The members stopped one after the other, so their logs end at different entries. etcd acknowledged only entries that
 //! a majority had. By Raft's rule for elections, the log with the last entry of the highest term has all of these
-//! entries, and the longest one if several logs end in this term. So a member continues only if all voters have
-//! reported, and if its own log is the newest.
+//! entries, and the longest one if several logs end in this term. So a member continues only if its own log is the
+//! newest among all voters. After [`WAIT_FOR_ALL`], a majority with the same data is enough: one of its logs has those entries too.
+//!
+//! A late voter could then find another majority. But the member that continues draws a new history, and serves clients only when a
+//! majority has joined it ([`super::copies`]). Each voter joins one history, so at most one of them ever serves.
 //!
 //! All members must find the same one, but the logs can end with different lists of members. So these count as voters
 //! too: a member that only uncommitted entries remove, and one that got its vote in its own log only. A restart changes
@@ -19,7 +22,7 @@
 //! back. The others pass over it only then. So two members never both continue, even if they see different voters.
 //!
 //! The other members wait until one of them runs. They give up their data only if that member reports that the cluster
-//! continued with a log that is not older than their own.
+//! continued with a log that is not older than their own, or that a majority has joined. The further entries were then never committed.
 
 mod choice;
 pub(super) mod stopped;
@@ -42,7 +45,7 @@ use tracing::warn;
 
 use self::choice::Step;
 use self::stopped::{Answer, Decision, Stopped, StoppedCluster};
-use super::trust::Evidence;
+use super::trust::{Evidence, quorum};
 use crate::census::cluster_at;
 use crate::systemd;
 use crate::waiting::{PAUSE, REPEAT};
@@ -51,6 +54,8 @@ use crate::waiting::{PAUSE, REPEAT};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Members that start at the same time find each other within this time. Only later, the log names the missing ones.
 const USUAL_WAIT: Duration = Duration::from_secs(2);
+/// The members wait so long for a voter that does not answer. With all reports, they can tell a damaged member from a sound one.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(10);
 
 /// The report of a member to the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +93,7 @@ impl StoppedCluster {
         let is_voter = members.iter().any(|member| member.id == member_id && !member.is_learner);
         let stopped = Stopped { last: end.last, is_voter, evidence, stands_back: false };
         let members = members.iter().chain(&end.removed).cloned().collect();
-        Self { cluster_id, member_id, stopped, members, is_forced }
+        Self { cluster_id, member_id, stopped, members, is_forced, takes_majority: false }
     }
 
     /// The answer to [`ADOPTION`].
@@ -106,6 +111,7 @@ impl StoppedCluster {
         let logged = Repeats::every(REPEAT);
         loop {
             http.set_adoption(self.report());
+            self.takes_majority |= began.elapsed() > WAIT_FOR_ALL;
             let this = &*self;
             let others = this.members.iter().filter(|member| member.id != this.member_id);
             let answers =
@@ -166,7 +172,18 @@ impl StoppedCluster {
         }
         ensure!(running.id == self.cluster_id, "a member of another cluster runs at {url}");
         let (adopted, voters) = continued.unzip();
-        Ok(Answer::Runs { adopted, voters: voters.unwrap_or_default(), members: running.members })
+        Ok(Answer::Runs {
+            adopted,
+            voters: voters.unwrap_or_default(),
+            members: running.members,
+            pedigree: running.pedigree,
+        })
+    }
+
+    /// Returns true if these members are a majority of the voters in this member's log.
+    fn is_majority(&self, ids: &[u64]) -> bool {
+        let voters = || self.members.iter().filter(|member| !member.is_learner);
+        voters().filter(|voter| ids.contains(&voter.id)).count() >= quorum(voters().count())
     }
 
     /// Decides to join the running members. `None`: no member runs.
@@ -177,7 +194,7 @@ impl StoppedCluster {
         let own = self.own().map_or_else(|| format!("{:x}", self.member_id), member_name);
         let mut decision = None;
         for (member, answer) in answers {
-            let Answer::Runs { adopted, voters, members } = answer else { continue };
+            let Answer::Runs { adopted, voters, members, pedigree } = answer else { continue };
             let other = member_name(member);
             ensure!(
                 !self.is_forced,
@@ -187,7 +204,7 @@ impl StoppedCluster {
                 format!("{other} runs, but did not continue this cluster of etcd, so {own} keeps its data and does not join: stop {other}, and start it with --adopt on the data directory of its etcd")
             })?;
             ensure!(
-                adopted >= self.stopped.last,
+                adopted >= self.stopped.last || self.is_majority(voters),
                 "{other} runs with older data than {own}, so {own} keeps its data and does not join: to continue with the data of {own}, stop all members, and start each with --adopt on the files of its etcd; to give this data up, move the data directory of {own} away, remove the member, and add it as a new one"
             );
             ensure!(
@@ -199,7 +216,11 @@ impl StoppedCluster {
                 "{own} has joined {other} before, and has a vote, but its directory has the old files of etcd again. It could vote twice: move its data directory away, remove the member, and add it as a new one"
             );
             let others = members.iter().filter(|member| member.id != self.member_id);
-            decision.get_or_insert_with(|| Decision::Join { peers: others.cloned().collect(), adopted });
+            decision.get_or_insert_with(|| Decision::Join {
+                peers: others.cloned().collect(),
+                adopted,
+                pedigree: *pedigree,
+            });
         }
         Ok(decision)
     }

@@ -1,6 +1,7 @@
 //! Gathers the facts for [`start::decide`] from the flags and the disk. It changes nothing.
 
 use std::fs;
+use std::time::Duration;
 
 use config::Config;
 use config::value::ClusterState;
@@ -9,7 +10,6 @@ use datadir::mixed::{GIVEN_UP, SEALED, Waiting};
 use datadir::url::Url;
 use datadir::{Cause, DataDir, Disk, Founding, Member, Places, Repairs, new_cluster, own_urls};
 use numbering::LogIndex;
-use proto::peer::History;
 use raft::transport::http::listed;
 use recovery::{Accepts, Covered, Unusable, Usable};
 use start::{Data, Hold, Intent, List, Survey};
@@ -24,6 +24,7 @@ pub(super) fn intent(config: &Config, places: &Places) -> Intent {
         name: flags.name.clone(),
         places: places.clone(),
         peer_urls: config.peer_urls(),
+        client_urls: config.client_urls(),
         configured_urls: config
             .initial_cluster
             .iter()
@@ -37,6 +38,7 @@ pub(super) fn intent(config: &Config, places: &Places) -> Intent {
         forces: flags.force_new_cluster,
         survivor: survivor::progress(config),
         learners_max: usize::try_from(flags.max_learners).unwrap_or(0),
+        election_timeout: Duration::from_millis(flags.election_timeout),
     }
 }
 
@@ -89,12 +91,9 @@ pub(crate) fn survey(
     };
     let own = own.filter(|_| intent.inspects(&disk, &marks));
     let stored = own.map(|own| inspect(own.identity.member_id, accepts));
-    let data = own.zip(stored.as_ref()).map(|(own, stored)| match stored {
+    let data = stored.as_ref().map(|stored| match stored {
         Ok(usable) => usable_data(usable),
-        Err(lost @ Unusable::NeedsNewId { history, .. }) => Data::LostLog {
-            reason: lost.to_string(),
-            is_fenced_restore: is_fenced_restore(dir, own, history, covered.as_deref().unwrap_or_default()),
-        },
+        Err(lost @ Unusable::NeedsNewId { .. }) => Data::LostLog(lost.to_string()),
         Err(other) => Data::Unusable(other.to_string()),
     });
     let hold = match (own, &stored) {
@@ -135,14 +134,6 @@ fn hold(places: &Places, own: &Founding, usable: &Usable, is_covered: bool) -> a
     let is_sealed = is_covered || folder.join(SEALED).try_exists()?;
     let is_open = !is_sealed || Waiting::find(&folder, usable.state.applied().index.get())?.is_some();
     Ok(is_open.then_some(Hold::OpenMove))
-}
-
-/// Returns true if the member has a fence for a lost log, and has committed no entry since a restore of several members.
-fn is_fenced_restore(dir: &DataDir, own: &Founding, history: &History, members: &[Member]) -> bool {
-    let is_fenced = matches!(dir.format().fence(), Ok(Some(fence)) if fence.cause == Cause::LostLog);
-    // A restore counts one entry for each member.
-    let is_just_restored = history.samples.last().is_some_and(|last| last.index == members.len() as u64);
-    is_fenced && is_just_restored && members.len() > 1 && !own.follows_etcd
 }
 
 fn member(node: state::Node) -> Member {

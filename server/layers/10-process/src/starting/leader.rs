@@ -102,7 +102,7 @@ async fn join(
     info!("joined the running cluster as a {}", if is_learner { "learner" } else { "voter" });
     let peers = added.members.into_iter().filter(|member| member.id != member_id).map(listed).collect();
     let identity = Identity { cluster_id: cluster.id, member_id };
-    Ok(Founding::of_joiner(identity, peers))
+    Ok(Founding::of_joiner(identity, peers, cluster.pedigree))
 }
 
 fn is_configured(member: &Member, config: &Config) -> bool {

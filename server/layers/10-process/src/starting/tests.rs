@@ -13,7 +13,7 @@ use proto::etcdserverpb as pb;
 use proto::peer::peer_server::PeerServer;
 use raft::transport::http::Cluster;
 use raft::transport::listen::{DeferredService, serve};
-use start::{Claim, Peer};
+use start::{Peer, Vacancy};
 use tokio::sync::watch::Sender;
 
 use super::*;
@@ -161,18 +161,17 @@ async fn a_member_of_the_old_version_does_not_join_during_a_downgrade() {
 }
 
 #[tokio::test]
-async fn a_census_finds_each_claim_as_it_was_announced() {
-    for claim in [
+async fn a_census_finds_each_vacancy_as_it_was_announced() {
+    for vacancy in [
         None,
-        Some(Claim::Empty { offer: Some(0xc1), is_automatic: true }),
-        Some(Claim::Empty { offer: Some(0xc1), is_automatic: false }),
-        Some(Claim::Empty { offer: None, is_automatic: true }),
-        Some(Claim::Restored { cluster_id: 0xc1 }),
+        Some(Vacancy { offer: Some(0xc1), is_automatic: true }),
+        Some(Vacancy { offer: Some(0xc1), is_automatic: false }),
+        Some(Vacancy { offer: None, is_automatic: true }),
     ] {
         let http = PeerHttp::default();
         let (url, _stop) = peer_port(&http);
-        census::announce(claim, &http);
-        let expected = claim.map_or(Peer::Silent("the member is starting".to_owned()), Peer::Waiting);
+        census::announce(vacancy, &http);
+        let expected = vacancy.map_or(Peer::Silent("the member is starting".to_owned()), Peer::Waiting);
         assert_eq!(census::of_one(&[url], &Dialer::default()).await, expected);
     }
 }

@@ -112,7 +112,10 @@ impl TestDir {
         // The log of a directory on which etcd has run ends with the entry of its only member.
         let has_run = self.data.with_file_name("data").join("member.etcd").exists();
         assert_eq!(found.adopted, has_run.then_some(Position { term: 1, index: 1 }));
-        assert_eq!(Founding { adopted: None, ..found }, founding(self.restored.clone()));
+        assert_eq!(
+            Founding { adopted: None, lineage: Lineage::default(), ..found },
+            founding(self.restored.clone())
+        );
         let (state, reader) = state::State::open(state::Options::new(&opened.places().state)).unwrap();
         let members = self.restored.members.len();
         assert_eq!(state.applied(), first_log::begin(members));
@@ -298,8 +301,7 @@ fn a_member_that_joins_gives_up_its_data_and_keeps_the_files_of_etcd() {
     let member = Member { id: 4, ..Member::default() };
     let identity = Identity { cluster_id: 0xc1, member_id: 9 };
     let adopted = Some(Position { term: 1, index: 1 });
-    let founding =
-        Founding { identity, founders: Vec::new(), peers: vec![member], adopted, follows_etcd: false };
+    let founding = Founding { adopted, ..Founding::of_joiner(identity, vec![member], Pedigree::ZERO) };
     for changes in 0.. {
         let dir = used_dir(true);
         let (opened, files) = dir.of_etcd(true).unwrap().unwrap();

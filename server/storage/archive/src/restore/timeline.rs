@@ -138,6 +138,7 @@ fn changes_data(entry: &Entry) -> bool {
         Command::decode(command.clone()).ok().and_then(|command| command.op),
         Some(
             Op::Archived(_)
+                | Op::Begin(_)
                 | Op::MemberAttributes(_)
                 | Op::ClusterVersion(_)
                 | Op::PrefixQuotas(_)

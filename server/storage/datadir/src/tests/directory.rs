@@ -81,6 +81,7 @@ fn the_identity_is_stored() {
         ..Member::default()
     };
     let founding = Founding {
+        lineage: Default::default(),
         founders: vec![member(u64::MAX)],
         peers: vec![member(2), member(3)],
         adopted: Some(Position { term: 7, index: u64::MAX }),
@@ -122,7 +123,7 @@ fn an_emptied_member_is_known_and_keeps_its_records() {
 fn newer_formats_and_foreign_files_are_refused() {
     let other = b"this is a file of somebody else";
     for (place, content, expected) in [
-        ("quorate-format", &b"format 7\ncluster 1\nmember 1\n"[..], "newer release"),
+        ("quorate-format", &b"format 8\ncluster 1\nmember 1\n"[..], "newer release"),
         ("snap/state/db/CURRENT", other, "not a data directory of this server"),
         ("snap/db/CURRENT", other, "not a data directory of this server"),
         ("snap/db.3/CURRENT", other, "not a data directory of this server"),
@@ -199,7 +200,7 @@ fn each_cut_and_each_wrong_bit_is_repaired_but_no_other_identity_is_replaced() {
         fs::write(places.record(), &other).unwrap();
         assert_eq!(prepared(), other);
     }
-    fs::write(places.record(), "format 7\n").unwrap();
+    fs::write(places.record(), "format 8\n").unwrap();
     assert!(refusal(&places).contains("newer release"));
 }
 

@@ -72,19 +72,20 @@ fn surveys(size: usize) -> Vec<Survey> {
         all.push(Survey { covered: covered.clone(), ..survey(Disk::Emptied(emptied)) });
     }
 
-    let joined = Founding::of_joiner(own.identity, own.founders[1..].to_vec());
+    let joined = Founding::of_joiner(own.identity, own.founders[1..].to_vec(), Pedigree::ZERO);
+    let forced = Founding { lineage: Lineage { was_forced: true, ..Lineage::default() }, ..own.clone() };
     let mixed = Founding { follows_etcd: true, ..joined.clone() };
     let renamed = vec![Member { name: "other".to_owned(), ..own.founders[0].clone() }];
-    let lost = |is_fenced_restore| Data::LostLog { reason: String::new(), is_fenced_restore };
+    let lost = || Data::LostLog(String::new());
     for (own, data, covered, repair_ban) in [
         (&own, Data::Usable { is_empty: false, members: Vec::new() }, &covered, None),
         (&own, Data::Usable { is_empty: false, members: renamed }, &covered, None),
         (&joined, Data::Usable { is_empty: true, members: Vec::new() }, &None, None),
         (&own, Data::Unusable(String::new()), &covered, None),
-        (&own, lost(false), &covered, None),
-        (&own, lost(false), &covered, Some(Forbidden::Off)),
-        (&own, lost(size > 1), &covered, None),
-        (&mixed, lost(false), &None, None),
+        (&own, lost(), &covered, None),
+        (&own, lost(), &covered, Some(Forbidden::Off)),
+        (&forced, Data::Usable { is_empty: false, members: Vec::new() }, &covered, None),
+        (&mixed, lost(), &None, None),
     ] {
         all.push(Survey {
             data: Some(data),
@@ -104,7 +105,7 @@ fn surveys(size: usize) -> Vec<Survey> {
 /// The answers that another member can give.
 fn answers(size: usize) -> Vec<Peer> {
     let id = founding(size).identity.cluster_id;
-    let empty = |offer, is_automatic| Peer::Waiting(Claim::Empty { offer, is_automatic });
+    let empty = |offer, is_automatic| Peer::Waiting(Vacancy { offer, is_automatic });
     let mut awaiting = cluster(size, 1);
     awaiting.members[0].name.clear();
     let mut forced = Cluster { is_forced: true, ..cluster(size, 0) };
@@ -118,8 +119,7 @@ fn answers(size: usize) -> Vec<Peer> {
         forced,
     ];
     let waiting = [empty(Some(id), true), empty(Some(id), false), empty(Some(!id), true), empty(None, true)];
-    let others = [silent(), Peer::Waiting(Claim::Restored { cluster_id: id })];
-    running.map(Peer::Running).into_iter().chain(waiting).chain(others).collect()
+    running.map(Peer::Running).into_iter().chain(waiting).chain([silent()]).collect()
 }
 
 /// The answers at each URL. At this member's own URL, nobody or a twin answers.
@@ -210,7 +210,7 @@ fn has_evidence(Case { intent, survey, others, census, step }: &Case<'_>) -> boo
             has_no_data && is_allowed && !is_twin && running().count() > 0
         }
         Step::Retire { rejoin, .. } => {
-            matches!(data, Some(Data::LostLog { .. }))
+            matches!(data, Some(Data::LostLog(_)))
                 && (intent.is_automatic || marks.wants_repair)
                 && !intent.forces
                 && survey.repair_ban.is_none()
@@ -227,14 +227,11 @@ fn has_evidence(Case { intent, survey, others, census, step }: &Case<'_>) -> boo
         }
         Step::Move(Move::SetAside) => marks.is_removed && intent.is_automatic && !intent.forces,
         Step::Move(Move::RecordRepair) => matches!(disk, Disk::Own(_)) && marks.replaced.is_some(),
-        Step::Move(Move::LiftFence) => {
-            let Disk::Own(Founding { identity, .. }) = disk else { return false };
-            matches!(data, Some(Data::LostLog { is_fenced_restore: true, .. }))
-                && others.iter().any(|peer| !matches!(peer, Peer::Silent(_)))
-                && !running()
-                    .any(|it| it.id == identity.cluster_id && it.lists_as_started(identity.member_id))
+        Step::IgnoreForce => {
+            let has_majority = running().count() > 0 && 2 * (running().count() + 1) > others.len() + 1;
+            has_majority && matches!(disk, Disk::Own(own) if own.lineage.was_forced)
         }
-        Step::Discover | Step::Ask(_) | Step::Wait(_) | Step::Refuse(_) => true,
+        Step::Discover | Step::Ask(_) | Step::Listen(..) | Step::Wait(_) | Step::Refuse(_) => true,
     }
 }
 
@@ -247,6 +244,14 @@ fn may_take_id(survey: &Survey, others: &[Peer], next: &Founding) -> bool {
     match &survey.disk {
         Disk::Emptied(it) if it.former.identity.member_id == member_id => {
             !it.may_be_unmounted && others.iter().all(is_harmless)
+        }
+        Disk::Emptied(it) if !next.founders.is_empty() && survey.covered.is_some() => {
+            let former = it.former.identity;
+            let has_old_data = |peer: &Peer| {
+                let cluster = peer.cluster().filter(|it| it.id == former.cluster_id && !it.is_unused);
+                cluster.is_some_and(|cluster| cluster.may_have_seen_run(former.member_id))
+            };
+            !others.iter().any(has_old_data)
         }
         _ => survey.lone_log.is_none_or(|log| log.owner == member_id && log.is_whole),
     }
@@ -262,17 +267,15 @@ fn each_step_has_its_evidence_and_silence_counts_only_in_known_rows() {
         let row = row(&case.step);
         let is_lasting = !matches!(case.step, Step::Wait(_) | Step::Refuse(_));
         if is_lasting && case.census.0.values().any(|peer| matches!(peer, Peer::Silent(_))) {
-            assert!(row != "Found" || !case.intent.is_automatic, "{case:#?}");
+            let is_agreed = case.others.iter().all(|peer| !matches!(peer, Peer::Silent(_)));
+            assert!(row != "Found" || !case.intent.is_automatic || is_agreed, "{case:#?}");
             despite_silence.insert(row.clone());
         }
         reached.insert(row);
     });
     // `ARCHITECTURE.md` explains each of these.
-    assert_eq!(
-        Vec::from_iter(despite_silence),
-        ["Apply", "Found", "Join", "Move LiftFence", "Retire", "Run"]
-    );
-    // 5 steps, 10 moves and 5 waits. Of the 21 refusals, `rows.rs` has `Impossible`, `Flags` and `TooManyLearners`.
+    assert_eq!(Vec::from_iter(despite_silence), ["Apply", "Found", "IgnoreForce", "Join", "Retire", "Run"]);
+    // 6 steps, 9 moves, 6 waits and 17 refusals. `rows.rs` has `OldLeader`, `Missed`, `Impossible`, `Flags` and `TooManyLearners`.
     assert_eq!(reached.len(), 38, "{reached:#?}");
 }
 
@@ -309,12 +312,13 @@ fn a_member_with_data_never_claims_to_be_empty() {
         for (intent, survey) in
             intents(size).iter().flat_map(|it| surveys(size).into_iter().map(move |on| (it, on)))
         {
-            let claim = claim(Facts { intent, survey: &survey, census: &Census::default(), memory: &memory });
+            let vacancy =
+                vacancy(Facts { intent, survey: &survey, census: &Census::default(), memory: &memory });
             let is_empty = match &survey.disk {
                 Disk::Emptied(emptied) => !emptied.may_be_unmounted,
                 disk => *disk == Disk::Blank && intent.is_automatic,
             };
-            assert_eq!(matches!(claim, Some(Claim::Empty { .. })), is_empty, "{intent:?} {survey:?}");
+            assert_eq!(vacancy.is_some(), is_empty, "{intent:?} {survey:?}");
         }
     }
 }

@@ -46,7 +46,7 @@ fn a_member_joins_under_the_ids_of_the_running_cluster() {
     let peer = running(vec![member(7, 1, &["url"]), member(8, 0, &[])]);
     let (step, _) = settle(&joiner(), &survey(Disk::Blank), &list(2), &[silent(), peer]);
     let identity = Identity { cluster_id: 0xc1, member_id: 8 };
-    assert_eq!(step, Step::Join(Founding::of_joiner(identity, vec![member(7, 1, &["url"])])));
+    assert_eq!(step, Step::Join(Founding::of_joiner(identity, vec![member(7, 1, &["url"])], Pedigree::ZERO)));
 }
 
 #[test]
@@ -88,33 +88,74 @@ fn a_member_without_data_refuses_with_etcds_texts() {
     }
 }
 
-/// Regression: two such members lifted their fences when the member with the old data missed one census.
+/// Regression: the first answer decided, although it came from a member that lagged.
 #[test]
-fn a_restored_member_that_has_met_its_old_history_keeps_its_fence() {
-    let own = founding(3);
-    let restored = Peer::Waiting(Claim::Restored { cluster_id: own.identity.cluster_id });
-    let intent = Intent { is_automatic: true, ..intent(3) };
-    let survey = Survey {
-        data: Some(Data::LostLog { reason: String::new(), is_fenced_restore: true }),
-        covered: Some(own.founders.clone()),
-        ..survey(Disk::Own(own))
-    };
-    let (step, census) = settle(&intent, &survey, &list(3), &[silent(), restored.clone(), silent()]);
-    assert_eq!(step, Step::Move(Move::LiftFence));
+fn any_peer_that_has_seen_a_member_run_refuses_it() {
+    let peers = [silent(), Peer::Running(cluster(3, 1)), Peer::Running(cluster(3, 0))];
+    for intent in [intent(3), Intent { expects_cluster: true, ..intent(3) }] {
+        let (step, _) = settle(&intent, &survey(Disk::Blank), &list(3), &peers);
+        assert!(matches!(step, Step::Refuse(Refusal::Bootstrapped(_))), "{step:?}");
+    }
+}
 
-    let (step, _) = settle(&intent, &survey, &list(3), &[silent(), restored, Peer::Running(cluster(3, 0))]);
-    let Step::Retire { rejoin, .. } = step else { panic!("{step:?}") };
-    let memory = Memory { retiring: Some(rejoin), ..Memory::default() };
-    let facts = Facts { intent: &intent, survey: &survey, census: &census, memory: &memory };
-    assert_eq!(decide(facts), Step::Wait(Wait::Unrepaired(String::new(), Obstacle::Silence)));
-    assert_eq!(claim(facts), None);
+fn with_data(own: Founding, members: Vec<Member>) -> Survey {
+    let covered = Some(own.founders.clone());
+    Survey { data: Some(Data::Usable { is_empty: false, members }), covered, ..survey(Disk::Own(own)) }
+}
+
+#[test]
+fn a_lone_member_listens_before_it_serves_a_new_store() {
+    let step = |intent: &Intent, survey: &Survey, memory: Memory| {
+        let memory = Memory { list: Some(list(1)), ..memory };
+        decide(Facts { intent, survey, census: &Census::default(), memory: &memory })
+    };
+    let called = || Memory { heard: Heard::Caller("a call".to_owned()), ..Memory::default() };
+    let blank = survey(Disk::Blank);
+    let patient = Intent { election_timeout: Duration::from_secs(50), ..intent(1) };
+    assert!(
+        matches!(step(&patient, &blank, Memory::default()), Step::Listen(_, time) if time.as_millis() == 500)
+    );
+    assert!(matches!(step(&intent(1), &blank, called()), Step::Refuse(Refusal::Missed(..))));
+    let local = Intent { peer_urls: vec!["http://localhost:2380".to_owned()], ..intent(1) };
+    assert!(matches!(step(&local, &blank, Memory::default()), Step::Found(_)));
+
+    let lone = |lineage| with_data(Founding { lineage, ..founding(1) }, Vec::new());
+    let restored = lone(Lineage::of(Pedigree::draw(Origin::Restore(1))));
+    assert!(matches!(step(&intent(1), &restored, Memory::default()), Step::Run(_)), "a restart");
+    let first_start = Memory { has_converted: true, ..called() };
+    assert!(matches!(step(&intent(1), &restored, first_start), Step::Wait(Wait::OldLeader(_))));
+
+    let challenged = lone(Lineage { was_challenged: true, ..Lineage::of(Pedigree::draw(Origin::Empty)) });
+    assert!(matches!(step(&intent(1), &challenged, called()), Step::Refuse(Refusal::Missed(..))));
+}
+
+#[test]
+fn a_repeated_force_is_ignored_only_beside_a_majority_of_its_history() {
+    let pedigree = Pedigree::draw(Origin::Force);
+    let same = || Peer::Running(Cluster { pedigree, ..cluster(3, 0) });
+    let other = || Peer::Running(cluster(3, 0));
+    let step = |was_forced, started: usize, waited: u64, peers: [Peer; 2]| {
+        let own = Founding { lineage: Lineage { was_forced, ..Lineage::of(pedigree) }, ..founding(3) };
+        let survey = with_data(own, cluster(3, 3 - started).members);
+        let memory = Memory { waited: Duration::from_secs(waited), ..Memory::default() };
+        let intent = Intent { forces: true, ..intent(3) };
+        let peers = [&[silent()], &peers[..]].concat();
+        settle_after(memory, &intent, &survey, &list(3), &peers).0
+    };
+    let forces = Step::Run(Run { is_alone: true, survival: None });
+    assert_eq!(step(true, 3, 0, [same(), silent()]), Step::IgnoreForce);
+    assert_eq!(step(false, 3, 0, [same(), same()]), forces, "the first time, as in etcd");
+    assert_eq!(step(true, 3, 0, [other(), other()]), forces);
+    assert!(matches!(step(true, 3, 59, [silent(), silent()]), Step::Wait(Wait::ForcedAgain(_, 60))));
+    assert_eq!(step(true, 3, 60, [silent(), silent()]), forces);
+    assert_eq!(step(true, 0, 0, [silent(), silent()]), forces, "the others have never started");
 }
 
 #[test]
 fn a_survivor_needs_the_word_of_the_lost_voters_and_the_latest_log() {
     let ending = |index| Cluster { log_end: Some((EtcdTerm::new(2), LogIndex::new(index))), ..cluster(3, 0) };
-    let lost = || Peer::Waiting(Claim::Empty { offer: None, is_automatic: true });
-    let emptied = Peer::Waiting(Claim::Empty { offer: Some(1), is_automatic: false });
+    let lost = || Peer::Waiting(Vacancy { offer: None, is_automatic: true });
+    let emptied = Peer::Waiting(Vacancy { offer: Some(1), is_automatic: false });
     let voter = Member { name: "m1".to_owned(), ..Member::default() };
     let own = || Peer::Running(ending(5));
     for (peers, progress, verdict) in [

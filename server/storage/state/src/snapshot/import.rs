@@ -64,6 +64,8 @@ pub struct Restored {
     pub keys_without_lease: u64,
     /// Whether authentication is enabled.
     pub auth_enabled: bool,
+    /// A checksum of all restored data.
+    pub checksum: u64,
 }
 
 /// Builds a state in `options.dir` from the buckets of a database file. The members and the log position of the file
@@ -166,7 +168,15 @@ fn build(
     reader::flush(&storage, applied)?;
     let keys_without_lease = lease::count_keys_without_lease(&storage, |id| leases.contains(&id.get()))?;
     let auth_enabled = auth::is_enabled(&storage)?;
-    Ok(Restored { taken, already_written, revision, compacted, keys_without_lease, auth_enabled })
+    Ok(Restored {
+        taken,
+        already_written,
+        revision,
+        compacted,
+        keys_without_lease,
+        auth_enabled,
+        checksum: value,
+    })
 }
 
 struct Import<'a> {

@@ -54,8 +54,6 @@ pub(crate) struct Facts {
 pub(crate) struct Peer {
     /// Since when it has answered all probes, and its last answer. `None`: it does not answer.
     pub answering: Option<(Instant, Answer)>,
-    /// True if it has run in this member's history, but answers from a restored snapshot (`consensus/restored.rs`).
-    pub has_forgotten: bool,
     /// True if messages reach it on a connection that it has opened, although no probe does.
     pub has_stream: bool,
     /// True if this member has long been unable to connect to it, and no tunnel helps.
@@ -104,7 +102,7 @@ impl Facts {
     }
 
     /// The condition of a member. A peer is `Silent` unless it has answered a probe, or accepted a heartbeat, that was sent
-    /// less than `age_max` ago. A peer that has forgotten its entries is `Silent` too.
+    /// less than `age_max` ago.
     pub fn condition(&self, id: u64, age_max: Duration) -> Condition {
         if id == self.me {
             return if self.disk_hangs { Condition::Hanging } else { Condition::Good };
@@ -113,17 +111,11 @@ impl Facts {
         let answer = peer.answering.map(|(_, answer)| answer);
         let alive_at = peer.accepted_at.max(answer.map(|answer| answer.asked));
         match answer.map(|answer| answer.log_write) {
-            _ if peer.has_forgotten => Condition::Silent,
             _ if alive_at.is_none_or(|at| self.now - at >= age_max) => Condition::Silent,
             Some(time) if time > self.timeouts.hang() => Condition::Hanging,
             Some(time) if time > self.timeouts.election => Condition::Slow,
             _ => Condition::Good,
         }
-    }
-
-    /// Returns true if a voter answers that has forgotten its entries.
-    pub fn has_forgetful_voter(&self) -> bool {
-        self.heirs().any(|(_, peer, ..)| peer.has_forgotten)
     }
 
     /// The other voters that answer.

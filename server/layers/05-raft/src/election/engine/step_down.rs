@@ -11,9 +11,6 @@ pub(crate) enum Cause {
     /// openraft would accept no proposal until another member wins an election.
     #[error("the leadership transfer did not finish in time")]
     FailedTransfer,
-    /// Only a candidate keeps such voters from electing each other.
-    #[error("this leader has no quorum, and a voter runs on a restored snapshot")]
-    RestoredVoter,
     /// The probes keep this leader from going quiet, and a follower that still hears it would elect no other one.
     #[error("a quorum answers probes, but no quorum answers the heartbeats")]
     UnansweredHeartbeats,
@@ -56,7 +53,6 @@ impl StepDown {
         let Facts { now, term, timeouts, .. } = *facts;
         let others_may_elect = is_quorum(facts.members.membership(), |id| id != facts.me);
         let trouble = match heartbeats {
-            Heartbeats::Off if facts.has_forgetful_voter() => Some((Cause::RestoredVoter, now)),
             Heartbeats::Unanswered if others_may_elect && !facts.probes_test_heartbeats => {
                 Some((Cause::UnansweredHeartbeats, now + timeouts.silence()))
             }

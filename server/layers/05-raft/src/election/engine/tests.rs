@@ -190,8 +190,6 @@ fn a_leader_gives_way_only_to_a_better_one() {
         ("and again if that is lost", |w| { w.engine.transfer_begins(TERM, w.facts.now); w.step(ms(0)); }, Some(1), step_down(1_000, Cause::FailedTransfer)),
         ("but not after it has voted in a later term", |w| { w.engine.transfer_begins(TERM, w.facts.now); w.facts.vote = Vote::new(TERM + 1, 3) }, Some(1), None),
         ("nor does it hand over while that vote waits for its disk", |w| { w.facts.disk_hangs = true; w.facts.vote = Vote::new(TERM + 1, 3) }, Some(1), None),
-        ("it leads on beside one restored voter", |w| w.peer(2).has_forgotten = true, Some(1), None),
-        ("but steps down if its quorum needs that voter", |w| { w.lose(&[3]); w.step(LONG); w.peer(2).has_forgotten = true }, None, step_down(0, Cause::RestoredVoter)),
         ("it ends no transfer of an earlier term", |w| { w.engine.transfer_begins(TERM, w.facts.now + LONG); elect_again(w) }, Some(1), None),
     ]);
 }

@@ -36,15 +36,25 @@ impl StoppedCluster {
             newest(&counted.map(|(member, report)| (*member, report.last)).collect::<Vec<_>>())
         };
         let newest_trusted = newest_of(&|member, _| !verdict.distrusted.contains_key(&member.id));
-        if !missing.is_empty() {
+        let agreement = |report: &Stopped| report.evidence.agrees_with(&self.stopped.evidence);
+        let is_sound = |(member, report): &&(&Member, &Stopped)| {
+            !report.stands_back
+                && !verdict.distrusted.contains_key(&member.id)
+                && agreement(report) == Some(true)
+        };
+        // A member that is busy may still run etcd, and commit entries.
+        let is_busy =
+            answers.iter().any(|(member, answer)| !member.is_learner && matches!(answer, Answer::Busy(_)));
+        let has_majority =
+            self.takes_majority && !is_busy && reports.iter().filter(is_sound).count() >= quorum(voters);
+        if !missing.is_empty() && !has_majority {
             let missing = missing.join(", ");
             let newest = newest_trusted.map_or_else(|| "a member with a vote".to_owned(), member_name);
             return Ok(Step::Wait(format!(
-                "waiting for {missing}: if these members run, check the network, this member's --peer-* flags and the warnings above. If the cluster moves one member at a time, or must be able to go back, start with --adopt-reversibly: then a majority is enough. To move the cluster as a whole, stop etcd on all members, and start them all with --adopt. If a member is lost or damaged, start etcd again, replace that member, and repeat the move. Or start {newest} with --force-new-cluster too: then it continues alone, without the writes that only the lost member had"
+                "waiting for {missing}: if these members run, check the network, this member's --peer-* flags and the warnings above. If the cluster moves one member at a time, or must be able to go back, start with --adopt-reversibly: then a majority is enough. To move the cluster as a whole, stop etcd on all members, and start them all with --adopt. A majority with the same data then continues by itself. Without one, start etcd again, replace the damaged member, and repeat the move. Or start {newest} with --force-new-cluster too: then it continues alone, without the writes that only the lost member had"
             )));
         }
         let own_doubt = verdict.distrusted.get(&self.member_id).copied();
-        let agreement = |report: &Stopped| report.evidence.agrees_with(&self.stopped.evidence);
         let continues = Step::Decided(Decision::Continue {
             adopted: reports.iter().map(|(_, report)| report.last).fold(self.stopped.last, Position::max),
             is_confirmed: reports.iter().filter(|(_, report)| agreement(report) == Some(true)).count()

@@ -1,5 +1,6 @@
 //! A cluster of etcd that has stopped, and the reports of its members.
 
+use histories::Pedigree;
 use serde::{Deserialize, Serialize};
 use snapshot::directory::Position;
 use snapshot::schema::Member;
@@ -36,6 +37,8 @@ pub(crate) enum Decision {
         peers: Vec<datadir::Member>,
         /// The last entry of the log with which the cluster continued.
         adopted: Position,
+        /// The history in which it has continued.
+        pedigree: Pedigree,
     },
 }
 
@@ -49,6 +52,7 @@ pub(super) enum Answer {
         adopted: Option<Position>,
         voters: Vec<u64>,
         members: Vec<datadir::Member>,
+        pedigree: Pedigree,
     },
     /// It runs, but cannot report, for this reason.
     Busy(String),
@@ -66,6 +70,8 @@ pub(crate) struct StoppedCluster {
     pub(super) members: Vec<Member>,
     /// True: this member may continue the cluster without the members that do not answer (`--force-new-cluster`).
     pub(super) is_forced: bool,
+    /// True: this member has waited long enough for all voters. A majority with the same data is enough from now on.
+    pub(super) takes_majority: bool,
 }
 
 impl StoppedCluster {

@@ -117,6 +117,25 @@ fn a_member_continues_only_with_the_newest_log_of_all_voters() {
     assert!(learner.waits_for(&others).unwrap().is_some());
 }
 
+/// Regression: one lost host kept the other two from serving.
+#[test]
+fn after_a_wait_a_majority_with_the_same_data_is_enough() {
+    let missing = || Answer::Missing("no route".into());
+    let mut first = cluster(1, false);
+    assert!(first.waits_for(&answers(&first, 2, [with_data('a', 80, false), missing()])).unwrap().is_some());
+    first.takes_majority = true;
+    let continues = |second, third| first.waits_for(&answers(&first, 2, [second, third])).unwrap().is_none();
+    assert!(continues(with_data('a', 80, false), missing()));
+    assert!(!continues(with_data('a', 91, false), missing()), "the newest log continues");
+    assert!(!continues(with_data('b', 80, false), missing()), "other data");
+    assert!(
+        !continues(with_data('a', 95, true), missing()),
+        "a damaged member and the lost one may have a write"
+    );
+    assert!(!continues(with_data('a', 80, false), Answer::Busy("etcd still runs".into())));
+    assert!(!continues(missing(), missing()));
+}
+
 /// The removal may be uncommitted. Then the removed member could continue too.
 #[test]
 fn a_member_that_the_end_of_the_log_removes_is_asked_too() {
@@ -143,7 +162,7 @@ fn a_forced_member_does_not_continue_beside_newer_data() {
 fn a_member_joins_only_a_cluster_that_has_its_data() {
     let runs = |adopted, voters: &[u64], ids: &[u64]| {
         let members = ids.iter().map(|id| datadir::Member { id: *id, ..Default::default() }).collect();
-        Answer::Runs { adopted, voters: voters.to_vec(), members }
+        Answer::Runs { adopted, voters: voters.to_vec(), members, pedigree: Default::default() }
     };
     let join = |is_forced, answer| {
         let third = cluster(3, is_forced);
@@ -152,7 +171,9 @@ fn a_member_joins_only_a_cluster_that_has_its_data() {
     let newer = Some(at(7, 90));
     let peers = vec![datadir::Member { id: 1, ..Default::default() }];
     let joined = join(false, runs(newer, &[1], &[1, 3])).unwrap();
-    assert_eq!(joined, Some(Decision::Join { peers, adopted: at(7, 90) }));
+    assert_eq!(joined, Some(Decision::Join { peers, adopted: at(7, 90), pedigree: Default::default() }));
+    let after_a_majority = join(false, runs(Some(at(7, 89)), &[1, 2], &[1, 2, 3]));
+    assert!(after_a_majority.unwrap().is_some(), "its last entry was never committed");
     assert_eq!(join(false, stopped(9, 9)).unwrap(), None);
     for (is_forced, answer, reason) in [
         (false, runs(None, &[1], &[1, 3]), "n1 runs, but did not continue this cluster of etcd, so n3 keeps"),

@@ -213,7 +213,7 @@ impl Naive {
                 self.token_changes.extend(self.users.change(change.expect("a generated command"))?);
                 Response::Done
             }
-            Op::Archived(_) | Op::Quota(_) | Op::PrefixQuotas(_) => Response::Done,
+            Op::Begin(_) | Op::Archived(_) | Op::Quota(_) | Op::PrefixQuotas(_) => Response::Done,
             Op::EtcdEntry(_) => unreachable!("real members of etcd are the model of their entries"),
             Op::Limited(_) => unreachable!("`prefix_quota.rs` has the model of limits"),
             Op::Login(login) => {

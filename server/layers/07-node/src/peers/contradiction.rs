@@ -1,7 +1,7 @@
 //! Refuses a leader whose history contradicts the entries that this member has applied.
 //!
-//! Raft assumes that a majority keeps its disks. But two members on empty disks can found their cluster again, with the
-//! same IDs. Their leader would then replace the last copy of the data. This check notices it only while their log is
+//! Raft assumes that a majority keeps its disks. But members on old copies of their directories have the right history ID, and
+//! can elect a leader. That leader would then replace the last copy of the data. This check notices it only while its log is
 //! shorter than this member's, and its terms are later.
 
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::Node;
 
 /// Checks the requests of leaders. Clones share the result.
 #[derive(Clone)]
-pub(crate) struct History {
+pub(crate) struct LeaderCheck {
     node: Node,
     /// Once there was a contradiction, no state is accepted until the next start: the other log grows.
     is_contradicted: Arc<AtomicBool>,
 }
 
-impl History {
+impl LeaderCheck {
     pub(crate) fn new(node: Node) -> Self {
         Self { node, is_contradicted: Arc::default() }
     }
@@ -89,13 +89,13 @@ mod tests {
     #[tokio::test]
     async fn only_a_current_leader_with_a_later_term_at_an_applied_index_is_refused() {
         let member = TestMember::leading(|_| {}).await;
-        let history = History::new(member.node.clone());
+        let check = LeaderCheck::new(member.node.clone());
         let applied = member.node.reader().view().applied();
         let term = member.node.raft().term_of_vote();
         let install = |leader, term, index| {
             let vote = Some(pb::Vote { term: leader, ..Default::default() });
             let last = Some(pb::LogId { term, index });
-            history.check_install(&pb::InstallRequest { vote, last, ..Default::default() }).is_ok()
+            check.check_install(&pb::InstallRequest { vote, last, ..Default::default() }).is_ok()
         };
         assert!(install(term, applied.term, applied.index.get()));
         assert!(install(term + 1, applied.term + 1, (applied.index + 100).get()));

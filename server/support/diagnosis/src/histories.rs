@@ -1,0 +1,24 @@
+//! Members of different histories.
+
+use crate::{Cluster, Finding, Member};
+
+/// The runbook for members of different histories, below [`GUIDES`](crate::GUIDES).
+pub const OTHER_HISTORY: &str = "server/docs/runbooks.md#members-have-different-histories";
+
+/// One finding for each member that has met another history.
+pub fn check(cluster: &Cluster) -> Vec<Finding> {
+    cluster.members.iter().filter_map(has_met_another).collect()
+}
+
+/// Returns true if a member refuses clients for that reason. The other checks would take it for a damaged one.
+pub fn has_closed_a_member(cluster: &Cluster) -> bool {
+    cluster.members.iter().any(|it| it.is_corrupt() && it.damage.is_empty() && !it.other_histories.is_empty())
+}
+
+fn has_met_another(member: &Member) -> Option<Finding> {
+    let fact = format!("{} has met another history: {}", member.label(), member.other_histories.join("; "));
+    let advice = "Some members have started on a restore or on an empty disk, and others have kept their data. Keep every \
+                  data directory, and decide which data counts.";
+    (!member.other_histories.is_empty())
+        .then(|| Finding::fault("history", fact, advice).of(member).see(OTHER_HISTORY))
+}
