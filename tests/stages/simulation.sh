@@ -6,6 +6,7 @@ notices() { { "$1" --seeds 1..300 --mutant "${@:2}" || true; } | grep -E '^seed 
 # The end of a log may hold entries or a vote.
 notices_loss() { { "$1" --seeds 1..20 --fault damage --mutant loss-unnoticed || true; } | grep -E '^seed [0-9]+: .*(had acknowledged|without entry|both lead)'; }
 notices_in_changes() { { "$1" --seeds 1..300 --members 3 --fault membership --mutant "$2" || true; } | grep -E "^seed [0-9]+: .*$3"; }
+notices_in_resets() { { "$1" --seeds 1..200 --resets --mutant "$2" || true; } | grep -E '^seed [0-9]+: '; }
 
 run() {
     local mutants=(late-answer-confirms late-answer-dropped impatient-candidate leads-without-quorum) mutant crate fast=() only=()
@@ -27,6 +28,10 @@ run() {
     check "a leader that can send but gets no answers, in etcd's protocol" "$sim" --seeds 262974536 --mixed
     check "a leader that gets answers only to its probes, in etcd's protocol" "$sim" --seeds 144349816 --mixed
     check "blocked dials in etcd's protocol" "$sim" --seeds 0..32,148 --fault dial --mixed
+    check "emptied, restored and forced members" "$sim" --seeds "$seeds" --budget 40 --resets
+    for mutant in histories-mixed origins-mixed past-forgotten old-members-go-on; do
+        check "the mutant $mutant" notices_in_resets "$sim" "$mutant"
+    done
     check "the mutant loss-unnoticed" notices_loss "$sim"
     check "the mutant vote-delayed" notices_in_changes "$sim" vote-delayed 'no progress'
     mutant=${mutants[SEED % ${#mutants[@]}]}

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use datadir::url::Url;
 use datadir::{DataDir, Founding, Identity, Places};
-use histories::{Origin, Pedigree};
+use histories::{Lineage, Origin, Pedigree};
 use numbering::LogIndex;
 use parking_lot::Mutex;
 use raftlog::fake::{End, FakeDisk, Fault};
@@ -122,6 +122,8 @@ pub struct Host {
     pub mixed: bool,
     /// True from the damage of its state until it serves again.
     pub has_damaged_state: bool,
+    /// True: the next start has `--force-new-cluster`.
+    pub forces: bool,
     dir: PathBuf,
     run: u32,
     disk: FakeDisk,
@@ -158,6 +160,7 @@ impl Host {
             armed: false,
             mixed: false,
             has_damaged_state: false,
+            forces: false,
             dir,
             run: 0,
             disk: FakeDisk::new(seed),
@@ -211,6 +214,7 @@ impl Host {
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         let origin = runtime.block_on(async { tokio::time::Instant::now() });
         let mut parts = self.parts(common, founders);
+        self.forces = false;
         if self.run == 0 && founders.contains(&self.id) && self.mixed {
             self.replace_etcd(&parts, founders)?;
         }
@@ -268,7 +272,7 @@ impl Host {
             is_automatic: false,
             restores_backup: false,
             adopts: false,
-            forces: false,
+            forces: self.forces,
             survivor: None,
             learners_max: usize::MAX,
             election_timeout: Duration::from_secs(1),
@@ -347,7 +351,7 @@ impl Host {
         };
         let observer = OracleWitness {
             id: self.id,
-            oracle: common.oracle.clone(),
+            oracle: Some(common.oracle.clone()).filter(|_| !common.plan.wanted.resets),
             member: Weak::new(),
             mutant: common.plan.wanted.mutant,
             sent: 0,
@@ -444,6 +448,22 @@ impl Host {
         self.paused_until = 0;
         self.disk_busy_until = 0;
         fs::remove_dir_all(old).context("remove the state of a crashed member")
+    }
+
+    /// Gives the stopped machine empty disks.
+    pub fn wipe(&mut self, seed: u64) -> std::io::Result<()> {
+        self.run += 1;
+        self.disk = FakeDisk::new(seed);
+        fs::create_dir_all(self.dir.join(self.run.to_string()))
+    }
+
+    /// Puts a restore on the empty disks. The snapshot has no keys, and this checksum.
+    pub fn restore(&self, founders: &[Id], checksum: u64) -> anyhow::Result<()> {
+        let lineage = Lineage::of(Pedigree::newcomer(Origin::Restore(checksum)));
+        let dir = DataDir::lock(self.places())?;
+        dir.save_founding(Founding { lineage, ..new_cluster(self.id, founders) })?;
+        dir.set_marker(true);
+        Ok(())
     }
 
     /// Makes the disk of the log fail during one of the next operations, after `after` others.
@@ -560,7 +580,8 @@ fn listing(dir: &Path) -> std::io::Result<Vec<(PathBuf, u64)>> {
 /// Reports everything that a member does to the oracle, and injects some of the deliberate bugs.
 struct OracleWitness {
     id: Id,
-    oracle: Arc<Mutex<Oracle>>,
+    /// `None`: the run has several histories.
+    oracle: Option<Arc<Mutex<Oracle>>>,
     member: Weak<Mutex<Option<Member>>>,
     mutant: Option<Mutant>,
     sent: u64,
@@ -571,16 +592,22 @@ struct OracleWitness {
 impl ApplyObserver for OracleWitness {
     fn opened(&mut self, applied: LogId) {
         self.restarted = applied.index > LogIndex::NONE;
-        self.oracle.lock().opened(self.id, applied);
+        if let Some(oracle) = &self.oracle {
+            oracle.lock().opened(self.id, applied);
+        }
     }
 
     fn applied(&mut self, entries: &[Entry], replies: &[Reply], fingerprints: &[(LogIndex, Fingerprint)]) {
-        self.oracle.lock().applied(self.id, entries, replies, fingerprints);
+        if let Some(oracle) = &self.oracle {
+            oracle.lock().applied(self.id, entries, replies, fingerprints);
+        }
     }
 
     fn installed(&mut self, applied: LogId) {
         let log = self.member.upgrade().and_then(|member| Some(member.lock().as_ref()?.log.clone()));
-        self.oracle.lock().installed(self.id, applied, log.as_ref());
+        if let Some(oracle) = &self.oracle {
+            oracle.lock().installed(self.id, applied, log.as_ref());
+        }
     }
 
     fn applying(&mut self, entries: &mut [Entry]) {

@@ -23,6 +23,7 @@ mod net;
 mod oracle;
 mod plan;
 mod progress;
+mod resets;
 mod time;
 mod watcher;
 mod world;
@@ -61,6 +62,9 @@ struct Options {
     /// The members begin with etcd's peer protocol, as during a move from etcd.
     #[arg(long, alias = "beside-etcd")]
     mixed: bool,
+    /// The operator empties, restores and forces members. These runs have their own faults and checks.
+    #[arg(long, conflicts_with_all = ["mixed", "fault"])]
+    resets: bool,
     /// Simulated seconds with faults, in each run.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -118,8 +122,8 @@ fn run_here(options: &Options) -> anyhow::Result<ExitCode> {
         0 => [3, 3, 3, 5, 1][(seed % 5) as usize],
         members => members,
     };
-    let Options { fault, mutant, mixed, .. } = *options;
-    let wanted = Wanted { seed, members, faulty: options.seconds * SECOND, fault, mutant, mixed };
+    let Options { fault, mutant, mixed, resets, .. } = *options;
+    let wanted = Wanted { seed, members, faulty: options.seconds * SECOND, fault, mutant, mixed, resets };
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }?;
     world::record_panics();
@@ -128,7 +132,10 @@ fn run_here(options: &Options) -> anyhow::Result<ExitCode> {
         thread::Builder::new().name("simulation".into()).stack_size(64 << 20).spawn(move || {
             interpose::set_seed(seed);
             interpose::set_now(0);
-            World::new(Plan::new(wanted), dir.path())?.run()
+            match resets {
+                true => resets::run(Plan::new(wanted), dir.path()),
+                false => World::new(Plan::new(wanted), dir.path())?.run(),
+            }
         })?;
     let began = Instant::now();
     while !simulation.is_finished() {
@@ -215,7 +222,9 @@ fn arguments(options: &Options, seed: u64) -> Vec<String> {
     ];
     let named = named.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?.get_name())));
     let numbers = [format!("--seeds={seed}"), format!("--members={members}"), format!("--seconds={seconds}")];
-    numbers.into_iter().chain(named).chain(options.mixed.then(|| "--mixed".to_owned())).collect()
+    let switches = [("--mixed", options.mixed), ("--resets", options.resets)];
+    let switches = switches.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned());
+    numbers.into_iter().chain(named).chain(switches).collect()
 }
 
 /// The command line that repeats a seed.

@@ -1,6 +1,6 @@
 //! Deliberate bugs, one in each run. The checks must notice them, because otherwise a clean run would prove nothing.
 
-use mutants::Simulated;
+use mutants::{Rule, Simulated};
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -33,6 +33,14 @@ pub enum Mutant {
     LossUnnoticed,
     /// Each new voter waits for its vote until it has caught up.
     VoteDelayed,
+    /// Members of two histories work together.
+    HistoriesMixed,
+    /// Newcomers work with members that have begun with other data.
+    OriginsMixed,
+    /// An emptied or restored member takes part in a history in which it has run.
+    PastForgotten,
+    /// A forced member takes the members of its former history for mere strangers.
+    OldMembersGoOn,
 }
 
 impl Mutant {
@@ -48,6 +56,10 @@ impl Mutant {
             Self::TwoChanges => Some(Simulated::TwoChanges),
             Self::LossUnnoticed => Some(Simulated::LossUnnoticed),
             Self::VoteDelayed => Some(Simulated::VoteDelayed),
+            Self::HistoriesMixed => Some(Simulated::Breaks(Rule::OneHistory)),
+            Self::OriginsMixed => Some(Simulated::Breaks(Rule::OneOrigin)),
+            Self::PastForgotten => Some(Simulated::Breaks(Rule::NewcomerHasNotRun)),
+            Self::OldMembersGoOn => Some(Simulated::Breaks(Rule::ForceStopsOld)),
             _ => None,
         }
     }

@@ -28,6 +28,8 @@ pub struct Wanted {
     pub mutant: Option<Mutant>,
     /// True: the members begin with etcd's peer protocol.
     pub mixed: bool,
+    /// True: the run has several histories, and is not for the oracle.
+    pub resets: bool,
 }
 
 /// The settings of a run.

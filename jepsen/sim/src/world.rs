@@ -37,7 +37,7 @@ const COMPARE_EVERY: Nanos = 100 * MS;
 const ANSWER_MAX: Nanos = 12 * SECOND;
 
 /// The first panic in a task of a member. The runtime would hide it.
-static PANIC: Mutex<Option<String>> = Mutex::new(None);
+pub static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
 /// From now on, a panic in any task ends the run.
 pub fn record_panics() {

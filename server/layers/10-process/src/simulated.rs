@@ -161,7 +161,8 @@ async fn until_ready<W>(dir: &DataDir, parts: &mut Parts<W>) -> anyhow::Result<(
         let step =
             start::decide(Facts { intent: &parts.intent, survey: &survey, census: &census, memory: &memory });
         match (step, survey, stored) {
-            (Step::Run(_), Survey { disk: Disk::Own(founding), .. }, Some(Ok(usable))) => {
+            (Step::Run(run), Survey { disk: Disk::Own(founding), .. }, Some(Ok(usable))) => {
+                parts.raft.force_new_cluster = run.is_alone;
                 return Ok((founding, usable));
             }
             // No simulated cluster has grown from a member that is later emptied.

@@ -71,7 +71,7 @@ impl Meeting {
     pub fn allows(self, need: Need) -> bool {
         match self {
             Self::Together => true,
-            Self::MayLead => need != Need::CallerLeads || breaks(Rule::NoNewcomerLeads),
+            Self::MayLead => need != Need::CallerLeads,
             Self::MayFollow => need != Need::ReceiverLeads,
             Self::Stranger | Self::PeerWasEmptied | Self::WasEmptied | Self::HasReplaced => false,
         }

@@ -45,8 +45,6 @@ pub enum Rule {
     OneOrigin,
     /// A newcomer takes no part in a history in which it has run.
     NewcomerHasNotRun,
-    /// A member with a history neither follows a newcomer nor votes for one.
-    NoNewcomerLeads,
     /// A forced cluster stops the members of its former histories.
     ForceStopsOld,
 }
@@ -57,8 +55,7 @@ pub fn breaks(rule: Rule) -> bool {
     let in_simulation = match rule {
         Rule::NoticeLoss => simulated(Simulated::LossUnnoticed),
         Rule::VoteAtOnce => simulated(Simulated::VoteDelayed),
-        Rule::NewcomerHasNotRun => simulated(Simulated::EmptiedVotes),
-        _ => false,
+        _ => simulated(Simulated::Breaks(rule)),
     };
     in_simulation
         || cfg!(feature = "armed")

@@ -21,8 +21,8 @@ pub enum Simulated {
     LossUnnoticed,
     /// Each new voter waits for its vote until it has caught up.
     VoteDelayed,
-    /// A founder on an empty disk takes part under its old id.
-    EmptiedVotes,
+    /// The members break this rule.
+    Breaks(crate::Rule),
 }
 
 #[cfg(feature = "simulation")]

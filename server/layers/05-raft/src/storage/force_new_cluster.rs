@@ -43,6 +43,9 @@ pub(crate) fn force_new_cluster(
     let at = entry.log_id;
     let (sender, written) = std::sync::mpsc::channel();
     log.append(vec![entry], Box::new(move |result| drop(sender.send(result))))?;
+    // A simulated log has no thread.
+    #[cfg(feature = "simulation")]
+    log.run_pending();
     written.recv()??;
     log.hint_committed(Some(at));
     tracing::warn!(
