@@ -97,7 +97,9 @@ impl Outcome {
             return !other.has(cost);
         }
         // A cluster that stands still or has broken its guarantees cannot show that it has avoided a smaller cost.
-        if other.has(Cost::Violation) || other.has(Cost::Standstill) {
+        // Nor can one that has lost writes which this one has kept.
+        let has_lost_alone = other.has(Cost::LostWrites) && !self.has(Cost::LostWrites);
+        if other.has(Cost::Violation) || other.has(Cost::Standstill) || has_lost_alone {
             return false;
         }
         match cost {

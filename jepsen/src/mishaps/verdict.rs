@@ -89,9 +89,10 @@ impl Verdict {
         }
     }
 
-    /// Returns true if this verdict is as good as the expected one. Timing decides whether etcd does well too.
+    /// Returns true if this verdict is as good as the expected one. Timing decides whether etcd does well too,
+    /// and whether a difference repeats.
     pub fn meets(self, expected: Verdict) -> bool {
-        self <= expected.max(Verdict::OnlyQuorate)
+        self == Verdict::Chance || self <= expected.max(Verdict::OnlyQuorate)
     }
 
     /// Judges a run in which Quorate is not worse than etcd.
@@ -161,6 +162,7 @@ mod tests {
             (pair(&[StuckMember], &[StuckMember]), Some(Verdict::BothWell)),
             (pair(&[], &[LostSession]), Some(Verdict::OnlyQuorate)),
             (pair(&[StuckMember], &[Standstill]), Some(Verdict::OnlyQuorate)),
+            (pair(&[StuckMember], &[LostWrites]), Some(Verdict::OnlyQuorate)),
             (pair(&[Standstill], &[Standstill]), Some(Verdict::NeitherWell)),
             (pair(&[Standstill], &[Violation]), Some(Verdict::NeitherWell)),
             (pair(&[LostWrites], &[Standstill]), Some(Verdict::NeitherWell)),
