@@ -257,11 +257,14 @@ async fn five_members_are_rescued_while_a_second_one_has_its_data() -> Result<()
 /// Regression: a learner that was forced by mistake stopped all voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_learner_stops_only_a_member_without_a_leader() -> Result<()> {
-    let mut cluster = used(Shape::like(ours(), 3)).await?;
+    let mut cluster = used(Shape::like(ours(), 3).with_network()).await?;
     let learner = cluster.add_learner(Program::ours(), &[]).await?;
     cluster[learner].start_again().await?;
     cluster[learner].terminate().await?;
+    // It would refuse the flag if it reached the voters.
+    cluster.network().isolate(&[learner]);
     force(&mut cluster[learner]).await?;
+    cluster.network().heal();
     cluster[learner].logs("rejected message from removed member").await?;
     cluster[0].terminate().await?;
     cluster[0].start_again().await?;

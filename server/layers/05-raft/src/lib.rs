@@ -40,7 +40,7 @@ mod types;
 pub use consensus::config::RaftConfig;
 pub use grpc::keepalive::pulses;
 pub use grpc::service::Service;
-pub use lineage::claims::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER, call_of};
+pub use lineage::claims::{call_of, headers_of};
 pub use lineage::{Ancestry, Pass};
 pub use member::{Contact, LogSummary, Raft};
 pub use requests::membership::Turn as MembershipTurn;

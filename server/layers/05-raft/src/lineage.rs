@@ -113,13 +113,13 @@ impl Ancestry {
 
     /// The place of a peer in this history.
     pub(crate) fn standing(&self, peer: u64) -> Standing {
-        match &self.sources {
-            Some((reader, _)) if reader.removed(peer) => Standing::Removed,
-            // A state that does not open has the client URLs. Without them, a voter on an empty disk would take part.
-            Some((reader, _)) if reader.has_published(peer) || self.status.fence.is_stuck() => {
-                Standing::HasRun
-            }
-            _ => Standing::New,
+        let Some((reader, _)) = &self.sources else { return Standing::New };
+        // A state that does not open has the client URLs. Without them, a voter on an empty disk would take part.
+        let is_unreadable = self.status.fence.is_stuck() && reader.members().is_empty();
+        match reader.removed(peer) {
+            true => Standing::Removed,
+            false if reader.has_published(peer) || is_unreadable => Standing::HasRun,
+            false => Standing::New,
         }
     }
 

@@ -97,6 +97,8 @@ pub async fn adopt(dir: DataDir, config: &Config, dialer: &Dialer, http: &PeerHt
             }
             Decision::Continue { adopted, .. } => founding.adopted = Some(adopted),
         }
+        // The others now count this member as busy. So a late voter with a newer log does not continue too.
+        http.withdraw_adoption();
     }
     blocking(move || dir.take_over(&left, founding)).await
 }

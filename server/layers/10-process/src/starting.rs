@@ -198,10 +198,7 @@ impl Start<'_> {
                 etcdutl::restore_backup(config, dir).await
             }
             Move::MakeWayForRestore => dir.make_way_for_restore(),
-            Move::Convert => {
-                self.memory.has_converted = true;
-                adoption::adopt(dir.clone(), config, dialer, http).await
-            }
+            Move::Convert => adoption::adopt(dir.clone(), config, dialer, http).await,
             Move::SetAside => dir.set_removed_aside(),
             Move::RecordRepair => {
                 let rejoin =

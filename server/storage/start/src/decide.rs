@@ -23,7 +23,7 @@
 use std::time::Duration;
 
 use datadir::{Disk, Emptied, Founding, Identity, Member, Rejoin, Replaced, check_duplicates};
-use histories::{LoneMember, Origin, TIMEOUTS_OF_SILENCE};
+use histories::{Lineage, LoneMember, Origin, TIMEOUTS_OF_SILENCE};
 use mutants::Rule;
 
 use crate::census::{Cluster, Peer, Question, Until, Vacancy, urls_of, without};
@@ -77,7 +77,7 @@ pub fn decide(facts: Facts<'_>) -> Step {
         // The last step of a repair: `Retire`, `Finish` moves the files aside, `Apply` gets a new id, and then this one.
         Disk::Own(_) if marks.replaced.is_some() => change(Move::RecordRepair),
         Disk::Own(own) => match data {
-            Some(Data::Usable { is_empty, members }) => with_usable_data(facts, own, *is_empty, members),
+            Some(Data::Usable { is_empty, members, .. }) => with_usable_data(facts, own, *is_empty, members),
             Some(Data::LostLog(reason)) => with_lost_log(facts, own, reason),
             Some(Data::Unusable(reason)) => refuse(Refusal::Damaged(reason.clone())),
             None => impossible("a member whose data was not inspected"),
@@ -141,10 +141,17 @@ fn with_usable_data(facts: Facts<'_>, own: &Founding, is_empty: bool, stored: &[
     let members = survey.covered.as_deref().unwrap_or(if stored.is_empty() { &own.founders } else { stored });
     let other_voters: Vec<Member> =
         without(members, member_id).into_iter().filter(|it| !it.is_learner).collect();
+    // etcd cannot force a cluster from a learner. So that slip must cost no write.
+    if intent.forces && members.iter().any(|member| member.id == member_id && member.is_learner) {
+        let running = count_running(own, &census.of_all(&other_voters)?);
+        return if 2 * running > other_voters.len() { refuse(Refusal::ForcedLearner) } else { Ok(run) };
+    }
     if intent.forces && own.lineage.was_forced {
         return forced_again(facts, own, &other_voters, stored, run);
     }
-    let is_doubtful = memory.has_converted || own.lineage.was_challenged;
+    let has_served = stored.iter().any(|member| !member.client_urls.is_empty());
+    let is_new_restore = !has_served && matches!(own.lineage.pedigree.origin, Origin::Restore(_));
+    let is_doubtful = is_new_restore || own.lineage.was_challenged;
     let is_lone = other_voters.is_empty() && !own.has_joined();
     Ok(if is_doubtful && is_lone && !is_alone { listen_first(facts, own, run) } else { run })
 }
@@ -157,11 +164,12 @@ fn forced_again(
     stored: &[Member],
     force: Step,
 ) -> Decided {
-    let Facts { intent, census, memory, .. } = facts;
-    let is_own = |cluster: &Cluster| cluster.pedigree.id() == own.lineage.pedigree.id();
-    let has_never_run = |id: u64| stored.iter().any(|it| it.id == id && it.client_urls.is_empty());
+    let Facts { intent, survey, census, memory } = facts;
+    let is_current = matches!(survey.data, Some(Data::Usable { is_current: true, .. }));
+    let has_never_run =
+        |id: u64| is_current && stored.iter().any(|it| it.id == id && it.client_urls.is_empty());
     let answers = census.of_all(others)?;
-    let running = answers.iter().filter(|(_, peer)| peer.cluster().is_some_and(is_own)).count();
+    let running = count_running(own, &answers);
     let silent = answers.iter().filter(|(it, peer)| matches!(peer, Peer::Silent(_)) && !has_never_run(it.id));
     let silent: Vec<&Member> = silent.map(|(member, _)| *member).collect();
     // With this member, so many others are a majority. A member that has no other voter means its flag.
@@ -175,6 +183,13 @@ fn forced_again(
         // SILENCE: this looks like a second disaster.
         force
     })
+}
+
+/// The number of these members that run in this member's cluster and history.
+fn count_running(own: &Founding, answers: &[(&Member, &Peer)]) -> usize {
+    let clusters = answers.iter().filter_map(|(_, peer)| peer.cluster());
+    let of_cluster = clusters.filter(|cluster| cluster.id == own.identity.cluster_id);
+    of_cluster.filter(|cluster| cluster.pedigree.id() == own.lineage.pedigree.id()).count()
 }
 
 /// A member that is a cluster by itself has nobody to ask. But if it has run in another cluster, its peers still call it.
@@ -193,7 +208,8 @@ fn listen_first(Facts { intent, memory, .. }: Facts<'_>, own: &Founding, step: S
                 cluster_id: own.identity.cluster_id,
                 peer_urls: intent.peer_urls.clone(),
                 client_urls: intent.client_urls.clone(),
-                lineage: own.lineage.clone(),
+                // The age of a store that has never served does not count.
+                lineage: Lineage { was_challenged: true, ..own.lineage.clone() },
             };
             Step::Listen(member, limit)
         }
@@ -290,11 +306,10 @@ fn found(facts: Facts<'_>, list: &List, new: &Founding) -> Decided {
             if cluster.id == new.identity.cluster_id
                 && cluster.members.iter().any(|member| !member.client_urls.is_empty()) =>
         {
-            Step::Found(Founding::of_joiner(
-                new.identity,
-                without(&cluster.members, member_id),
-                cluster.pedigree,
-            ))
+            // It finds the history in the leader's log. Until then, a peer that has missed the census can still stop it.
+            let is_founded = cluster.pedigree.origin == Origin::Empty;
+            let pedigree = if is_founded { new.lineage.pedigree } else { cluster.pedigree };
+            Step::Found(Founding::of_joiner(new.identity, without(&cluster.members, member_id), pedigree))
         }
         Some(_) => Step::Found(new.clone()),
     })

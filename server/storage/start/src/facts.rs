@@ -121,6 +121,8 @@ pub enum Data {
     Usable {
         /// True if neither the state nor the log has an entry.
         is_empty: bool,
+        /// True if the state has all entries of the log, as after a regular stop.
+        is_current: bool,
         /// The members in the state. It has none before its first flush.
         members: Vec<Member>,
     },
@@ -139,8 +141,6 @@ pub struct Memory {
     pub is_new: bool,
     /// The facts of the last try to give up the id. The cluster may have removed it, and then no longer knows its role.
     pub retiring: Option<Rejoin>,
-    /// True if this process has converted a restore, or the files of etcd.
-    pub has_converted: bool,
     /// The result of [`Step::Listen`](crate::Step::Listen), since the last pause.
     pub heard: Heard,
     /// The time since the first pause began.

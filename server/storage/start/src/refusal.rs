@@ -33,6 +33,8 @@ pub enum Refusal {
     ForcedWithoutData(bool),
     /// `--force-new-cluster` on a member that has given up its id. The text is the folder of its old files.
     ForcedWithoutId(String),
+    /// `--force-new-cluster` on a learner, while a majority of its voters runs.
+    ForcedLearner,
     /// The flags contradict each other. The text is etcd's.
     Flags(String),
     /// The member with this id has run before, and its directory is blank.
@@ -113,6 +115,9 @@ impl Refusal {
                 "--force-new-cluster is set, but this member has given up its id, because its log was damaged; use another member, \
                  or save the old files with `etcdutl snapshot salvage {old_files} salvaged.db`"
             ),
+            Self::ForcedLearner => "--force-new-cluster is set on a learner, but a majority of its cluster runs: remove the flag; to continue from this \
+                member alone, stop the others first"
+                .to_owned(),
             Self::Flags(text) => text.clone(),
             Self::Bootstrapped(id) => format!(
                 "member {id:x} has already been bootstrapped, but {data_dir} has no data: first check --data-dir, and that its disk is mounted; a member that lost its data directory must be removed from the cluster and added as a new one: see {replace}"

@@ -74,6 +74,7 @@ pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> 
         ..Answer::new(asked, Instant::now(), response.log_version)
     };
     link.probed.lock().record(answer);
+    peers.ancestry().note_answer(link.id);
     if answer.log_version < OLDEST_PEER && TOO_OLD.allow(&link.name()) {
         tracing::error!(
             peer = link.name(),

@@ -8,20 +8,20 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 /// The header with the cluster's id.
-pub const CLUSTER_HEADER: &str = "quorate-cluster";
+const CLUSTER_HEADER: &str = "quorate-cluster";
 /// The header with the caller's member id.
-pub const FROM_HEADER: &str = "quorate-from";
+const FROM_HEADER: &str = "quorate-from";
 /// The header with the member id of the receiver. Only a caller of history 0, or one without an id, sends it.
-pub const TO_HEADER: &str = "quorate-to";
+const TO_HEADER: &str = "quorate-to";
 const CLAIM_HEADER: &str = "quorate-claim-bin";
 
 /// The headers of a call.
-pub(crate) fn headers(Call { cluster_id, from, to, url, client_url, claim }: Call) -> MetadataMap {
+pub fn headers_of(Call { cluster_id, from, to, url, client_url, claim }: Call) -> MetadataMap {
     let mut headers = MetadataMap::new();
     headers.insert(CLUSTER_HEADER, hexadecimal(cluster_id));
     headers.insert(FROM_HEADER, hexadecimal(from));
     // Release 1.0.0-rc.2 would follow any history. But it refuses a call without this header.
-    if claim.pedigree == Pedigree::ZERO {
+    if claim.pedigree == Pedigree::ZERO || from == 0 {
         headers.insert(TO_HEADER, hexadecimal(to));
     }
     insert(&mut headers, &pb::Claim { to, url, client_url, ..from_claim(&claim) });
@@ -142,7 +142,7 @@ mod tests {
                     client_url: "http://c:1".to_owned(),
                     claim,
                 };
-                let headers = headers(call.clone());
+                let headers = headers_of(call.clone());
                 assert_eq!(call_of(&headers).unwrap(), call);
                 assert_eq!(headers.contains_key(TO_HEADER), pedigree == Pedigree::ZERO);
             }

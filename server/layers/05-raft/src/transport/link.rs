@@ -136,7 +136,7 @@ impl Link {
     /// Adds the headers to a message.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        *request.metadata_mut() = claims::headers(Call {
+        *request.metadata_mut() = claims::headers_of(Call {
             cluster_id: self.cluster_id.get(),
             from: self.from,
             to: self.id,

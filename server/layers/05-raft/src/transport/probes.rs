@@ -164,7 +164,6 @@ impl Peers {
                 return;
             }
         };
-        self.ancestry().note_answer(link.id);
         let was_active = {
             let mut probed = link.probed.lock();
             probed.answered = Instant::now();

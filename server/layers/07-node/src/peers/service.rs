@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
 use histories::{Call, Meeting, Need};
-use net::dial::connection_errors::{OTHER_CLUSTER, OTHER_MEMBER};
+use net::dial::connection_errors::{OTHER_CLUSTER, OTHER_HISTORY, OTHER_MEMBER};
 use observe::metrics::METRICS;
 use observe::repeats::Repeats;
 use parking_lot::Mutex;
@@ -86,8 +86,11 @@ impl PeerService {
         let raft = self.node.raft();
         raft.ancestry().note_call(&call, || raft.voters() == [self.node.member_id()]);
         self.check_receiver(&call)?;
-        // A member without an id has no history. It asks for an id, or gives up one whose entries it proves by checksums.
+        // A member without an id names the history that it would join. It is no peer yet.
         if call.from == 0 && need == Need::Contact {
+            if call.claim.pedigree.id().is_some_and(|id| Some(id) != raft.ancestry().pedigree().id()) {
+                return Err(Status::failed_precondition(OTHER_HISTORY));
+            }
             return Ok(Caller { from: 0, pass: Pass::FINAL, is_replaced: false });
         }
         let (meeting, pass) = raft.ancestry().admit(call.from, &call.claim, need)?;

@@ -114,6 +114,7 @@ fn usable_data(Usable { state, log, stands_in, .. }: &Usable) -> Data {
         is_empty: stands_in.is_none()
             && state.applied().index == LogIndex::NONE
             && log.state().last.is_none(),
+        is_current: log.state().last.is_none_or(|last| last.position.log_index() <= state.applied().index),
         members: state.members().iter().cloned().map(listed).collect(),
     }
 }

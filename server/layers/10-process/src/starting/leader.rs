@@ -5,14 +5,15 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use config::Config;
 use datadir::{Founding, Identity, Member};
+use histories::{Call, Claim, Origin, Pedigree};
 use net::dial::Dialer;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{CallRequest, Method, RetireRequest};
 use proto::refusal::NOT_LEADER;
+use raft::headers_of;
 use raft::transport::http::listed;
-use raft::{CLUSTER_HEADER, FROM_HEADER, TO_HEADER};
 use start::{Application, Cluster};
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -49,7 +50,9 @@ pub(super) async fn retire(
     config: &Config,
     dialer: &Dialer,
 ) -> anyhow::Result<()> {
-    let leader = Leader { cluster_id, among, dialer, limit: config.request_timeout() };
+    // The checksums in the request tell more than a history.
+    let pedigree = Pedigree::newcomer(Origin::Unknown);
+    let leader = Leader { cluster_id, pedigree, among, dialer, limit: config.request_timeout() };
     leader.call(Method::MemberRetire, request).await.context("the others do not remove it")
 }
 
@@ -63,7 +66,13 @@ async fn join(
     let Application { urls, is_learner, was_removed, .. } = application.clone();
     let (former, others): (Vec<Member>, Vec<Member>) =
         cluster.members.iter().cloned().partition(|member| urls.iter().any(|url| member.has_url(url)));
-    let leader = Leader { cluster_id: cluster.id, among: &others, dialer, limit: config.request_timeout() };
+    let leader = Leader {
+        cluster_id: cluster.id,
+        pedigree: cluster.pedigree,
+        among: &others,
+        dialer,
+        limit: config.request_timeout(),
+    };
     let hold = pb::LeaseTimeToLiveRequest { id: proto::peer::hold_lease(&config.flags.name), keys: false };
     let hold: pb::LeaseTimeToLiveResponse =
         leader.call(Method::LeaseTimeToLive, hold).await.context("cannot join")?;
@@ -112,6 +121,8 @@ fn is_configured(member: &Member, config: &Config) -> bool {
 /// The leader of a cluster to which this member does not belong yet.
 struct Leader<'a> {
     cluster_id: u64,
+    /// The history that it must have, if this names one.
+    pedigree: Pedigree,
     among: &'a [Member],
     dialer: &'a Dialer,
     /// The time limit for the call to one member.
@@ -125,9 +136,14 @@ impl Leader<'_> {
         for (member, url) in self.among.iter().flat_map(|one| one.peer_urls.iter().map(move |url| (one, url)))
         {
             let mut request = tonic::Request::new(call.clone());
-            for (name, id) in [(CLUSTER_HEADER, self.cluster_id), (FROM_HEADER, 0), (TO_HEADER, member.id)] {
-                request.metadata_mut().insert(name, format!("{id:x}").parse()?);
-            }
+            *request.metadata_mut() = headers_of(Call {
+                cluster_id: self.cluster_id,
+                from: 0,
+                to: member.id,
+                url: url.clone(),
+                client_url: String::new(),
+                claim: Claim { pedigree: self.pedigree, ..Claim::MISSING },
+            });
             let mut client = PeerClient::new(self.dialer.channel(url)?);
             let Ok(Ok(answer)) = timeout(self.limit, client.call(request)).await else { continue };
             match answer.into_inner() {

@@ -78,13 +78,13 @@ fn surveys(size: usize) -> Vec<Survey> {
     let renamed = vec![Member { name: "other".to_owned(), ..own.founders[0].clone() }];
     let lost = || Data::LostLog(String::new());
     for (own, data, covered, repair_ban) in [
-        (&own, Data::Usable { is_empty: false, members: Vec::new() }, &covered, None),
-        (&own, Data::Usable { is_empty: false, members: renamed }, &covered, None),
-        (&joined, Data::Usable { is_empty: true, members: Vec::new() }, &None, None),
+        (&own, Data::Usable { is_empty: false, is_current: true, members: Vec::new() }, &covered, None),
+        (&own, Data::Usable { is_empty: false, is_current: true, members: renamed }, &covered, None),
+        (&joined, Data::Usable { is_empty: true, is_current: true, members: Vec::new() }, &None, None),
         (&own, Data::Unusable(String::new()), &covered, None),
         (&own, lost(), &covered, None),
         (&own, lost(), &covered, Some(Forbidden::Off)),
-        (&forced, Data::Usable { is_empty: false, members: Vec::new() }, &covered, None),
+        (&forced, Data::Usable { is_empty: false, is_current: true, members: Vec::new() }, &covered, None),
         (&mixed, lost(), &None, None),
     ] {
         all.push(Survey {
@@ -96,7 +96,7 @@ fn surveys(size: usize) -> Vec<Survey> {
     }
     let newer = Hold::NewerCluster { own: "3.7".to_owned(), cluster: "3.8".to_owned() };
     for hold in [newer, Hold::GivenUp(String::new()), Hold::OpenMove] {
-        let data = Some(Data::Usable { is_empty: false, members: Vec::new() });
+        let data = Some(Data::Usable { is_empty: false, is_current: true, members: Vec::new() });
         all.push(Survey { data, hold: Some(hold), ..survey(Disk::Own(mixed.clone())) });
     }
     all
@@ -275,7 +275,7 @@ fn each_step_has_its_evidence_and_silence_counts_only_in_known_rows() {
     });
     // `ARCHITECTURE.md` explains each of these.
     assert_eq!(Vec::from_iter(despite_silence), ["Apply", "Found", "IgnoreForce", "Join", "Retire", "Run"]);
-    // 6 steps, 9 moves, 6 waits and 17 refusals. `rows.rs` has `OldLeader`, `Missed`, `Impossible`, `Flags` and `TooManyLearners`.
+    // 6 steps, 9 moves, 6 waits and 17 refusals. `rows.rs` has `OldLeader`, `ForcedLearner`, `Missed`, `Impossible`, `Flags` and `TooManyLearners`.
     assert_eq!(reached.len(), 38, "{reached:#?}");
 }
 

@@ -27,7 +27,7 @@ fn running(members: Vec<Member>) -> Peer {
 
 #[test]
 fn facts_that_contradict_each_other_are_rejected() {
-    let data = Some(Data::Usable { is_empty: false, members: Vec::new() });
+    let data = Some(Data::Usable { is_empty: false, is_current: true, members: Vec::new() });
     let own = || survey(Disk::Own(founding(1)));
     let removed = Marks { is_removed: true, ..Marks::default() };
     for survey in [
@@ -98,9 +98,25 @@ fn any_peer_that_has_seen_a_member_run_refuses_it() {
     }
 }
 
+/// Regression: it took the history from a member that lagged, and no later call could stop it.
+#[test]
+fn a_late_founder_stays_a_newcomer() {
+    let lagging = Cluster { pedigree: Pedigree::draw(Origin::Empty), ..cluster(3, 1) };
+    let (step, _) =
+        settle(&intent(3), &survey(Disk::Blank), &list(3), &[silent(), Peer::Running(lagging), silent()]);
+    assert!(
+        matches!(&step, Step::Found(next) if next.founders.is_empty() && next.lineage.pedigree.history.is_none()),
+        "{step:?}"
+    );
+}
+
 fn with_data(own: Founding, members: Vec<Member>) -> Survey {
     let covered = Some(own.founders.clone());
-    Survey { data: Some(Data::Usable { is_empty: false, members }), covered, ..survey(Disk::Own(own)) }
+    Survey {
+        data: Some(Data::Usable { is_empty: false, is_current: true, members }),
+        covered,
+        ..survey(Disk::Own(own))
+    }
 }
 
 #[test]
@@ -121,9 +137,10 @@ fn a_lone_member_listens_before_it_serves_a_new_store() {
 
     let lone = |lineage| with_data(Founding { lineage, ..founding(1) }, Vec::new());
     let restored = lone(Lineage::of(Pedigree::draw(Origin::Restore(1))));
-    assert!(matches!(step(&intent(1), &restored, Memory::default()), Step::Run(_)), "a restart");
-    let first_start = Memory { has_converted: true, ..called() };
-    assert!(matches!(step(&intent(1), &restored, first_start), Step::Wait(Wait::OldLeader(_))));
+    assert!(matches!(step(&intent(1), &restored, called()), Step::Wait(Wait::OldLeader(_))));
+    let Disk::Own(own) = restored.disk else { unreachable!() };
+    let has_served = with_data(own, cluster(1, 0).members);
+    assert!(matches!(step(&intent(1), &has_served, Memory::default()), Step::Run(_)));
 
     let challenged = lone(Lineage { was_challenged: true, ..Lineage::of(Pedigree::draw(Origin::Empty)) });
     assert!(matches!(step(&intent(1), &challenged, called()), Step::Refuse(Refusal::Missed(..))));
@@ -149,6 +166,19 @@ fn a_repeated_force_is_ignored_only_beside_a_majority_of_its_history() {
     assert!(matches!(step(true, 3, 59, [silent(), silent()]), Step::Wait(Wait::ForcedAgain(_, 60))));
     assert_eq!(step(true, 3, 60, [silent(), silent()]), forces);
     assert_eq!(step(true, 0, 0, [silent(), silent()]), forces, "the others have never started");
+}
+
+/// Regression: the learner acknowledged writes that were then lost. etcd's learner exits.
+#[test]
+fn a_learner_is_not_forced_beside_a_majority() {
+    let mut own = Founding { lineage: Lineage::default(), ..founding(3) };
+    own.founders[0].is_learner = true;
+    let survey = with_data(own, Vec::new());
+    let intent = Intent { forces: true, ..intent(3) };
+    let voter = || Peer::Running(cluster(3, 0));
+    let step = |last| settle(&intent, &survey, &list(3), &[silent(), voter(), last]).0;
+    assert_eq!(step(voter()), Step::Refuse(Refusal::ForcedLearner));
+    assert_eq!(step(silent()), Step::Run(Run { is_alone: true, survival: None }));
 }
 
 #[test]
