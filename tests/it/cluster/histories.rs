@@ -23,7 +23,11 @@ async fn start_with(options: Options, members: usize) -> Result<Cluster> {
 
 /// Three members, of which the first began alone, as under kubeadm.
 async fn grown() -> Result<Cluster> {
-    let shape = Shape::new(Program::ours(), 1).without_turn().arg("--strict-reconfig-check=false");
+    grown_with(Options::new(Program::ours())).await
+}
+
+async fn grown_with(options: Options) -> Result<Cluster> {
+    let shape = Shape::like(options, 1).without_turn().arg("--strict-reconfig-check=false");
     let mut cluster = Cluster::start(shape.with_network()).await?;
     for _ in 0..2 {
         let at = cluster.create_member().await?;
@@ -186,6 +190,20 @@ async fn two_restored_members_serve_beside_an_old_leader_that_keeps_its_data(opt
     Ok(())
 }
 
+async fn an_old_member_refuses_clients_beside_a_restored_majority(options: Options) -> Result<()> {
+    let mut cluster = start_with(options, 3).await?;
+    let snapshot = save(&cluster).await?;
+    for at in [0, 1] {
+        cluster[at].kill().await?;
+    }
+    for at in [0, 1] {
+        restore(&mut cluster, at, &snapshot)?;
+        cluster[at].spawn()?;
+    }
+    put_eventually(&cluster, 0, "k", "v").await?;
+    refuses_clients(&cluster, 2).await
+}
+
 /// Regression: the old leader fenced the first restored member for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_members_are_restored_one_by_one() -> Result<()> {
@@ -255,9 +273,8 @@ async fn an_emptied_founder_that_starts_first_elects_no_lagging_member(options: 
 }
 
 /// Regression: such a member served an empty store, and acknowledged writes beside a healthy majority.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_member_that_names_only_itself_gives_way_to_its_cluster() -> Result<()> {
-    let mut cluster = grown().await?;
+async fn an_emptied_member_that_names_only_itself_gives_way_to_its_cluster(options: Options) -> Result<()> {
+    let mut cluster = grown_with(options).await?;
     for at in [0, 2] {
         cluster[at].terminate().await?;
         let aside = cluster[at].dir().join("aside");
@@ -342,9 +359,8 @@ async fn an_emptied_member_whose_flags_give_another_id_founds_no_cluster_beside_
 }
 
 /// Regression: the member stopped the majority, and served old data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forgotten_force_new_cluster_is_ignored_beside_a_majority() -> Result<()> {
-    let shape = Shape::new(Program::ours(), 3).without_turn().arg("--strict-reconfig-check=false");
+async fn a_forgotten_force_new_cluster_is_ignored_beside_a_majority(options: Options) -> Result<()> {
+    let shape = Shape::like(options, 3).without_turn().arg("--strict-reconfig-check=false");
     let mut cluster = Cluster::start(shape).await?;
     stop_all(&mut cluster).await?;
     cluster[0].options_mut().args.push(FORCE.to_owned());
@@ -397,4 +413,7 @@ rules! {
     OneOrigin: members_that_are_restored_from_different_files_found_no_cluster,
     NewcomerHasNotRun: an_emptied_founder_that_starts_first_elects_no_lagging_member,
     ForceStopsOld: a_forced_member_also_stops_a_member_that_it_does_not_know,
+    OutnumberedCloses: an_old_member_refuses_clients_beside_a_restored_majority,
+    LoneGivesWay: an_emptied_member_that_names_only_itself_gives_way_to_its_cluster,
+    ForceOnce: a_forgotten_force_new_cluster_is_ignored_beside_a_majority,
 }

@@ -181,7 +181,8 @@ impl Ancestry {
         let strangers = self.strangers.lock();
         let rivals: Vec<u64> =
             strangers.iter().filter(|(_, it)| it.history.is_some()).map(|(id, _)| *id).collect();
-        is_challenged || self.has_history() && !rivals.is_empty() && !is_quorum(&rivals)
+        let is_minority = self.has_history() && !rivals.is_empty() && !is_quorum(&rivals);
+        is_challenged || is_minority && !mutants::breaks(mutants::Rule::OutnumberedCloses)
     }
 
     /// One text for each peer of another history. `is_member` is false for a peer that was removed since.

@@ -3,6 +3,8 @@
 //! Under kubeadm, the flags of a member often name only that member. On an empty disk it then founds a cluster, and asks
 //! nobody. But its former peers still call it.
 
+use mutants::{Rule, breaks};
+
 use crate::lineage::{Lineage, Origin};
 use crate::meeting::{Claim, Standing};
 
@@ -44,6 +46,9 @@ pub struct LoneMember {
 impl LoneMember {
     /// Returns true if the call shows that this member must not serve its store. `now` is in seconds since 1970.
     pub fn is_challenged_by(&self, call: &Call, now: u64) -> bool {
+        if breaks(Rule::LoneGivesWay) {
+            return false;
+        }
         let Lineage { pedigree, was_challenged, .. } = &self.lineage;
         let is_young = pedigree.history.is_none_or(|it| now.saturating_sub(it.since) < YOUNG_SECONDS);
         // A mistyped peer URL in another cluster must not close this member. That cluster's clients do not come here.

@@ -175,7 +175,7 @@ fn forced_again(
     // With this member, so many others are a majority. A member that has no other voter means its flag.
     let needed = others.len().div_ceil(2).max(1);
     let patience = intent.election_timeout * TIMEOUTS_BEFORE_FORCE;
-    Ok(if running >= needed {
+    Ok(if running >= needed && !mutants::breaks(Rule::ForceOnce) {
         Step::IgnoreForce
     } else if running + silent.len() >= needed && memory.waited < patience {
         Step::Wait(Wait::ForcedAgain(urls_of(silent).join(", "), patience.as_secs()))

@@ -47,6 +47,12 @@ pub enum Rule {
     NewcomerHasNotRun,
     /// A forced cluster stops the members of its former histories.
     ForceStopsOld,
+    /// A member refuses clients if its voters are no majority without those of other histories.
+    OutnumberedCloses,
+    /// A young cluster of one refuses clients if another cluster misses a member at its URLs.
+    LoneGivesWay,
+    /// A repeated `--force-new-cluster` is ignored beside a majority.
+    ForceOnce,
 }
 
 /// Returns true if this process runs the mutant for this rule.
