@@ -137,7 +137,7 @@ async fn archive(generator: &mut Generator, store: &Store) -> History {
 
 #[test]
 fn every_restored_state_is_one_that_the_cluster_had() {
-    seeds::run(2, &[], |seed| {
+    seeds::run(2, &[143_552_119], |seed| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let mut generator = Generator::new(seed);

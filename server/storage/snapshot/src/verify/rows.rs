@@ -202,8 +202,9 @@ impl Facts {
         if role.name != key {
             report.error(place, "the name of the role differs from the row's key");
         }
+        // etcd stores any type that a client sends.
         if role.key_permission.iter().any(|permission| !(0..=2).contains(&permission.perm_type)) {
-            report.error(place, "unknown type of permission");
+            report.note(place, "a permission has an unknown type, and so grants nothing");
         }
         Ok(())
     }
