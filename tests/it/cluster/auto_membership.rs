@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::LeaseGrantRequest;
 use tests::{Authority, Cluster, Member, Program, Shape, eventually};
 
+use super::histories::{refuses_clients, restore, save};
 use super::put_eventually;
 
 fn shape(members: usize) -> Shape {
@@ -213,7 +214,7 @@ async fn a_restored_cluster_continues_its_archive_and_a_copy_does_not() -> Resul
 
 /// Regression: a reinstall with one member on a lost volume, and growth to three, gave two ready clusters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_do_not_serve_beside_another_cluster() -> Result<()> {
+async fn a_young_empty_cluster_of_one_gives_way_to_the_old_majority() -> Result<()> {
     let mut cluster = used(shape(3)).await?;
     for at in 0..3 {
         cluster[at].kill().await?;
@@ -221,6 +222,31 @@ async fn members_do_not_serve_beside_another_cluster() -> Result<()> {
     cluster[0].wipe()?;
     let alone = format!("m0={}", cluster[0].peer_url());
     let all = cluster[0].options_mut().initial_cluster.replace(alone);
+    cluster[0].start_again().await?;
+    (1..3).try_for_each(|at| cluster[at].spawn())?;
+    refuses_clients(&cluster, 0).await?;
+    for at in 1..3 {
+        let client = cluster.client(at);
+        eventually("the old key", || async { client.get("key").await?.context("missing") }).await?;
+    }
+    lose_disk(&mut cluster[0]).await?;
+    cluster[0].options_mut().initial_cluster = all;
+    cluster[0].spawn()?;
+    has(&cluster, 3).await?;
+    cluster.finish().await
+}
+
+/// A restore of one member, and growth to three on the old volumes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_do_not_serve_beside_another_cluster() -> Result<()> {
+    let mut cluster = used(shape(3)).await?;
+    let snapshot = save(&cluster).await?;
+    for at in 0..3 {
+        cluster[at].kill().await?;
+    }
+    let alone = format!("m0={}", cluster[0].peer_url());
+    let all = cluster[0].options_mut().initial_cluster.replace(alone);
+    restore(&mut cluster, 0, &snapshot)?;
     cluster[0].start_again().await?;
     (1..3).try_for_each(|at| cluster[at].spawn())?;
     for at in 1..3 {

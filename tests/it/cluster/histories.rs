@@ -66,7 +66,7 @@ async fn has(cluster: &Cluster, at: usize, key: &str) -> Result<bool> {
     eventually("a read", || async { Ok(cluster.client(at).get(key).await?.is_some()) }).await
 }
 
-async fn refuses_clients(cluster: &Cluster, at: usize) -> Result<()> {
+pub(super) async fn refuses_clients(cluster: &Cluster, at: usize) -> Result<()> {
     eventually("a refusal", || async {
         let answer = cluster.client(at).get_serializable("k").await;
         ensure!(
@@ -78,7 +78,7 @@ async fn refuses_clients(cluster: &Cluster, at: usize) -> Result<()> {
     .await
 }
 
-async fn save(cluster: &Cluster) -> Result<PathBuf> {
+pub(super) async fn save(cluster: &Cluster) -> Result<PathBuf> {
     cluster[0].storage_is_current().await?;
     let file = cluster.dir().join("snapshot");
     std::fs::write(&file, crate::snapshot::stream(&cluster.client(0)).await?)?;
@@ -93,7 +93,7 @@ async fn stop_all(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Restores a stopped member with the token of its cluster, so that it keeps its ids.
-fn restore(cluster: &mut Cluster, at: usize, snapshot: &Path) -> Result<()> {
+pub(super) fn restore(cluster: &mut Cluster, at: usize, snapshot: &Path) -> Result<()> {
     let member = &mut cluster[at];
     member.wipe()?;
     let members = member.options().initial_cluster.clone().context("a cluster")?;

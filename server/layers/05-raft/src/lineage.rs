@@ -15,7 +15,7 @@ pub(crate) mod store;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use diagnosis::GUIDES;
 use histories::{
@@ -171,18 +171,24 @@ impl Ancestry {
         }
     }
 
+    /// Returns true if this member is a cluster of one, and refuses clients because another cluster misses it.
+    pub fn gives_way(&self) -> bool {
+        let Some(at) = self.challenge.lock().as_ref().map(|(_, at)| *at) else { return false };
+        let is_empty = self.lineage.lock().pedigree.origin == Origin::Empty;
+        is_empty || at.elapsed() < self.status.timeouts.election * TIMEOUTS_OF_SILENCE
+    }
+
     /// Returns true if this member must refuse clients. `is_quorum` tells whether the voters are a quorum without some members.
-    pub(crate) fn is_outnumbered(&self, election: Duration, is_quorum: impl FnOnce(&[u64]) -> bool) -> bool {
-        let is_challenged = self.challenge.lock().as_ref().is_some_and(|(_, at)| {
-            self.lineage.lock().pedigree.origin == Origin::Empty
-                || at.elapsed() < election * TIMEOUTS_OF_SILENCE
-        });
+    pub(crate) fn is_outnumbered(&self, is_quorum: impl FnOnce(&[u64]) -> bool) -> bool {
+        if self.gives_way() {
+            return true;
+        }
         // Newcomers have no data of their own yet. Beside them, this member may have the only data that anybody can read.
         let strangers = self.strangers.lock();
         let rivals: Vec<u64> =
             strangers.iter().filter(|(_, it)| it.history.is_some()).map(|(id, _)| *id).collect();
         let is_minority = self.has_history() && !rivals.is_empty() && !is_quorum(&rivals);
-        is_challenged || is_minority && !mutants::breaks(mutants::Rule::OutnumberedCloses)
+        is_minority && !mutants::breaks(mutants::Rule::OutnumberedCloses)
     }
 
     /// One text for each peer of another history. `is_member` is false for a peer that was removed since.

@@ -54,7 +54,7 @@ pub(crate) struct Leader {
 
 pub(crate) struct Shared {
     member_id: u64,
-    timeouts: Timeouts,
+    pub(crate) timeouts: Timeouts,
     leader: AtomicU64,
     term: AtomicU64,
     committed: AtomicU64,

@@ -11,7 +11,8 @@ use http::{Response, StatusCode};
 use net::dial::Dialer;
 use numbering::{EtcdTerm, LogIndex};
 use raft::transport::http::{
-    CLUSTER_ID, EMPTY, FORCED, FOUNDING, LOG_END, MEMBER_ID, MEMBERS, PEDIGREE, PROGRAM, PeerHttp, SERVING,
+    CLUSTER_ID, EMPTY, FORCED, FOUNDING, GIVES_WAY, LOG_END, MEMBER_ID, MEMBERS, PEDIGREE, PROGRAM, PeerHttp,
+    SERVING,
 };
 use start::{Census, Cluster, Peer, Question, Until, Vacancy};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -128,6 +129,7 @@ fn parse_cluster(listed: &Response<Bytes>) -> anyhow::Result<Cluster> {
         is_of_etcd: header(listed, PROGRAM).is_none(),
         is_unused: false,
         is_serving: header(listed, SERVING).is_some(),
+        gives_way: header(listed, GIVES_WAY).is_some(),
         is_forced: header(listed, FORCED).is_some(),
         log_end: header(listed, LOG_END).and_then(log_end),
     })

@@ -48,6 +48,10 @@ impl Cluster for PeerView {
         self.node.raft().ancestry().pedigree()
     }
 
+    fn gives_way(&self) -> bool {
+        self.node.raft().ancestry().gives_way()
+    }
+
     fn members(&self) -> Vec<pb::Member> {
         let members = self.node.reader().members();
         if !members.is_empty() {

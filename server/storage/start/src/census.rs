@@ -43,6 +43,8 @@ pub struct Cluster {
     pub is_unused: bool,
     /// True if the member serves clients, or is about to. Only a member with `--auto-membership` reports this.
     pub is_serving: bool,
+    /// True if the member is a cluster of one, and refuses clients because another cluster misses it.
+    pub gives_way: bool,
     /// True if the member runs with `--force-new-cluster`.
     pub is_forced: bool,
     /// The term and the index of the last entry in the member's log, if it tells them.

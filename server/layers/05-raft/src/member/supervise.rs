@@ -40,9 +40,8 @@ pub(super) async fn supervise(Service { consensus, elections, receive, lent, .. 
         }
         let others_serve =
             members.voter_ids().any(|id| id != me && !peers.cannot_call(id) && !peers.is_fenced(id));
-        let is_outnumbered = ancestry.is_outnumbered(peers.timeouts().election, |strangers| {
-            is_quorum(members.membership(), |id| !strangers.contains(&id))
-        });
+        let is_outnumbered = ancestry
+            .is_outnumbered(|strangers| is_quorum(members.membership(), |id| !strangers.contains(&id)));
         status.fence.check(
             is_alone(&members, me),
             status.fingerprints.diverged() || is_outnumbered,

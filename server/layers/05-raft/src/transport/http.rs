@@ -54,6 +54,8 @@ pub const EMPTY: &str = "/empty";
 pub const PEDIGREE: &str = "x-quorate-history";
 /// The header of a member that serves clients, or is about to.
 pub const SERVING: &str = "x-quorate-serving";
+/// The header of a cluster of one that refuses clients, because another cluster misses a member at its URLs.
+pub const GIVES_WAY: &str = "x-quorate-gives-way";
 /// The header of a member that runs with `--force-new-cluster`.
 pub const FORCED: &str = "x-quorate-forced";
 /// The header with the term and the index of the last entry in a member's log, with a space between them.
@@ -70,6 +72,10 @@ pub trait Cluster: Send + Sync + 'static {
     /// The history of the answering member.
     fn pedigree(&self) -> Pedigree {
         Pedigree::ZERO
+    }
+    /// Whether [`MEMBERS`] has the header [`GIVES_WAY`].
+    fn gives_way(&self) -> bool {
+        false
     }
     /// The members.
     fn members(&self) -> Vec<pb::Member>;
@@ -237,8 +243,12 @@ impl PeerHttp {
                 }
                 let pedigree = serde_json::to_string(&cluster.pedigree()).expect("names and numbers");
                 response.headers_mut().insert(PEDIGREE, pedigree.parse().expect("it is ASCII"));
-                for (name, is_set) in [(SERVING, &self.is_serving), (FORCED, &self.is_forced)] {
-                    if is_set.load(Ordering::SeqCst) {
+                for (name, is_set) in [
+                    (SERVING, self.is_serving.load(Ordering::SeqCst)),
+                    (FORCED, self.is_forced.load(Ordering::SeqCst)),
+                    (GIVES_WAY, cluster.gives_way()),
+                ] {
+                    if is_set {
                         response.headers_mut().insert(name, HeaderValue::from_static("true"));
                     }
                 }

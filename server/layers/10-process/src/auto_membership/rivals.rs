@@ -49,19 +49,21 @@ async fn find<'a>(config: &'a Config, node: &Node, dialer: &Dialer) -> Option<(&
     let urls = unknown.flat_map(|(name, urls)| urls.iter().map(move |url| (name.as_str(), url.as_str())));
     let asked = urls.map(async |(name, url)| {
         let peer = census::of_one(&[url.to_owned()], dialer).await;
-        peer.cluster().filter(|other| other.is_serving && is_foreign(other, node)).map(|_| (name, url))
+        peer.cluster().filter(|other| other.is_serving && is_rival(other, node)).map(|_| (name, url))
     });
     join_all(asked).await.into_iter().flatten().next()
 }
 
 /// A rival that is slow, or restarts, is still one.
 fn stays_rival(peer: &Peer, node: &Node) -> bool {
-    !peer.has_lost_its_vote() && peer.cluster().is_none_or(|other| is_foreign(other, node))
+    !peer.has_lost_its_vote() && peer.cluster().is_none_or(|other| is_rival(other, node))
 }
 
-fn is_foreign(other: &Cluster, node: &Node) -> bool {
+fn is_rival(other: &Cluster, node: &Node) -> bool {
     // A restored cluster can have the id of the old one, but none of its members.
     let members = node.reader().members();
     let shares_a_member = other.members.iter().any(|other| members.iter().any(|own| own.id == other.id));
-    other.id != node.cluster_id() || !shares_a_member
+    let is_foreign = other.id != node.cluster_id() || !shares_a_member;
+    // If both gave way, nobody would serve.
+    is_foreign && !other.gives_way
 }
