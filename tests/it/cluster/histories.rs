@@ -201,7 +201,18 @@ async fn an_old_member_refuses_clients_beside_a_restored_majority(options: Optio
         cluster[at].spawn()?;
     }
     put_eventually(&cluster, 0, "k", "v").await?;
-    refuses_clients(&cluster, 2).await
+    refuses_clients(&cluster, 2).await?;
+
+    // Regression: the doctor took it for a damaged or a dead member, and advised to replace the only copy of the old data.
+    for asked in [&[2][..], &[0, 1, 2]] {
+        let endpoints: Vec<String> = asked.iter().map(|at| cluster[*at].client_url()).collect();
+        let mut doctor = std::process::Command::new(Program::etcdctl());
+        let output = doctor.args(["doctor", "-w=json", "--endpoints", &endpoints.join(",")]).output()?;
+        let text = String::from_utf8(output.stdout)?;
+        ensure!(text.contains("has met another history, and refuses clients"), "{text}");
+        ensure!(!text.contains("replace") && !text.contains("damaged"), "{text}");
+    }
+    Ok(())
 }
 
 /// Regression: the old leader fenced the first restored member for good.

@@ -84,6 +84,13 @@ impl Contact {
                 contact.client = Some(client);
             }
             Err(error) if error.is_about_user() => contact.ask_for_leader(&client, error, until).await?,
+            Err(error) if error.says(proto::refusal::CORRUPT) => {
+                contact.lose_status(&error);
+                // A member that is fenced for any other reason refuses this call too.
+                if let Ok(health) = health(&client, until).await {
+                    contact.member.other_histories = health.other_histories;
+                }
+            }
             Err(error) => contact.lose_status(&error),
         }
         Ok(contact)

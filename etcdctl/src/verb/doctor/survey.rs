@@ -45,9 +45,14 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
     let mut contacts = ask_given(settings, budget).await?;
     let mut not_checked = Vec::new();
     let mut strangers = Vec::new();
+    let mut outsiders = Vec::new();
     if let Some(listed) = list(&mut contacts, budget.others()).await {
         let others = contacts.extract_if(.., |contact| is_stranger(&contact.member, &listed));
         strangers.extend(others.map(|contact| contact.member.endpoint));
+        let is_outsider = |Contact { member, .. }: &mut Contact| {
+            member.gives_way() && !has_url(&listed.members, &member.endpoint)
+        };
+        outsiders.extend(contacts.extract_if(.., is_outsider).map(|contact| contact.member));
         contacts = ask_others(settings, contacts, &listed, budget.others(), &mut not_checked).await;
     }
     tokio::time::sleep_until(budget.others().min(Instant::now() + LAG_TIME)).await;
@@ -68,6 +73,7 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
     let cluster = Cluster {
         members,
         strangers,
+        outsiders,
         alarms,
         certificates,
         unix_seconds: unix_time() as i64,

@@ -165,7 +165,7 @@ impl Ancestry {
             self.change(|lineage| lineage.was_challenged = true);
             error!(
                 "this member refuses clients, because it has another history than its cluster: {}; if that cluster has the right data, \
-                 replace this member; otherwise stop its members, and restart this one; see {GUIDES}/{RUNBOOK}",
+                 replace this member; otherwise remove the member from that cluster, or stop that cluster, and restart this member; see {GUIDES}/{RUNBOOK}",
                 call.describe(unix_seconds())
             );
         }
@@ -197,8 +197,15 @@ impl Ancestry {
         let challenge = self.challenge.lock().as_ref().map(|(call, _)| call.describe(unix_seconds()));
         let strangers = self.strangers.lock();
         let members = strangers.iter().filter(|(id, _)| is_member(**id));
-        let texts = members.map(|(id, theirs)| compare(&format!("member {id:x}"), theirs, &own));
+        let texts = members.map(|(id, theirs)| compare(&self.label(*id), theirs, &own));
         texts.chain(challenge).collect()
+    }
+
+    /// The id of a peer, with its name if the state has one.
+    fn label(&self, id: u64) -> String {
+        let members = self.sources.iter().flat_map(|(reader, _)| reader.members());
+        let mut names = members.filter(|it| it.id == id && !it.name.is_empty()).map(|it| it.name);
+        names.next().map_or_else(|| format!("member {id:x}"), |name| format!("member {name} ({id:x})"))
     }
 
     fn meet(&self, from: u64, peer: &Claim) -> (Meeting, Claim) {
@@ -224,7 +231,7 @@ impl Ancestry {
             error!(
                 "a peer belongs to another history, and counts as down: {}. To go back to a snapshot, restore the remaining members \
                  from the same file. To keep the old data, stop the restored or emptied members, and replace them. See {GUIDES}/{RUNBOOK}",
-                compare(&format!("member {id:x}"), &peer.pedigree, &own.pedigree)
+                compare(&self.label(id), &peer.pedigree, &own.pedigree)
             );
         }
     }

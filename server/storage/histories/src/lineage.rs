@@ -88,7 +88,11 @@ impl Pedigree {
             Some(History { since: 0, .. }) => "has a history of unknown age".to_owned(),
             Some(History { since, .. }) => {
                 let age = diagnosis::text::time(now.saturating_sub(since).max(1) as f64);
-                format!("has a history that began {age} ago with {origin}")
+                match origin {
+                    // The word "empty" would point at the members that have kept their data.
+                    Origin::Empty => format!("has a history that was founded {age} ago"),
+                    _ => format!("has a history that began {age} ago with {origin}"),
+                }
             }
         }
     }

@@ -215,9 +215,7 @@ fn listen_first(Facts { intent, memory, .. }: Facts<'_>, own: &Founding, step: S
         }
         // SILENCE: the member serves until the first call.
         Heard::Nobody => step,
-        Heard::Caller(call) if origin == Origin::Empty => {
-            Step::Refuse(Refusal::Missed(own.identity.member_id, call.clone()))
-        }
+        Heard::Caller(call) if origin == Origin::Empty => Step::Refuse(Refusal::Missed(call.clone())),
         Heard::Caller(call) => Step::Wait(Wait::OldLeader(call.clone())),
     }
 }

@@ -25,8 +25,8 @@ pub enum Refusal {
         /// True if it knows other members.
         has_peers: bool,
     },
-    /// The member with this id would serve a new store by itself, but another cluster misses it. The text describes the call.
-    Missed(u64, String),
+    /// The member would serve a new store by itself, but another cluster misses it. The text describes the call.
+    Missed(String),
     /// The member with this id runs at this URL, on the original of this directory.
     Twin(u64, String),
     /// `--force-new-cluster` on a member that has joined, and has received nothing. True: it has moved from etcd in place.
@@ -91,10 +91,10 @@ impl Refusal {
                 let rule = rule.explain(places);
                 format!("{reason}; it does not repair itself: {rule}{others}; {}", places.if_damaged())
             }
-            Self::Missed(id, call) => format!(
-                "member {id:x} has already been bootstrapped, but {data_dir} lacks the data of its cluster: {call}; first check --data-dir, and \
+            Self::Missed(call) => format!(
+                "a member at these URLs has already been bootstrapped, but {data_dir} lacks the data of its cluster: {call}; first check --data-dir, and \
                  that its disk is mounted; a member that lost its data directory must be removed from the cluster and added as a new one: see \
-                 {replace}; if you mean to begin a new cluster, stop the old members first"
+                 {replace}; if you mean to begin a new cluster, first remove that member from the old cluster, or stop the old members"
             ),
             Self::Twin(id, url) => format!(
                 "{data_dir} is a copy of the data directory of member {id:x}, which runs at {url}: start {name} on its own directory; if that is lost, see {replace}"

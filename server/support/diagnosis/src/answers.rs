@@ -225,7 +225,7 @@ fn not_reachable(member: &Member) -> Finding {
 
 fn fenced(member: &Member, has_leader: bool) -> Finding {
     let cause = match member.damage.as_str() {
-        "" => "its data is damaged, or differs from the other members'".to_owned(),
+        "" => "its data is damaged, differs from the other members', or has another history".to_owned(),
         damage => printable(damage),
     };
     let fact = format!("{} is fenced, and refuses all requests: {cause}", member.label());

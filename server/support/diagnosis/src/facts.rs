@@ -20,6 +20,8 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// The given endpoints at which a server answers that is none of the members.
     pub strangers: Vec<String>,
+    /// The servers at given endpoints that are none of the members, and refuse clients because they have met another history.
+    pub outsiders: Vec<Member>,
     /// The active alarms.
     pub alarms: Vec<pb::AlarmMember>,
     /// The certificates of the observer itself.
@@ -276,6 +278,11 @@ impl Member {
     /// Returns true if it refuses all requests, because it is fenced.
     pub fn is_corrupt(&self) -> bool {
         matches!(&self.status, Err(error) if error == CORRUPT)
+    }
+
+    /// Returns true if it refuses clients because it has met another history.
+    pub fn gives_way(&self) -> bool {
+        self.is_corrupt() && self.damage.is_empty() && !self.other_histories.is_empty()
     }
 
     /// Adds the report of a member of Quorate about itself. `asked` and `answered` are the observer's time in seconds

@@ -7,16 +7,18 @@ pub const OTHER_HISTORY: &str = "server/docs/runbooks.md#members-have-different-
 
 /// One finding for each member that has met another history.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
-    cluster.members.iter().filter_map(has_met_another).collect()
+    cluster.members.iter().chain(&cluster.outsiders).filter_map(has_met_another).collect()
 }
 
 /// Returns true if a member refuses clients for that reason. The other checks would take it for a damaged one.
 pub fn has_closed_a_member(cluster: &Cluster) -> bool {
-    cluster.members.iter().any(|it| it.is_corrupt() && it.damage.is_empty() && !it.other_histories.is_empty())
+    cluster.members.iter().chain(&cluster.outsiders).any(Member::gives_way)
 }
 
 fn has_met_another(member: &Member) -> Option<Finding> {
-    let fact = format!("{} has met another history: {}", member.label(), member.other_histories.join("; "));
+    let refusal = if member.gives_way() { ", and refuses clients" } else { "" };
+    let others = member.other_histories.join("; ");
+    let fact = format!("{} has met another history{refusal}: {others}", member.label());
     let advice = "Some members have started on a restore or on an empty disk, and others have kept their data. Keep every \
                   data directory, and decide which data counts.";
     (!member.other_histories.is_empty())

@@ -100,7 +100,9 @@ impl<'a> Call<'a> {
         if status.is_learner && !served && !self.node.settings().serves_as_learner {
             return Err(Invalid::Learner.into());
         }
-        if status.is_fenced {
+        // Only its own report tells the doctor that a member is fenced for its history, and is not damaged.
+        let tells_cause = || self.method == Method::Sample && !self.node.raft().other_histories().is_empty();
+        if status.is_fenced && !tells_cause() {
             return Err(Refusal::Corrupt.into());
         }
         requests.count(self.headers.get(CLIENT_VERSION))?;

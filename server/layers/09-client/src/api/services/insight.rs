@@ -6,6 +6,7 @@ use node::reads::long_read::blocking;
 use node::{Failure, Invalid, Node, Usage, read_failure};
 use observe::metrics::METRICS;
 use proto::insight as pb;
+use state::Refusal;
 
 use crate::api::call::{method, timing};
 
@@ -17,6 +18,9 @@ pub async fn sample(node: Node, request: pb::SampleRequest) -> Result<pb::Sample
     let split = usize::try_from(request.depth).ok().and_then(|depth| Split::new(&request.delimiter, depth));
     let split = split.ok_or(Invalid::Split)?;
     let max = request.prefixes_max.min(PREFIXES_MAX) as usize;
+    if max != 0 && node.status().is_fenced {
+        return Err(Refusal::Corrupt.into());
+    }
     let counts = INSIGHT.counts(&split, max).ok_or(Invalid::TooManyViewers)?;
     let sizes = match counts.sizes {
         Some(sizes) => Some(sizes),
