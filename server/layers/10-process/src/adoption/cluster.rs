@@ -9,7 +9,7 @@
 //! The members stopped one after the other, so their logs end at different entries. etcd acknowledged only entries that
 //! a majority had. By Raft's rule for elections, the log with the last entry of the highest term has all of these
 //! entries, and the longest one if several logs end in this term. So a member continues only if its own log is the
-//! newest among all voters. After [`WAIT_FOR_ALL`], a majority with the same data is enough: one of its logs has those entries too.
+//! newest among all voters. After [`WAIT_FOR_ALL`], a majority whose data does not differ is enough: one of its logs has those entries too.
 //!
 //! A late voter could then find another majority. But the member that continues draws a new history, and serves clients only when a
 //! majority has joined it ([`super::copies`]). Each voter joins one history, so at most one of them ever serves.

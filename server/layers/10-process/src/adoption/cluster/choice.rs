@@ -37,10 +37,11 @@ impl StoppedCluster {
         };
         let newest_trusted = newest_of(&|member, _| !verdict.distrusted.contains_key(&member.id));
         let agreement = |report: &Stopped| report.evidence.agrees_with(&self.stopped.evidence);
+        // A member that lags behind a compaction cannot be compared. Its log counts all the same.
         let is_sound = |(member, report): &&(&Member, &Stopped)| {
             !report.stands_back
                 && !verdict.distrusted.contains_key(&member.id)
-                && agreement(report) == Some(true)
+                && agreement(report) != Some(false)
         };
         // A member that is busy may still run etcd, and commit entries.
         let is_busy =
@@ -51,7 +52,7 @@ impl StoppedCluster {
             let missing = missing.join(", ");
             let newest = newest_trusted.map_or_else(|| "a member with a vote".to_owned(), member_name);
             return Ok(Step::Wait(format!(
-                "waiting for {missing}: if these members run, check the network, this member's --peer-* flags and the warnings above. If the cluster moves one member at a time, or must be able to go back, start with --adopt-reversibly: then a majority is enough. To move the cluster as a whole, stop etcd on all members, and start them all with --adopt. A majority with the same data then continues by itself. Without one, start etcd again, replace the damaged member, and repeat the move. Or start {newest} with --force-new-cluster too: then it continues alone, without the writes that only the lost member had"
+                "waiting for {missing}: if these members run, check the network, this member's --peer-* flags and the warnings above. If the cluster moves one member at a time, or must be able to go back, start with --adopt-reversibly: then a majority is enough. To move the cluster as a whole, stop etcd on all members, and start them all with --adopt. A majority whose data does not differ then continues by itself. Without one, start etcd again, replace the damaged member, and repeat the move. Or start {newest} with --force-new-cluster too: then it continues alone, without the writes that only the lost member had"
             )));
         }
         let own_doubt = verdict.distrusted.get(&self.member_id).copied();

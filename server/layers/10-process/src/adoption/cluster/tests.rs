@@ -128,6 +128,8 @@ fn after_a_wait_a_majority_with_the_same_data_is_enough() {
     assert!(continues(with_data('a', 80, false), missing()));
     assert!(!continues(with_data('a', 91, false), missing()), "the newest log continues");
     assert!(!continues(with_data('b', 80, false), missing()), "other data");
+    assert!(continues(with_data('?', 80, false), missing()), "it has missed a compaction");
+    assert!(!continues(with_data('!', 80, false), missing()), "its database cannot be read");
     assert!(
         !continues(with_data('a', 95, true), missing()),
         "a damaged member and the lost one may have a write"
