@@ -114,6 +114,19 @@ impl Census {
         }
     }
 
+    /// Like [`Self::first_running`], but a newcomer counts only if no member has a history. It may have been restored by mistake,
+    /// and the vote of a new member would give it a majority.
+    pub(crate) fn to_join(&self, members: &[Member], until: Until) -> Result<Option<&Cluster>, Question> {
+        let has_history = |cluster: &&Cluster| cluster.pedigree.history.is_some();
+        let first = self.first_running(members, until)?;
+        if first.as_ref().is_none_or(has_history) {
+            return Ok(first);
+        }
+        self.of_all(members)?;
+        let mut clusters = members.iter().filter_map(|member| self.of(&member.peer_urls)?.cluster());
+        Ok(clusters.find(has_history).or(first))
+    }
+
     /// The first member that has answered that the member with this id has run.
     pub(crate) fn witness<'a>(&self, members: &'a [Member], member_id: u64) -> Option<&'a Member> {
         let cluster_of = |member: &Member| self.of(&member.peer_urls).and_then(Peer::cluster);

@@ -332,7 +332,7 @@ fn join(facts: Facts<'_>, list: &List, until: Until) -> Decided {
         return refuse(Refusal::Flags(text));
     }
     let others = list.others(&intent.name);
-    let Some(cluster) = census.first_running(&others, until)? else {
+    let Some(cluster) = census.to_join(&others, until)? else {
         return refuse(Refusal::NoCluster);
     };
     let member_id = match matching::own_id(list, cluster, &intent.name) {

@@ -49,6 +49,21 @@ fn a_member_joins_under_the_ids_of_the_running_cluster() {
     assert_eq!(step, Step::Join(Founding::of_joiner(identity, vec![member(7, 1, &["url"])], Pedigree::ZERO)));
 }
 
+/// Regression: it joined a member that was restored by mistake, and the two served the old snapshot.
+#[test]
+fn a_new_member_joins_a_newcomer_only_if_no_peer_has_a_history() {
+    let peer = |own, pedigree| {
+        let members = vec![member(5, 1, &[]), member(6, 2, &[]), member(own, 0, &[])];
+        Peer::Running(Cluster { id: 0xc1, members, pedigree, ..Cluster::default() })
+    };
+    let restored = peer(7, Pedigree::newcomer(Origin::Restore(1)));
+    let joiner = Intent { expects_cluster: true, ..intent(3) };
+    for (third, expected) in [(peer(8, Pedigree::draw(Origin::Empty)), 8), (silent(), 7)] {
+        let (step, _) = settle(&joiner, &survey(Disk::Blank), &list(3), &[silent(), restored.clone(), third]);
+        assert!(matches!(&step, Step::Join(it) if it.identity.member_id == expected), "{step:?}");
+    }
+}
+
 #[test]
 fn a_member_that_does_not_fit_the_running_cluster_is_refused() {
     let peer = running(vec![member(7, 1, &["url"]), member(8, 9, &[])]);
