@@ -51,6 +51,7 @@ pub use storage::apply::ApplySink;
 pub use storage::machine::Opened;
 #[cfg(feature = "simulation")]
 pub use storage::machine::{Checkpointer, Machine, Persistent, Verifier};
+pub use storage::retention::Room;
 pub use transport::peers::{
     HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, is_refusal_of_removed, refusal_of_removed,
 };

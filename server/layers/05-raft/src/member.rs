@@ -237,6 +237,11 @@ impl Raft {
         self.consensus().status.set_archived(index);
     }
 
+    /// Fits the log to the free space. This waits for the disk.
+    pub fn set_room(&self, room: crate::Room) {
+        self.consensus().retention.set_room(room);
+    }
+
     /// Waits for the right to change the membership. The state then has all earlier changes. The caller limits the time.
     ///
     /// # Errors

@@ -273,9 +273,6 @@ impl state::Observer for StateObserver {
     }
 
     fn compaction_failed(&self, fault: &state::Fault) -> ! {
-        if let Some(fence) = self.fence.get().filter(|_| fault.is_bad_block()) {
-            fence.raise(Cause::Stuck, fault);
-        }
         CompactionObserver.compaction_failed(fault)
     }
 }

@@ -10,7 +10,7 @@
 //! | [`leader::end_streams`] | has none | ends all streams of clients |
 //! | [`leader::log_changes`], `missing`, [`Ui::record_events`] | has none | ends |
 //! | [`host`] | keeps the last known condition | ends |
-//! | [`full_disk`] | tries again in the next round | ends; also when the space is reserved again |
+//! | [`full_disk`] | tries again in the next round | ends |
 //! | [`archiver`] | reports it, and tries again; the log keeps the entries | a leader first uploads its last entries |
 //! | [`serve`] | ends the member | the member waits for open requests |
 //!

@@ -3,12 +3,12 @@
 //! A start writes before it can answer reads: the storage engine writes a manifest, the Raft log a segment, and a
 //! replay all data that does not fit into memory. On a full disk this fails, and no client could even compact. So a
 //! file without data occupies some space. If a start finds less free space than the size of this file, it cuts the file
-//! to a quarter.
+//! to a quarter. So does a running member, before it refuses writes.
 //!
 //! ```text
 //!   no file      the disk has never had enough space for it
 //!   full size    the normal case
-//!   smaller      a start has freed space; the rest is for further starts, until the full size fits again
+//!   smaller      space was freed; the rest is for further starts, until the full size fits again
 //! ```
 //!
 //! Errors are only logged: a member works without a reserve, but then its next start can fail on a full disk.
@@ -38,13 +38,15 @@ pub struct Reserve {
     size: Option<u64>,
     /// The size in bytes that the file should have on this disk.
     full_size: u64,
+    /// True if the running member has freed the space, and not a start.
+    is_released: bool,
 }
 
 impl Reserve {
     /// Creates the reserve, or frees space if the disk is full. Must be called before other files of the directory are
     /// opened.
     pub fn prepare(dir: &Path) -> Reserve {
-        let mut reserve = Reserve { path: dir.join(RESERVE), size: None, full_size: 0 };
+        let mut reserve = Reserve { path: dir.join(RESERVE), size: None, full_size: 0, is_released: false };
         if let Err(error) = reserve.adjust(dir) {
             warn!(path = %reserve.path.display(), %error, "cannot reserve disk space for the next start");
         }
@@ -53,7 +55,7 @@ impl Reserve {
 
     /// Frees space if the disk is full, for a start that must write before [`Reserve::prepare`].
     pub(crate) fn free(dir: &Path) {
-        let mut reserve = Reserve { path: dir.join(RESERVE), size: None, full_size: 0 };
+        let mut reserve = Reserve { path: dir.join(RESERVE), size: None, full_size: 0, is_released: false };
         match reserve.shrink_if_disk_full() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 warn!(path = %reserve.path.display(), %error, "cannot free the reserved disk space");
@@ -62,14 +64,30 @@ impl Reserve {
         }
     }
 
-    /// Whether a start had to free space, and the reserve does not have its full size again.
+    /// Whether the reserve does not have its full size, although it once had.
     pub fn is_reduced(&self) -> bool {
         self.size.is_some_and(|size| size < self.full_size)
     }
 
-    /// Whether the disk has less space than the next start may need.
+    /// Whether the start has found the reserve reduced, and the disk has less space than the next start may need.
     pub fn is_disk_short(&self) -> bool {
-        self.is_reduced() && self.free_bytes().is_ok_and(|free_bytes| free_bytes < self.full_size)
+        let is_short = || self.free_bytes().is_ok_and(|free_bytes| free_bytes < self.full_size);
+        self.is_reduced() && !self.is_released && is_short()
+    }
+
+    /// Cuts a whole reserve to a quarter, for the running member.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn release(&mut self) -> io::Result<()> {
+        if self.size.is_some_and(|size| size >= self.full_size) {
+            let left = self.full_size / 4;
+            OpenOptions::new().write(true).open(&self.path)?.set_len(left)?;
+            self.size = Some(left);
+            self.is_released = true;
+            warn!(path = %self.path.display(), left, "the disk is nearly full: freed reserved space");
+        }
+        Ok(())
     }
 
     /// Gives the reserve its full size, if the disk has free space for twice that size.
@@ -131,7 +149,10 @@ impl Reserve {
     }
 
     /// The free space of the disk in bytes.
-    fn free_bytes(&self) -> io::Result<u64> {
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn free_bytes(&self) -> io::Result<u64> {
         let disk = statvfs(self.path.parent().unwrap_or(Path::new(".")))?;
         Ok(disk.f_bavail * disk.f_frsize)
     }

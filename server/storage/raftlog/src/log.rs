@@ -49,6 +49,7 @@ struct Shared {
     disk: Arc<dyn Disk>,
     index: Arc<Mutex<Index>>,
     queue: Arc<Queue>,
+    spares: Arc<Spares>,
     /// The writer of a log without threads, which runs only on request.
     manual: Option<Manual>,
     threads: Mutex<Option<Threads>>,
@@ -84,10 +85,11 @@ impl Log {
         let queue = Arc::new(Queue::default());
         let index = writer.index.clone();
         let spares = writer.spares.clone();
+        let of_thread = Arc::clone(&spares);
         let spawn = |error| Error::io("start a thread for", &path, error);
         let spare = thread::Builder::new()
             .name("log-spare".into())
-            .spawn(move || spares.run_all(&inbox))
+            .spawn(move || of_thread.run_all(&inbox))
             .map_err(spawn)?;
         let ops = queue.clone();
         let flush = thread::Builder::new()
@@ -101,7 +103,7 @@ impl Log {
             })
             .map_err(spawn)?;
         let threads = Mutex::new(Some(Threads { flush, spare }));
-        Ok(Self { shared: Arc::new(Shared { disk, index, queue, manual: None, threads }) })
+        Ok(Self { shared: Arc::new(Shared { disk, index, queue, spares, manual: None, threads }) })
     }
 
     /// Like [`Log::open`], but without threads: nothing is written before [`Log::run_pending`]. For deterministic
@@ -123,9 +125,10 @@ impl Log {
     ) -> Result<Self, Error> {
         let writer = open_writer(inspection, disk.clone(), options, observer.clone(), TaskRunner::Inline)?;
         let index = writer.index.clone();
+        let spares = writer.spares.clone();
         let manual = Some(Manual { writer: Mutex::new(writer), observer });
         let threads = Mutex::new(None);
-        Ok(Self { shared: Arc::new(Shared { disk, index, queue: Arc::default(), manual, threads }) })
+        Ok(Self { shared: Arc::new(Shared { disk, index, queue: Arc::default(), spares, manual, threads }) })
     }
 
     /// Writes the queued operations on the caller's thread. Only for a log without threads.
@@ -252,6 +255,11 @@ impl Log {
     /// The first entry to keep if the log's files may use `bytes_max` bytes. The newest file is always kept.
     pub fn first_within(&self, bytes_max: u64) -> LogPosition {
         self.shared.index.lock().first_within(bytes_max)
+    }
+
+    /// While `saves_space` is true, new segments are small, and the log keeps no large spare file. This waits for the disk.
+    pub fn save_space(&self, saves_space: bool) {
+        self.shared.spares.save_space(saves_space);
     }
 
     /// The size of the log's files in bytes, including the unused part of the newest one.

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ const PREFIX: &str = "spare-";
 const SPARES_KEPT: usize = 2;
 /// One further spare file is removed each time that no task arrives for this long.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The size of new segments while the disk is short of space.
+const SHORT_SEGMENT_BYTES: u64 = 4 << 20;
 /// Files are zeroed in writes of this size. Linux caches the bytes of one large write as one large folio, and then
 /// counts the whole folio as written for each small write to it.
 pub(crate) const PAGE: usize = 4096;
@@ -37,6 +40,8 @@ pub(crate) struct Spares {
     disk: Arc<dyn Disk>,
     fsync: bool,
     segment_bytes: u64,
+    /// True while the disk is short of space.
+    saves_space: AtomicBool,
     ready: Mutex<Ready>,
     retiring: Mutex<Retiring>,
 }
@@ -92,9 +97,28 @@ impl Spares {
             disk,
             fsync: options.fsync,
             segment_bytes: options.segment_bytes,
+            saves_space: AtomicBool::new(false),
             ready: Mutex::new(ready),
             retiring: Mutex::default(),
         })
+    }
+
+    /// The usual size of a new segment.
+    pub fn segment_bytes(&self) -> u64 {
+        match self.saves_space.load(Ordering::Relaxed) {
+            true => self.segment_bytes.min(SHORT_SEGMENT_BYTES),
+            false => self.segment_bytes,
+        }
+    }
+
+    /// While `saves_space` is true, new segments are small, and no larger file is kept.
+    pub fn save_space(&self, saves_space: bool) {
+        self.saves_space.store(saves_space, Ordering::Relaxed);
+        if saves_space {
+            let len_max = self.segment_bytes();
+            let long: Vec<_> = self.ready.lock().spares.extract_if(.., |spare| spare.len > len_max).collect();
+            warn_on_error(long.iter().try_for_each(|spare| self.remove(&spare.name)));
+        }
     }
 
     /// Takes a spare file of at least this length, if one is ready.
@@ -194,7 +218,7 @@ impl Spares {
                 return Ok(());
             };
             let path = self.disk.path(&segment.name);
-            if segment.len >= self.segment_bytes {
+            if segment.len >= self.segment_bytes && self.segment_bytes() == self.segment_bytes {
                 // Large writes may have left large folios: see `PAGE`. After an error, small writes only take longer.
                 segment.file.drop_cache().ok();
                 let name = self.next_name();
@@ -271,6 +295,18 @@ mod tests {
         spares.run_now(Task::Prepare(FULL));
         let next = spares.take(FULL).expect("a recycled file");
         assert_eq!(disk.content(&next.name), vec![1; FULL as usize]);
+    }
+
+    #[test]
+    fn a_log_that_saves_space_keeps_no_large_file() {
+        let disk = FakeDisk::new(0);
+        let options = Options { segment_bytes: 2 * SHORT_SEGMENT_BYTES, ..Options::default() };
+        let spares = Spares::open(Arc::new(disk.clone()), &[], &options, true).expect("opens");
+        spares.run_now(Task::Prepare(spares.segment_bytes()));
+        spares.save_space(false);
+        assert_eq!(disk.files().len(), 1);
+        spares.save_space(true);
+        assert_eq!((disk.files().len(), spares.segment_bytes()), (0, SHORT_SEGMENT_BYTES));
     }
 
     #[test]

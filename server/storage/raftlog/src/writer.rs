@@ -294,10 +294,10 @@ impl Writer {
         let header = self.summary.encode();
         let wanted = (self.current.len * 4)
             .max(self.options.first_segment_bytes)
-            .min(self.options.segment_bytes)
+            .min(self.spares.segment_bytes())
             .max(record::size(header.len()) + room);
         self.start_segment(self.current.seq + 1, self.current.crc, wanted, &header)?;
-        self.run_task(Task::Prepare((wanted * 4).min(self.options.segment_bytes)));
+        self.run_task(Task::Prepare((wanted * 4).min(self.spares.segment_bytes())));
         Ok(())
     }
 
@@ -349,7 +349,7 @@ impl Writer {
         self.write_buffer()?;
         self.sync()?;
         self.publish();
-        self.run_task(Task::Prepare((self.current.len * 4).min(self.options.segment_bytes)));
+        self.run_task(Task::Prepare((self.current.len * 4).min(self.spares.segment_bytes())));
         Ok(())
     }
 

@@ -284,8 +284,8 @@ impl State {
         reader::flush(&self.storage, self.mvcc.applied())
     }
 
-    /// See [`Mvcc::stop`].
-    pub(crate) fn stop_writing(&mut self) {
+    /// Drops the changes after the last whole batch, and ends the compaction. The state must apply no more entries.
+    pub fn stop_writing(&mut self) {
         self.mvcc.stop();
     }
 

@@ -71,6 +71,7 @@ pub(super) async fn probe(peers: &Peers, link: &Link) -> Result<Answer, Status> 
         peers_reached: response.peers_reached,
         cannot_call_back: response.cannot_call_back,
         is_fenced: response.is_fenced,
+        committed: numbering::LogIndex::new(response.committed),
         ..Answer::new(asked, Instant::now(), response.log_version)
     };
     link.probed.lock().record(answer);

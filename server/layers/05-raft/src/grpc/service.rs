@@ -202,6 +202,7 @@ impl Service {
             peers_reached: peers.answers().len() as u32,
             cannot_call_back,
             is_fenced: status.fence.finding().is_some(),
+            committed: status.status().committed.get(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use numbering::LogIndex;
 use observe::metrics::METRICS;
 use openraft::async_runtime::WatchReceiver;
 use tokio::task::{JoinHandle, JoinSet};
@@ -115,7 +116,8 @@ async fn check_log(consensus: &Consensus, raft: &Openraft) {
         !consensus.retention.is_too_long(applied) || applied > covered + consensus.config.snapshot_count;
     let flushes = consensus.retention.is_too_long(covered) && flush_helps;
     let flushed = if flushes { raft.trigger().snapshot().await } else { Ok(()) };
-    let purgeable = consensus.retention.purgeable(covered, consensus.status.archived());
+    let shared = last_shared(consensus, raft, purged);
+    let purgeable = consensus.retention.purgeable(covered, consensus.status.archived(), shared);
     debug_assert!(purgeable <= covered, "the log keeps each entry whose effects are not on disk");
     let purged = match purgeable.position() {
         Some(last) if purgeable > purged => raft.trigger().purge_log(last.get()).await,
@@ -124,6 +126,20 @@ async fn check_log(consensus: &Consensus, raft: &Openraft) {
     if let Err(error) = flushed.and(purged) {
         tracing::debug!(%error, "the raft log is not purged");
     }
+}
+
+/// The last entry that all voters have, as far as they can catch up from a log that begins after `purged`. Each member asks, because
+/// any may lead next. A voter that has not answered since this member's start may lack any entry.
+fn last_shared(consensus: &Consensus, raft: &Openraft, purged: LogIndex) -> LogIndex {
+    // etcd does not tell its index.
+    if consensus.transport().is_mixed() {
+        return LogIndex::MAX;
+    }
+    let members = Arc::clone(&raft.metrics().borrow_watched().membership_config);
+    let probed = consensus.peers.probed();
+    let voters = members.voter_ids().filter_map(|id| probed.get(&id));
+    let ends = voters.map(|probed| probed.last.map_or(purged, |answer| answer.committed));
+    ends.filter(|end| *end >= purged).min().unwrap_or(LogIndex::MAX)
 }
 
 /// Logs when the disk begins to hang, and when it answers again.

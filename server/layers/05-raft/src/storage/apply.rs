@@ -161,7 +161,11 @@ impl Applier {
             let _guard = AbortOnPanic;
             worker.run().await;
             worker.status.stop();
-            worker.machine.flush()
+            match worker.machine.flush() {
+                // The log has all entries that the state lacks.
+                Err(fault) if fault.is_bad_block() => worker.machine.persisted(),
+                flushed => flushed,
+            }
         })?;
         Ok((applier, Thread { running }))
     }
@@ -278,12 +282,13 @@ fn read_after(log: &Log, after: LogIndex, last: LogIndex) -> io::Result<Vec<stat
 }
 
 /// Called after an entry could not be applied. If the cause is a damaged block and the cluster has other members, this
-/// raises the fence as `Stuck`: the next start then skips entries until a repair replaces the state. This process must
-/// still end, because the state in memory is half changed.
-fn record_if_stuck(machine: &impl Machine, status: &Shared, fault: &Fault) {
-    if fault.is_bad_block() && count_members(machine).is_some_and(|members| members > 1) {
+/// raises the fence as `Stuck`, and returns true. The member must then skip entries until a repair replaces the state, also after a restart.
+fn record_if_stuck(machine: &impl Machine, status: &Shared, fault: &Fault) -> bool {
+    let is_stuck = fault.is_bad_block() && count_members(machine).is_some_and(|members| members > 1);
+    if is_stuck {
         status.fence.raise(Cause::Stuck, fault);
     }
+    is_stuck
 }
 
 /// The number of members in the applied membership. `None`: there is none, it does not decode, or the members still come
@@ -471,7 +476,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         let persisted = self.machine.persisted()?;
         let position = self.position();
         if self.skipped.is_some() {
-            // The state has applied nothing since it was opened.
+            // A stuck member purges nothing, so the log keeps the entries that the disk lacks.
             send_result(done, position);
             return Ok(());
         }
@@ -485,6 +490,7 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             send_result(done, Position { applied: persisted, ..position });
             return Ok(());
         }
+        let fence = self.status.fence.clone();
         let flush = self.machine.flusher();
         let flush = move || {
             let _seconds = METRICS.storage.snap_save_seconds.start_timer();
@@ -499,6 +505,11 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
                     fatal(&"a flush of the state did not reach the membership");
                 }
                 send_result(done, Position { applied, ..position });
+            }
+            // The next entry fails too, so the member gets stuck, or ends. Neither purges the log.
+            Err(fault) if fault.is_bad_block() => {
+                fence.raise(Cause::Stuck, &fault);
+                send_result(done, position);
             }
             Err(fault) => fatal(&fault),
         });

@@ -30,6 +30,8 @@ pub trait Machine: Send + 'static {
     fn reload(&mut self) -> bool {
         false
     }
+    /// After such a fault: writes nothing more, until [`Machine::install`] has replaced the state.
+    fn stop_writing(&mut self) {}
     /// The last entry applied.
     fn applied(&self) -> LogId;
     /// The last membership applied, and its log id.
@@ -113,6 +115,10 @@ impl Machine for Persistent {
             .reload()
             .inspect_err(|fault| tracing::error!(%fault, "cannot load the state again"))
             .is_ok()
+    }
+
+    fn stop_writing(&mut self) {
+        self.state.stop_writing();
     }
 
     fn applied(&self) -> LogId {

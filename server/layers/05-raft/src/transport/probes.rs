@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use net::dial::connection_errors::OTHER_CLUSTER;
+use numbering::LogIndex;
 use observe::metrics::METRICS;
 use observe::repeats::Repeats;
 use tokio::task::JoinSet;
@@ -85,6 +86,8 @@ pub(crate) struct Answer {
     pub cannot_call_back: bool,
     /// True if the peer's data is damaged, or was outvoted.
     pub is_fenced: bool,
+    /// The last entry that the peer has, and knows to be committed.
+    pub committed: LogIndex,
 }
 
 impl Answer {
@@ -100,6 +103,7 @@ impl Answer {
             peers_reached: 0,
             cannot_call_back: false,
             is_fenced: false,
+            committed: LogIndex::NONE,
         }
     }
 }

@@ -129,8 +129,9 @@ impl Worker {
         while self.wait() {
             match self.compact() {
                 Ok(()) => {}
-                // No step was written in part, and the storage has reported the damage.
-                Err(fault) if fault.is_bad_block() && self.shared.storage.is_writable().is_ok() => {
+                // No step was written in part, and the storage has reported the damage. If the write of a step has failed, so do all
+                // later ones, and the next entry shows that.
+                Err(fault) if fault.is_bad_block() => {
                     tracing::error!(%fault, "a compaction has stopped at a damaged block: the old revisions stay on disk");
                     self.shared.abandoned.store(self.shared.core.lock().compacted, Ordering::Release);
                 }

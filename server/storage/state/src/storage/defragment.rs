@@ -1,7 +1,10 @@
 //! Rewrites the files without deleted data, if the disk has room for that.
 //!
 //! A merge that finds the disk full leaves a failure in RocksDB. While it lasts, the next flush stops all writes, and with
-//! them the member. A request to defragment must not cost that. So no merge begins that may not fit.
+//! them the member. A request to defragment must not cost that. So no merge begins that may not fit. A merge that meets a damaged
+//! block stops all writes too, so the rows are read first.
+//!
+//! Each merge needs three syncs. So only the columns with something to gain are merged.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -19,6 +22,8 @@ const ROW_OVERHEAD: u64 = 16;
 const SPARE_BYTES: u64 = 1 << 20;
 /// A write buffer grows in blocks of this many bytes.
 const BUFFER_BLOCK: u64 = 1 << 20;
+/// A column other than the records is merged if its files have this many bytes, or a tenth of all.
+const WORTHWHILE_BYTES: u64 = 1 << 20;
 /// The binding has no constant for this property. It is 0 if there is no snapshot.
 const OLDEST_SNAPSHOT_SEQUENCE: &str = "rocksdb.oldest-snapshot-sequence";
 
@@ -30,9 +35,11 @@ impl Storage {
             return Err(Fault::Corrupt { what: "database", detail });
         }
         self.ensure_no_failure()?;
-        COLUMNS.iter().try_for_each(|(column, _)| self.ensure_room_for_column(*column))?;
+        let columns = self.worthwhile_columns()?;
+        columns.iter().try_for_each(|column| self.ensure_room_for_column(*column))?;
+        columns.iter().try_for_each(|column| self.verify_column(*column))?;
         // Each merge is checked again: a slow reader, such as a download of a snapshot, keeps the files that were replaced.
-        for (column, _) in COLUMNS {
+        for column in columns {
             self.ensure_room_for_column(column)?;
             self.db().compact_range_cf(self.handle(column), None::<&[u8]>, None::<&[u8]>);
             self.ensure_no_failure()?;
@@ -48,6 +55,18 @@ impl Storage {
             }
         }
         Ok(())
+    }
+
+    /// The columns whose merge may free a noticeable part of the space.
+    fn worthwhile_columns(&self) -> Result<Vec<Column>, Fault> {
+        let bytes_min = WORTHWHILE_BYTES.min(self.size_on_disk()? / 10);
+        let mut columns = Vec::new();
+        for (column, _) in COLUMNS {
+            if column == Column::Rev || self.number(column, properties::LIVE_SST_FILES_SIZE)? > bytes_min {
+                columns.push(column);
+            }
+        }
+        Ok(columns)
     }
 
     /// Fails while RocksDB has not recovered from a failed flush or merge. The binding returns no result of a merge, but a

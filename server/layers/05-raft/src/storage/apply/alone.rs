@@ -1,8 +1,8 @@
 //! The apply thread's steps after an entry has met a damaged block.
 //!
-//! A member with peers ends, and is repaired after its restart. A lone member would meet the same block at each start. So it
-//! stays up, and applies all entries before that one. It applies no later entry: that would leave out a write which may
-//! already be acknowledged, or archived.
+//! RocksDB also refuses all writes once one of its merges has met such a block. A member with peers then refuses clients, and skips
+//! all entries until a repair has replaced its state. A lone member serves what it can, so it applies all entries before the
+//! failed one. It applies no later entry: that would leave out a write which may already be acknowledged, or archived.
 
 use std::vec;
 
@@ -26,14 +26,20 @@ pub(super) fn goes_on(machine: &mut impl Machine, sink: &mut impl ApplySink, fau
 impl<M: Machine, S: ApplySink> Worker<M, S> {
     /// Handles a fault in a batch of entries with these ids. A lone member reloads its state, and applies the entries one
     /// by one, to find the entry that needs the damaged block. It skips that entry and all later ones: they stay in the
-    /// log, unapplied. If the member cannot continue (see `goes_on`), the process ends.
+    /// log, unapplied. A member with peers skips the whole batch. If the member cannot continue (see `goes_on`), the process ends.
     pub(super) fn after_fault(
         &mut self,
         fault: &Fault,
         ids: Vec<LogId>,
         waiters: vec::IntoIter<Option<Waiter>>,
     ) {
-        self.reload_or_end(fault);
+        if record_if_stuck(&self.machine, &self.status, fault) {
+            // The state in memory may be half changed. But the fence keeps clients out until another state replaces it.
+            self.machine.stop_writing();
+            self.skipped = Some(self.machine.applied());
+        } else {
+            self.reload_or_end(fault);
+        }
         for (id, waiter) in ids.into_iter().zip(waiters) {
             match self.skipped {
                 Some(_) => self.skip(vec![(self.entry(id), waiter)]),
@@ -75,7 +81,6 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
             stop_following(fault);
         }
         if !goes_on(&mut self.machine, &mut self.sink, fault) {
-            record_if_stuck(&self.machine, &self.status, fault);
             fatal(fault);
         }
         self.status.fingerprints.replaced();
