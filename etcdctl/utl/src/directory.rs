@@ -43,7 +43,7 @@ impl Directory {
         }
         let db = places.database();
         match fs::metadata(&db) {
-            Ok(metadata) if metadata.len() > 0 && snapshot::directory::is_database(&db).unwrap_or(true) => {
+            Ok(_) if places.has_foreign_database().unwrap_or(true) => {
                 return Err(format!(
                     "{} is a data directory of etcd, or no member has started on it since it was restored: use etcd's own etcdutl to {command} it",
                     dir.display()

@@ -126,7 +126,15 @@ impl Restore {
                 request.snapshot = copy.insert(Arc::new(LocalCopy::new(&url, beside, keys)?)).path();
             }
         }
-        let _salvaged = source_dir.map(|dir| marker::redirect(&dir, &mut request)).transpose()?;
+        let _salvaged = match source_dir.map(|dir| marker::redirect(&dir, &mut request)).transpose() {
+            // As with etcd, the flag accepts the file as it is.
+            Err(_) if self.skip_hash_check && snapshot::marker::is_copy(path) => {
+                let text = "restoring the member's copy of its data, which lacks the last seconds unless the member has stopped regularly";
+                console("warn", text, &[("path", Value::Text(&path.display().to_string()))]);
+                None
+            }
+            salvaged => salvaged?,
+        };
         let mut checking = Progress::new("checking");
         let mut restoring = Progress::new("restoring");
         let content = past.as_ref().map(|past| &*past.content as _);

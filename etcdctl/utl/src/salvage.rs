@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use datadir::Places;
 use gocli::failure::Failure;
+use state::snapshot::Copy;
 use gocli::output::{self, line};
 
 use crate::archive::read::workspace;
@@ -56,6 +57,9 @@ impl Salvage {
         let mut out = Vec::new();
         losses.iter().for_each(|loss| line!(out, "lost: {loss}"));
         line!(out, "left: {keys} keys at revision {revision}");
+        if !losses.is_empty() && !saved.copy_advice.is_empty() {
+            line!(out, "{}", saved.copy_advice);
+        }
         output::write(&out)?;
         if !losses.is_empty() && self.accept_loss != Some(true) {
             return Err(Failure::general(
@@ -83,6 +87,8 @@ impl Salvage {
 /// A snapshot without a digest, in a temporary folder.
 pub(crate) struct Saved {
     pub content: recovery::Salvage,
+    /// The advice to use the member's copy in etcd's format. Empty: there is no copy.
+    copy_advice: String,
     scratch: Workspace,
 }
 
@@ -102,9 +108,21 @@ pub(crate) fn save(dir: &Path, wal_dir: Option<PathBuf>, parent: &Path) -> Resul
     places.wal = wal_dir.unwrap_or(places.wal);
     let _lock = lock(dir, &places)?;
     let scratch = workspace(parent)?;
+    let copy_advice = advise_copy(&places).unwrap_or_default();
     let content = recovery::salvage(&places, scratch.path(), &scratch.path().join(SAVED))
-        .map_err(|error| Failure::general(format!("cannot salvage {}: {error:#}", dir.display())))?;
-    Ok(Saved { content, scratch })
+        .map_err(|error| format!("cannot salvage {}: {error:#}\n{copy_advice}", dir.display()))
+        .map_err(|text| Failure::general(text.trim_end()))?;
+    Ok(Saved { content, copy_advice, scratch })
+}
+
+/// Names the member's copy of its data in etcd's format, which the damage of the state does not touch.
+fn advise_copy(places: &Places) -> Option<String> {
+    let mut paths = [places.database(), places.last_copy()].into_iter();
+    let (revision, path) = paths.find_map(|path| Some((Copy::revision_of(&path)?, path)))?;
+    Some(format!(
+        "{} has all data up to revision {revision}: copy that file to another folder, and restore the copy with --skip-hash-check",
+        path.display()
+    ))
 }
 
 /// Keeps the member from starting, without a write to its lock file.
@@ -113,8 +131,7 @@ fn lock(dir: &Path, places: &Places) -> Result<Option<File>, Failure> {
     if !places.member.is_dir() {
         return refusal("is not a data directory: name the directory that contains the folder member");
     }
-    let has_database = snapshot::directory::is_database(&places.database()).unwrap_or(false);
-    if has_database && !places.has_files_of_state() {
+    if places.has_foreign_database().unwrap_or(false) && !places.has_files_of_state() {
         return refusal("has a database of etcd: restore member/snap/db with --skip-hash-check");
     }
     if places.awaits_start() {

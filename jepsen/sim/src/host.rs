@@ -255,7 +255,7 @@ impl Host {
         let known = Founding::of_joiner(founding.identity, founding.founders, Pedigree::ZERO);
         let dir = DataDir::lock(self.places())?;
         dir.save_founding(Founding { follows_etcd: true, ..known })?;
-        dir.set_marker(true);
+        dir.set_marker(datadir::Marker::Text);
         let disk = Arc::new(self.disk.clone());
         let log = raftlog::Log::open_manual(disk, parts.log.clone(), Arc::new(raftlog::NoObserver))?;
         etcd::simulated::found(&log, mixed_dir, &nodes, rules)
@@ -462,7 +462,7 @@ impl Host {
         let lineage = Lineage::of(Pedigree::newcomer(Origin::Restore(checksum)));
         let dir = DataDir::lock(self.places())?;
         dir.save_founding(Founding { lineage, ..new_cluster(self.id, founders) })?;
-        dir.set_marker(true);
+        dir.set_marker(datadir::Marker::Text);
         Ok(())
     }
 

@@ -1,15 +1,17 @@
-//! Restores `member/snap/db` of a stopped member. That file is only a marker, so the data comes from the directory around it.
+//! Restores `member/snap/db` of a stopped member. That file may be a marker, or lack the last second. So the data comes from the directory around it.
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use datadir::restore::Restore;
 use gocli::failure::Failure;
+use snapshot::marker::{is_copy, is_marker_file, is_unreadable_link};
 
-/// The data directory, if `path` is the marker `member/snap/db` beside a state. A copy of the marker has none.
+/// The data directory, if `path` is the `member/snap/db` of a member, beside its state. A copy of that file has none.
 pub(super) fn directory(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
-    let is_marker = snapshot::marker::is_marker_file(&path) || path.metadata().ok()?.file_type().is_socket();
+    let is_socket = path.metadata().ok()?.file_type().is_socket();
+    let is_marker = is_socket || is_marker_file(&path) || is_unreadable_link(&path) || is_copy(&path);
     let [_, snap, member, above] = path.ancestors().take(4).collect::<Vec<_>>()[..] else { return None };
     let dir = if member.ends_with("member") { above } else { member };
     (is_marker && path.ends_with("snap/db") && snap.join("state").is_dir()).then(|| dir.to_owned())
@@ -22,7 +24,7 @@ pub(super) fn redirect(dir: &Path, request: &mut Restore) -> Result<crate::salva
     let refusal = |reason: &str| {
         let marker = request.snapshot.display();
         Failure::general(format!(
-            "{marker} only marks the directory of a member, {reason}; save its data with `{command}` and its --wal-dir, if it has one, \
+            "{marker} belongs to the directory of a member, {reason}; save its data with `{command}` and its --wal-dir, if it has one, \
              and restore that file"
         ))
     };

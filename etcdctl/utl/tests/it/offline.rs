@@ -291,7 +291,7 @@ fn a_copy_of_the_marker_is_called_no_backup() {
     let folder = folder();
     let dir = folder.path().join("d");
     fs::create_dir_all(dir.join("member/snap")).expect("created");
-    DataDir::lock(datadir::Places::in_data_dir(&dir)).expect("locked").set_marker(true);
+    DataDir::lock(datadir::Places::in_data_dir(&dir)).expect("locked").set_marker(datadir::Marker::Text);
     fs::copy(dir.join("member/snap/db"), folder.path().join("copy.db")).expect("copied");
     for command in ["snapshot status", "snapshot verify", "snapshot restore --skip-hash-check", "hashkv"] {
         let (_, error) = refused(folder.path(), &format!("{command} copy.db"));

@@ -376,7 +376,7 @@ flags! {
         warning_apply_duration: GoDuration = "100ms",
         /// No effect: this storage engine needs no defragmentation.
         bootstrap_defrag_threshold_megabytes: u64 = "0",
-        /// Marker at member/snap/db: 'file', or 'socket' to make scripts fail that copy it. Neither is a backup.
+        /// Content of member/snap/db: 'file' keeps a copy of the data in etcd's format. 'text' and 'socket' save that space.
         db_marker: super::value::DbMarker = "file",
         /// Maximum number of learners in the cluster.
         max_learners: i64 = "1",

@@ -355,8 +355,10 @@ choice! {
     DbMarker, invalid_value, {
         /// A socket, which nobody can copy as a backup.
         Socket = "socket",
-        /// A regular file.
+        /// A copy of the data, in etcd's format.
         File = "file",
+        /// A short text.
+        Text = "text",
     }
 }
 

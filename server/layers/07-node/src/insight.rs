@@ -63,6 +63,8 @@ pub struct Insight {
     pub following: Mutex<proto::insight::Following>,
     /// The removed members that have reported entries which this member lacks.
     pub removed_with_other_entries: Mutex<BTreeSet<u64>>,
+    /// The reason why `member/snap/db` does not have the data. Empty: there is none.
+    pub database_file_obstacle: Mutex<String>,
     /// When a client last received a whole snapshot, in seconds since 1970; 0: never.
     snapshot_sent: AtomicU64,
 }
@@ -111,6 +113,7 @@ impl Insight {
             condition: Mutex::default(),
             archive: Mutex::default(),
             removed_with_other_entries: Mutex::default(),
+            database_file_obstacle: Mutex::default(),
             following: Mutex::default(),
             snapshot_sent: AtomicU64::new(0),
         }

@@ -419,6 +419,11 @@ impl Node {
         self.shared.whole_reads.blocking(move || read(&reader)).await.map_err(read_failure)
     }
 
+    /// The number of defragmentations that have begun.
+    pub fn defragmentations(&self) -> u64 {
+        self.shared.defragmentation.runs()
+    }
+
     /// Lets RocksDB rewrite its files without deleted data. Reads and writes continue meanwhile.
     ///
     /// # Errors

@@ -17,6 +17,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Ends when the directory has the format, or `stop` is true.
 pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
     let raising = async {
+        node.raft().ancestry().until_stored().await;
         while !node.is_upgraded_to(WITH_NEWEST_FORMAT) {
             sleep(node.settings().timeouts.election).await;
         }
@@ -33,5 +34,5 @@ pub async fn run(node: Node, format: Format, mut stop: watch::Receiver<bool>) {
 
 async fn raise(format: &Format) -> anyhow::Result<()> {
     let format = format.clone();
-    blocking(move || format.raise_to_newest()).await?
+    blocking(move || format.raise_to_7()).await?
 }

@@ -5,6 +5,7 @@
 pub mod archiver;
 pub mod cluster_version;
 pub mod compactor;
+pub mod database_file;
 pub mod expiry;
 pub mod flush;
 pub mod format;

@@ -21,6 +21,8 @@ pub(super) struct Running {
     pub(super) dir: DataDir,
     pub(super) peers: PeerPort,
     pub(super) tasks: Tasks,
+    /// `None`: the member keeps no copy of its state in etcd's format.
+    pub(super) database_file: Option<jobs::database_file::Running>,
     pub(super) dialer: Dialer,
 }
 
@@ -56,6 +58,9 @@ impl Running {
         self.node.hub().end();
         self.node.raft().clone().shutdown().await;
         self.peers.close().await;
+        if let Some(database_file) = self.database_file {
+            database_file.finish().await;
+        }
         info!(took_ms = started.elapsed().as_millis() as u64, "log and state are flushed");
         Ok(end)
     }

@@ -44,6 +44,8 @@ use config::Config;
 use config::gates::Gate;
 use config::help::{ETCD_VERSION, QUORATE_VERSION};
 use config::value::DbMarker;
+use datadir::{DatabaseFile, Marker};
+use jobs::database_file;
 use datadir::{DataDir, Founding, Places};
 use end::End;
 use jobs::integrity::corruption;
@@ -158,7 +160,7 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     let reserves = dir.reserves();
     dir.prepare()?;
     dialer.last_addresses().keep_in(dir.places().member.clone());
-    dir.set_marker(config.flags.db_marker == DbMarker::File);
+    let database_file = prepare_database_file(&config, &dir);
     dir.format().raise_to_newest().context("migrate the data directory")?;
     let node = parts::start_node(&config, &dir, stored, &founding, is_alone, &dialer, auth)?;
     record_run(&dir, was_removed, survival)?;
@@ -169,9 +171,11 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     peers.answer_for(&node, config.flags.replication_threads > 0);
     peers.http.set(cluster.clone());
     let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
-    if !dir.format().is_newest() {
+    if !dir.format().has_format_7() {
         tasks.raise_format(&dir);
     }
+    let database_file = database_file.map(|file| database_file::Running::start(node.clone(), file));
+    let database_file = database_file.transpose().context("start a thread")?;
     if let Some(ui) = ui {
         ui.set(node.for_thread());
         tasks.record_events(ui);
@@ -192,7 +196,7 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     let http = peers.http.clone();
     let promotion = tasks.promotion();
     let fence = node.raft().fence();
-    let mut member = ending::Running { node: node.clone(), dir, peers, tasks, dialer: dialer.clone() };
+    let mut member = ending::Running { node: node.clone(), dir, peers, tasks, database_file, dialer: dialer.clone() };
     let mut ended = pin!(ending::without_signal(cluster.clone(), &dialer, survival));
     // Without its password, a lone member that is stuck must not serve even old data.
     let lacks_password = root_password.is_some() && !node.auth_enabled();
@@ -235,6 +239,16 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
         }
     };
     member.end(end).await
+}
+
+/// Puts the marker at the path of etcd's database. Returns the file, if the member keeps a copy of its state there.
+fn prepare_database_file(config: &Config, dir: &DataDir) -> Option<DatabaseFile> {
+    match config.flags.db_marker {
+        DbMarker::File => return Some(dir.database_file()),
+        DbMarker::Text => dir.set_marker(Marker::Text),
+        DbMarker::Socket => dir.set_marker(Marker::Socket),
+    }
+    None
 }
 
 /// Updates the marks, once the log has the entry that removes the other members.

@@ -100,7 +100,7 @@ pub async fn start<W: ApplyObserver>(mut parts: Parts<W>) -> anyhow::Result<Memb
     parts.state.observer = observer.clone();
     let (founding, usable) = until_ready(&dir, &mut parts).await?;
     dir.prepare()?;
-    dir.set_marker(true);
+    dir.set_marker(datadir::Marker::Text);
     parts.raft.initial_members = raftformat::founders(&founding);
     parts.raft.lineage = founding.lineage;
     parts.raft.known_peers = founding.peers.into_iter().map(|peer| (peer.id, peer.peer_urls)).collect();

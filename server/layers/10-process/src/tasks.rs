@@ -14,7 +14,7 @@
 //! | [`archiver`] | reports it, and tries again; the log keeps the entries | a leader first uploads its last entries |
 //! | [`serve`] | ends the member | the member waits for open requests |
 //!
-//! A fault of the storage or a panic ends the process, in every task. Raft and the watches have threads of their own.
+//! A fault of the storage or a panic ends the process, in every task. Raft, the watches and [`jobs::database_file`] have threads of their own.
 
 use std::io;
 use std::sync::Arc;

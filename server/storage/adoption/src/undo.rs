@@ -15,7 +15,7 @@ use prost::Message;
 use raftformat::{VoteRecord, log_options};
 use raftlog::{Log, NoObserver, RealDisk};
 use recovery::Usable;
-use snapshot::directory::{HardState, Position, Syncing, is_database, write_database};
+use snapshot::directory::{HardState, Position, Syncing, write_database};
 use state::LogId;
 
 use crate::entries;
@@ -28,13 +28,10 @@ const BY_SNAPSHOT: &str = "to go back, save a snapshot, and restore it for etcd"
 /// When the member runs, the way back is closed, or the disk fails. No data is lost.
 pub fn undo(data_dir: &Path, wal_dir: &Path) -> anyhow::Result<()> {
     let places = Places::of(data_dir, wal_dir);
-    let db = places.database();
-    // Some file systems and copies turn our marker into an empty file, on which etcd would start without data.
-    let is_empty = fs::metadata(&db).is_ok_and(|db| db.len() == 0);
     if places.is_going_back() {
         return DataDir::lock(places)?.finish(&Interrupted::ToEtcd);
     }
-    if !is_empty && is_database(&db)? {
+    if places.has_foreign_database()? {
         return Ok(());
     }
     let owner = fs::metadata(places.record())

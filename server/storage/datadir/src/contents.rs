@@ -1,6 +1,11 @@
 //! Simple facts about a member's files. Reading them needs no lock.
 
+use std::io;
 use std::path::PathBuf;
+
+use snapshot::bbolt::Provenance;
+use snapshot::directory::is_database;
+use snapshot::marker::{GUARD, provenance};
 
 use crate::files::{entries, files, holds_files, is_of_log, is_segment};
 use crate::layout::{ETCD_LOG, GIVING_BACK, LOCK, Places, RESERVE};
@@ -61,7 +66,25 @@ impl Places {
     }
 
     pub(crate) fn has_log_of_etcd(&self) -> bool {
-        files(&self.wal, ETCD_LOG).is_ok_and(|logs| !logs.is_empty())
+        self.logs_of_etcd().is_ok_and(|logs| !logs.is_empty())
+    }
+
+    pub(crate) fn logs_of_etcd(&self) -> io::Result<Vec<PathBuf>> {
+        let mut logs = files(&self.wal, ETCD_LOG)?;
+        logs.retain(|path| !path.ends_with(GUARD));
+        Ok(logs)
+    }
+
+    /// Returns true if the path of etcd's database has one that is not this member's copy. An etcd that is started by mistake writes to
+    /// that copy, but leaves no log.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn has_foreign_database(&self) -> io::Result<bool> {
+        let db = self.database();
+        let is_own = provenance(&db) == Provenance::Changed && self.record().exists() && !self.has_log_of_etcd();
+        // Some file systems and copies turn a marker into an empty file.
+        Ok(!is_own && is_database(&db)? && db.metadata()?.len() > 0)
     }
 
     fn folders_of_state(&self) -> impl Iterator<Item = PathBuf> {

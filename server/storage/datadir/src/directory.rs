@@ -9,6 +9,8 @@ use anyhow::{Context, bail, ensure};
 use durable::Batch;
 use tracing::warn;
 
+use crate::database_file::DatabaseFile;
+use crate::marker::Marker;
 use crate::etcd_files::{self, EtcdFiles};
 use crate::files::{entries, holds_files, make_dir, real_path, remove_all, warn_if_open, write, write_at};
 use crate::format::Format;
@@ -153,10 +155,17 @@ impl DataDir {
         })
     }
 
-    /// Puts a regular file or a socket at the path of etcd's database. Must be called after the record of the first start
-    /// is stored: before that, a file at this path counts as foreign data.
-    pub fn set_marker(&self, is_file: bool) {
-        marker::set(&self.places.database(), is_file);
+    /// Puts a marker at the path of etcd's database. Must be called after the record of the first start is stored: before that, a
+    /// file at this path counts as foreign data.
+    pub fn set_marker(&self, marker: Marker) {
+        DatabaseFile::of(&self.places).replace_by(marker);
+    }
+
+    /// Like [`DataDir::set_marker`], for a member that keeps a copy of its state at that path.
+    pub fn database_file(&self) -> DatabaseFile {
+        let file = DatabaseFile::of(&self.places);
+        file.prepare();
+        file
     }
 
     /// Reserves disk space for the next start, or frees it for this one. Must be called before the log and the state

@@ -8,8 +8,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use snapshot::directory::{LogEnd, Refusal, Restored, is_database};
 
-use crate::files::files;
-use crate::layout::{ETCD_LOG, KEPT, Places};
+use crate::layout::{KEPT, Places};
 
 /// A directory of etcd's format. No member of this server has started on it yet.
 #[derive(Debug)]
@@ -98,7 +97,7 @@ pub(crate) fn has_database(places: &Places) -> anyhow::Result<bool> {
 }
 
 fn has_log(places: &Places) -> anyhow::Result<bool> {
-    let logs = files(&places.wal, ETCD_LOG).with_context(|| format!("read {}", places.wal.display()))?;
+    let logs = places.logs_of_etcd().with_context(|| format!("read {}", places.wal.display()))?;
     Ok(!logs.is_empty())
 }
 

@@ -81,7 +81,7 @@ pub(crate) fn name_of(path: &Path) -> String {
 /// True if a file belongs to the log of this server.
 pub(crate) fn is_of_log(path: &Path) -> bool {
     let name = name_of(path);
-    is_segment(path) || name.starts_with("spare-") || name == "zeroing.tmp"
+    is_segment(path) || name.starts_with("spare-") || name == "zeroing.tmp" || name == snapshot::marker::GUARD
 }
 
 pub(crate) fn is_segment(path: &Path) -> bool {

@@ -8,7 +8,7 @@ use durable::Batch;
 use histories::Lineage;
 
 use crate::layout::Places;
-use crate::record::{Fence, Record};
+use crate::record::{Fence, NEWEST, Record};
 use crate::{record_copy, upgrade};
 
 /// The format of an opened directory, for the time in which its member runs.
@@ -35,6 +35,26 @@ impl Format {
     pub fn raise_to_newest(&self) -> anyhow::Result<()> {
         let _changing = changing();
         upgrade::to_format_6(&self.places, self.read()?)
+    }
+
+    /// Returns true if the directory has format 7, and keeps it. A newcomer may still take history 0.
+    pub fn has_format_7(&self) -> bool {
+        self.read().is_ok_and(|record| record.newest_format() == NEWEST && record.founding.lineage.pedigree.history.is_some())
+    }
+
+    /// Changes the format from 6 to 7, durably.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn raise_to_7(&self) -> anyhow::Result<()> {
+        let _changing = changing();
+        let record = self.read()?;
+        if record.newest_format() != NEWEST {
+            let record = Record { is_raised: true, ..record };
+            record_copy::store(&self.places, &record, &mut Batch::default())?;
+            upgrade::announce_format(&self.places, &record);
+        }
+        Ok(())
     }
 
     /// Calls `use_folder` with the folder that contains `log-end`: `member/snap` in format 6, and `member` before. The lock

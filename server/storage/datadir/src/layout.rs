@@ -21,7 +21,9 @@
 //!       snap/state/db/          the storage engine's files
 //!       snap/state/etcd/        only in a mixed cluster: its database during an import, and the stage of the move
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
-//!       snap/db                 a marker at the path of etcd's database (`docs/internals/decisions/0013-place-of-the-database.md`)
+//!       snap/db                 a copy of the state in etcd's format, or a marker (`docs/internals/decisions/0013-place-of-the-database.md`)
+//!       snap/next-copy          such a copy, until it is whole
+//!       snap/last-copy.db       the last one, while the member cannot keep it up to date
 //!     initial-restore/          the directory waits for `--initial-restore`; the files of a running restore
 //!     member.before-TIME/       the files from before a restore into snap and wal, or from before both were emptied
 //!     member.removed/           the files of a removed member, after a start with `--auto-membership`
@@ -130,6 +132,16 @@ impl Places {
     /// The path of etcd's database.
     pub fn database(&self) -> PathBuf {
         self.snap().join(DB)
+    }
+
+    /// The place of the last copy of the state in etcd's format, while the member cannot keep it up to date.
+    pub fn last_copy(&self) -> PathBuf {
+        self.snap().join("last-copy.db")
+    }
+
+    /// The place of a new copy, until it is whole.
+    pub(crate) fn unfinished_copy(&self) -> PathBuf {
+        self.snap().join("next-copy")
     }
 
     /// The folder that contains the directories of the state.

@@ -9,6 +9,7 @@
 mod access;
 mod advice;
 mod contents;
+mod database_file;
 mod directory;
 mod disks;
 mod etcd_files;
@@ -48,5 +49,7 @@ pub use moves::replacement::{Rejoin, Replaced};
 pub use open_files::storage_files_max;
 pub use record::{Cause, Fence};
 pub use repairs::{Forbidden, Repair, Repairs};
+pub use database_file::DatabaseFile;
+pub use marker::Marker;
 pub use reserve::Reserve;
 pub use survey::{Disk, Emptied, Flaw, Interrupted, LoneLog, Marks};

@@ -1,7 +1,7 @@
 //! The identity file `quorate-format`. A release refuses a higher format than it knows.
 //!
 //! ```text
-//!   format 7              format 6, with the line `lineage`
+//!   format 7              format 6, with the line `lineage`; `snap/db` may be a copy of the state
 //!   format 6              the log has no file `*.log`, and `snap` has all records that the data needs
 //!   format 5              only in a fenced directory that never got format 6
 //!   format 2              the format of the state and the log
@@ -9,7 +9,7 @@
 //!   member 2e1259d415f2a040
 //!   founders […]
 //!   peers […]
-//!   lineage {…}           the history, unless it is history 0
+//!   lineage {…}           the history; format 6 has history 0
 //!   adopted {…}           optional, as are the following lines
 //!   beside-etcd           format 4 was raised from format 3
 //!   taking-over           files still have to be moved to their places
@@ -34,9 +34,9 @@ const MIXED: u32 = 3;
 /// Format 2 or 3, with a state whose files may need Zstandard.
 pub(crate) const WITH_ZSTD: u32 = 4;
 const WITH_FENCE: u32 = 5;
-/// The format of each directory of history 0, after its first start with this release.
+/// The format of a directory of history 0, until all members of its cluster know format 7.
 pub(crate) const WITH_RECORDS_IN_SNAP: u32 = 6;
-/// The format of all other histories, and the highest one that this release reads.
+/// The format of all other directories, and the highest one that this release reads.
 pub(crate) const NEWEST: u32 = 7;
 
 const FORMAT: &str = "format";
@@ -55,6 +55,8 @@ const FENCED: &str = "fenced";
 pub(crate) struct Record {
     /// True if the directory has format 6 or 7.
     pub is_newest: bool,
+    /// True if it has format 7 although its history is 0.
+    pub is_raised: bool,
     /// The format of the state and the log, from 1 to 4.
     pub files: u32,
     pub founding: Founding,
@@ -112,7 +114,7 @@ impl Record {
     /// The record of a new member.
     pub fn new(founding: Founding) -> Self {
         let files = if founding.follows_etcd { MIXED } else { USUAL };
-        Self { is_newest: true, files, founding, is_taking_over: false, fence: None }
+        Self { is_newest: true, is_raised: false, files, founding, is_taking_over: false, fence: None }
     }
 
     pub fn parse(text: &str) -> Result<Self, Unreadable> {
@@ -139,6 +141,7 @@ impl Record {
         };
         Ok(Self {
             is_newest: after_newest.is_some(),
+            is_raised: after_7.is_some() && founding.lineage == Lineage::default(),
             files,
             founding,
             is_taking_over: rest.lines().any(|line| line == MOVES_PENDING),
@@ -148,7 +151,7 @@ impl Record {
 
     /// The format in the first line, if it is 6 or higher.
     pub fn newest_format(&self) -> u32 {
-        if self.founding.lineage == Lineage::default() { WITH_RECORDS_IN_SNAP } else { NEWEST }
+        if self.founding.lineage == Lineage::default() && !self.is_raised { WITH_RECORDS_IN_SNAP } else { NEWEST }
     }
 
     pub fn has_pending_moves(&self) -> bool {
@@ -249,6 +252,7 @@ mod tests {
             (format!("format 7\nformat 2\n{ids}{}\n", lineage(begun, r#"{"restore":5}"#)), false),
             (format!("format 7\nformat 2\n{ids}{}\n", lineage(begun, r#""etcd""#)), false),
             (format!("format 7\nformat 4\n{ids}{}\n{fence}", lineage(begun, r#""force""#)), false),
+            (format!("format 7\nformat 2\n{ids}lineage {}\n", to_json(&Lineage::default())), false),
             (format!("format 1\n{ids}"), false),
             (format!("format 2\n{ids}adopted {{\"term\":7,\"index\":9}}\n"), false),
             (format!("format 3\n{ids}taking-over\n"), true),

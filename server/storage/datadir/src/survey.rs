@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::Context;
+use rustix::io::Errno;
 use snapshot::marker::is_marker_file;
 
 use crate::access::is_denied;
@@ -171,23 +172,26 @@ fn with_record(places: &Places, record: Record) -> anyhow::Result<Disk> {
             places.snap().display()
         )));
     }
-    let has_database = has_database(places)?;
     if record.is_taking_over {
-        let is_void = record.founding.follows_etcd && has_database;
+        let is_void = record.founding.follows_etcd && has_database(places)?;
         return Ok(Disk::Interrupted(if is_void {
             Interrupted::FromRunningEtcd
         } else {
             Interrupted::FromEtcd
         }));
     }
-    // Some file systems and copies turn the marker into an empty file.
-    if has_database && fs::metadata(&db).is_ok_and(|db| db.len() > 0) {
+    let is_foreign = match places.has_foreign_database() {
+        // A bad sector in the member's copy must not stop it.
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) && places.has_own_data() => false,
+        found => found.with_context(|| format!("read {}", db.display()))?,
+    };
+    if is_foreign {
         return Ok(unusable(format!(
             "{} is a database of etcd, but the directory belongs to this server: rename the data directory, and restore the database into a new one with `etcdutl snapshot restore`",
             db.display()
         )));
     }
-    if has_database || !is_emptied(places, &record) {
+    if has_database(places).unwrap_or(true) || !is_emptied(places, &record) {
         return Ok(Disk::Own(record.founding));
     }
     let emptied = Emptied { former: record.founding, may_be_unmounted: !disks::were_together(places) };

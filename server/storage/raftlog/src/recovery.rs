@@ -86,7 +86,8 @@ fn open_all(disk: &dyn Disk, names: &[String]) -> Result<VecDeque<SegmentFile>, 
     let mut found = Vec::new();
     for name in names {
         let path = disk.path(name);
-        if name.ends_with(".wal") {
+        // The member's own guard against etcd has that ending too, but no number.
+        if name.ends_with(".wal") && name.starts_with(|first: char| first.is_ascii_hexdigit()) {
             let detail = "this is a log of etcd; to take over its data, restore a snapshot".to_owned();
             return Err(Error::Format { path, detail });
         }

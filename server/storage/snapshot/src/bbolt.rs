@@ -1,4 +1,4 @@
-//! bbolt's file format, version 2: a reader that checks every number, and a streaming writer.
+//! bbolt's file format, version 2: a reader that checks every number, a streaming writer, and one that appends.
 //!
 //! The crate `bbolt-rs` is a database that needs the whole image in memory or in a mapped file. So it cannot write a
 //! snapshot to a stream.
@@ -11,6 +11,7 @@
 //! Numbers are little endian. The rules are those of bbolt 1.5.
 
 mod ahead;
+mod appender;
 mod check;
 mod error;
 mod format;
@@ -22,6 +23,7 @@ mod tests;
 mod tree;
 mod walk;
 
+pub use appender::{Appender, Note, Provenance};
 pub use check::PROBLEMS_MAX;
 pub use error::{Damage, Error, Problem};
 pub use format::{KEY_LEN_MAX, MAGIC, PAGE_SIZE, VALUE_LEN_MAX};

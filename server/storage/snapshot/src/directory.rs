@@ -216,7 +216,7 @@ fn only_file(wal: &Path) -> Result<PathBuf, Refusal> {
     let mut files = Vec::new();
     for entry in fs::read_dir(wal).map_err(io)? {
         let path = entry.map_err(io)?.path();
-        if path.extension().is_some_and(|extension| extension == "wal") {
+        if path.extension().is_some_and(|extension| extension == "wal") && !path.ends_with(crate::marker::GUARD) {
             files.push(path);
         }
     }
@@ -318,11 +318,14 @@ fn decode<M: Message + Default>(message: &'static str, data: &[u8]) -> Result<M,
 }
 
 /// Whether a file is an etcd database: its first page begins with bbolt's magic number. A shorter file counts as one,
-/// unless it is the beginning of our marker.
+/// unless it is the beginning of our marker. A member's [copy of its state](crate::marker::is_copy) does not.
 ///
 /// # Errors
 /// When the file cannot be read.
 pub fn is_database(path: &Path) -> io::Result<bool> {
+    if crate::marker::is_unreadable_link(path) || crate::marker::is_copy(path) {
+        return Ok(false);
+    }
     match fs::metadata(path) {
         // No database is as short as the marker. So a bad sector in the marker does no harm.
         Ok(metadata) if metadata.len() == crate::marker::TEXT.len() as u64 => Ok(false),

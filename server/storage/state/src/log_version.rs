@@ -11,8 +11,8 @@ pub const LOG_VERSION: u32 = WITH_HISTORIES;
 pub const OLDEST_PEER: u32 = 10;
 /// The oldest release from which a rolling upgrade works.
 pub const OLDEST_RELEASE: &str = "1.0.0-rc.2";
-/// The first version that opens a data directory of format 6.
-pub const WITH_NEWEST_FORMAT: u32 = OLDEST_PEER;
+/// The first version that opens a data directory of format 7.
+pub const WITH_NEWEST_FORMAT: u32 = WITH_HISTORIES;
 /// The first version that reads the objects `*.entries` of an archive, and writes its marks. It has no new command.
 pub const WITH_ARCHIVE_MARKS: u32 = 11;
 /// The first version with the command `Begin`. Older members refuse all calls from a log that has it.

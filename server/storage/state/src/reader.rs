@@ -86,6 +86,11 @@ impl Reader {
         self.source.store(other.source.load_full());
     }
 
+    /// The parts of the current state.
+    pub(crate) fn source(&self) -> Arc<Source> {
+        self.source.load_full()
+    }
+
     /// The newest committed state of the key space.
     pub fn view(&self) -> View {
         self.source.load().views.view()

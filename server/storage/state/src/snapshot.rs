@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   database ─► snapshot of RocksDB ─► Image: ten buckets in order ─► database file of etcd, Hash call
+//!   database ─► the new records of each snapshot ─► Copy: a database file of etcd that follows the state
 //!   database file of etcd ─► restore: checks each row ─► a new state, for a new log
 //!   file of the archive ─► continue_from ─► the same state, for the entries that follow in the same log
 //!   file from etcd's leader ─► follow ─► etcd's state, for the entries that follow in etcd's log
@@ -17,6 +18,7 @@
 //!  3. A restored state gives the same image as the one it was restored from,
 //!     except for the members and the position in the log.
 
+mod copy;
 mod error;
 mod export;
 mod import;
@@ -24,6 +26,7 @@ pub mod salvage;
 
 use snapshot::schema::Version;
 
+pub use copy::{Copy, Resumed};
 pub use error::{ExportError, ImportError, Problem};
 pub use export::{Image, WithGrants};
 pub use import::{Progress, Restore, Restored, Sent, continue_from, follow, restore};

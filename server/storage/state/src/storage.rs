@@ -14,7 +14,7 @@ mod write_stall;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rocksdb::{
@@ -95,6 +95,9 @@ struct Inner {
     uses_zstd: AtomicBool,
     /// True: a checksum has failed, or the database was replaced. Later failures are not reported.
     is_given_up: AtomicBool,
+    /// The number of writes of leases, users or roles that have begun, and that have ended.
+    table_writes_begun: AtomicU64,
+    table_writes_ended: AtomicU64,
 }
 
 /// One handle for each column, in the order of [`COLUMNS`].
@@ -246,6 +249,8 @@ impl Storage {
             unpaced_bytes: Default::default(),
             uses_zstd: Default::default(),
             is_given_up: Default::default(),
+            table_writes_begun: Default::default(),
+            table_writes_ended: Default::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -285,7 +290,8 @@ impl Storage {
 
     /// An empty batch with memory for this many bytes.
     pub(crate) fn batch_for(&self, reserved: usize) -> Batch {
-        Batch { storage: self.clone(), writes: WriteBatch::with_capacity_bytes(reserved), row_hashes: 0 }
+        let writes = WriteBatch::with_capacity_bytes(reserved);
+        Batch { storage: self.clone(), writes, row_hashes: 0, changes_tables: false }
     }
 
     /// Writes the whole batch or nothing. The changes survive a crash only after the next flush.
@@ -294,7 +300,21 @@ impl Storage {
         let len = batch.writes.size_in_bytes().max(recent).min(BATCH_RESERVED_MAX);
         self.inner.batch_len.store(len, Ordering::Relaxed);
         self.wait_to_write(batch.writes.size_in_bytes())?;
-        self.db().write_opt(batch.writes, &self.inner.write_options).map_err(|e| self.fault(e))
+        let count = |writes: &AtomicU64| batch.changes_tables.then(|| writes.fetch_add(1, Ordering::SeqCst));
+        count(&self.inner.table_writes_begun);
+        let written = self.db().write_opt(batch.writes, &self.inner.write_options);
+        count(&self.inner.table_writes_ended);
+        written.map_err(|e| self.fault(e))
+    }
+
+    /// The writes of leases, users or roles that have ended. A later snapshot has all of them.
+    pub(crate) fn table_writes_ended(&self) -> u64 {
+        self.inner.table_writes_ended.load(Ordering::SeqCst)
+    }
+
+    /// Those that have begun. An earlier snapshot has no others.
+    pub(crate) fn table_writes_begun(&self) -> u64 {
+        self.inner.table_writes_begun.load(Ordering::SeqCst)
     }
 
     /// Limits the write buffers to a quarter of `data_bytes`, but to at least [`WRITE_BUFFERS_MIN`]. So a small
@@ -458,6 +478,8 @@ pub(crate) struct Batch {
     /// The sum of the hashes of the changes that all members make alike. The rows of the index depend on how a member
     /// groups entries, and each member deletes old records at its own pace.
     row_hashes: u64,
+    /// True if it changes leases, users or roles.
+    changes_tables: bool,
 }
 
 impl Batch {
@@ -474,12 +496,14 @@ impl Batch {
         if matches!(column, Column::Rev | Column::Lease | Column::Auth) {
             self.row_hashes = self.row_hashes.wrapping_add(row_hash(key, compared));
         }
+        self.changes_tables |= matches!(column, Column::Lease | Column::Auth);
         self.writes.put_cf(self.storage.handle(column), key, value);
     }
 
     pub(crate) fn delete(&mut self, column: Column, key: &[u8]) {
         if matches!(column, Column::Lease | Column::Auth) {
             self.row_hashes = self.row_hashes.wrapping_sub(row_hash(key, &[]));
+            self.changes_tables = true;
         }
         self.writes.delete_cf(self.storage.handle(column), key);
     }

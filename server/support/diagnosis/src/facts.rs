@@ -109,6 +109,8 @@ pub struct Member {
     pub removed_with_other_entries: Vec<u64>,
     /// One text for each member of another history that it has met.
     pub other_histories: Vec<String>,
+    /// The reason why its `member/snap/db` does not have the data.
+    pub database_file_obstacle: String,
     /// Its last repairs, the oldest first.
     pub repairs: Vec<insight::Repair>,
     /// True if it leads and cannot write to the archive.
@@ -246,6 +248,7 @@ impl Member {
             repair_obstacle: String::new(),
             removed_with_other_entries: Vec::new(),
             other_histories: Vec::new(),
+            database_file_obstacle: String::new(),
             repairs: Vec::new(),
             archive_failing: false,
             archive: None,
@@ -294,6 +297,7 @@ impl Member {
         self.removed_with_other_entries.clone_from(&health.removed_with_other_entries);
         self.repairs.clone_from(&health.repairs);
         self.other_histories.clone_from(&health.other_histories);
+        self.database_file_obstacle.clone_from(&health.database_file_obstacle);
         if health.is_fenced {
             self.status = Err(CORRUPT.to_owned());
         }

@@ -23,12 +23,15 @@ const CERTIFICATE_ENDS_SOON: i64 = 30 * DAY;
 const CERTIFICATE_ENDS_NOW: i64 = 2 * DAY;
 
 const NO_SPACE: &str = "server/docs/runbooks.md#a-disk-is-full";
+/// The runbook for a member without a copy of its data in etcd's format, below [`GUIDES`](crate::GUIDES).
+pub const NO_DATABASE_FILE: &str = "server/docs/runbooks.md#the-database-file-has-no-data";
 const CERTIFICATES: &str = "server/docs/security.md#renew-the-certificates";
 
 /// Checks the hosts.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut findings: Vec<Finding> = cluster.members.iter().filter_map(disk).collect();
     findings.extend(cluster.members.iter().filter_map(space));
+    findings.extend(cluster.members.iter().filter_map(database_file));
     findings.extend(clocks(cluster));
     let certificates = cluster.members.iter().flat_map(|member| {
         member
@@ -90,6 +93,13 @@ fn space(member: &Member) -> Option<Finding> {
         return None;
     };
     Some(finding.of(member).run(["df -h"]).see(NO_SPACE))
+}
+
+fn database_file(member: &Member) -> Option<Finding> {
+    let obstacle = Some(&member.database_file_obstacle).filter(|text| !text.is_empty())?;
+    let fact = format!("On {}, {obstacle}", member.label());
+    let advice = "Clients are not affected. Scripts that copy that file fail, and so does `kubeadm upgrade`.";
+    Some(Finding::warning("database-file", fact, advice).of(member).see(NO_DATABASE_FILE))
 }
 
 /// Compares the clocks that differ most.

@@ -45,6 +45,7 @@ pub use facts::{
     Certificate, Clock, Cluster, Disk, Flags, Hash, INTERVAL_SECONDS, LeaderChanges, Member, Space,
 };
 pub use histories::OTHER_HISTORY;
+pub use host::NO_DATABASE_FILE;
 pub use state::{State, Unchecked};
 pub use timing::Timing;
 

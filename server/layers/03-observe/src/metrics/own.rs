@@ -24,6 +24,7 @@ metrics! {
         archive_overdue: gauges "quorate_archive_overdue_seconds" ["Duty"] "On the leader: for how long a task of the archive has been due, if it has failed or takes too long. Otherwise 0.";
         archive_error: gauges "quorate_archive_error" ["Duty", "Error"] "1 for an overdue task of the archive, with the code of the store's last error.";
         archive_gaps: counter "quorate_archive_gaps_total" "Gaps in the archive, because the object store was away for too long, or has lost entries.";
+        database_file_missing: gauge "quorate_database_file_missing" "Whether this member has given up its copy of the data at member/snap/db: 1 yes, 0 no.";
         log_bytes: gauge "quorate_log_size_in_bytes" "Size of the Raft log's files.";
         missing_entries: gauges "quorate_peer_missing_entries" ["To"] "Entries of the Raft log that a peer has not stored yet. Only the leader knows this.";
         prefix_bytes: gauges "quorate_prefix_size_in_bytes" ["Prefix"] "Size of the newest values under a prefix of --prefix-quotas, with their keys.";

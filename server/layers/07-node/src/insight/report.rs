@@ -69,6 +69,7 @@ impl Node {
             repair_obstacle: self.raft().fence().obstacle(),
             removed_with_other_entries: INSIGHT.removed_with_other_entries.lock().iter().copied().collect(),
             other_histories: self.raft().other_histories(),
+            database_file_obstacle: INSIGHT.database_file_obstacle.lock().clone(),
             following: self.following(),
             undialable_peers: self.raft().undialable_peers().into_iter().collect(),
             silent_peers: self.raft().silent_peers().into_iter().map(silent_peer).collect(),

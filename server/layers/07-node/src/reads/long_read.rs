@@ -109,6 +109,11 @@ pub(crate) struct Defragmentation {
 }
 
 impl Defragmentation {
+    /// The number of runs that have begun.
+    pub(crate) fn runs(&self) -> u64 {
+        self.runs.load(Ordering::Relaxed)
+    }
+
     /// Runs `defragment` on a thread that may wait for the disk, and returns at its end. One run serves all requests that
     /// arrive before it begins.
     pub(crate) async fn run(

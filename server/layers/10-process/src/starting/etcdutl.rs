@@ -35,7 +35,9 @@ pub(super) async fn restore_snapshot(config: &Config, dir: &DataDir) -> anyhow::
     info!(path = %snapshot.display(), "the database is a snapshot: restoring it as a cluster of one member");
     dir.clear_snapshot_scratch()?;
     let token = &config.flags.initial_cluster_token;
-    as_only_member(config, [snapshot], &dir.places().snapshot_scratch(), token).await?;
+    // A member's copy has no digest.
+    let skips_digest = snapshot::marker::is_copy(&snapshot).then_some("--skip-hash-check".into());
+    as_only_member(config, [snapshot].into_iter().chain(skips_digest), &dir.places().snapshot_scratch(), token).await?;
     dir.finish(&Interrupted::Installation)
 }
 

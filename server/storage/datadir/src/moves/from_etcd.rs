@@ -130,7 +130,7 @@ fn new_folders(places: &Places) -> [PathBuf; 2] {
 /// Replaces etcd's database by the marker, in one step.
 fn block_etcd(db: &Path, batch: &mut Batch) -> anyhow::Result<()> {
     kill_point()?;
-    marker::set(db, true);
+    marker::set(db, marker::Marker::Text);
     ensure!(!is_database(db)?, "cannot replace {}: the warning above has the cause", db.display());
     batch.include(db);
     Ok(())

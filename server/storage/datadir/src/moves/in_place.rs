@@ -12,7 +12,7 @@ use durable::Batch;
 use snapshot::bbolt::Database;
 use snapshot::directory::{Digest, FIRST, Restored, is_database};
 
-use crate::layout::Places;
+use crate::layout::{Places, RECORD_COPY};
 
 /// Checks that the restore beside the member's own files is whole and new.
 pub(crate) fn check_restore(places: &Places) -> anyhow::Result<()> {
@@ -38,7 +38,10 @@ pub(crate) fn has_snapshot(places: &Places) -> bool {
     let db = places.database();
     // A database of etcd has no digest: its log may only be on a disk that is not mounted.
     let has_digest = fs::metadata(&db).is_ok_and(|db| snapshot::file::has_digest(db.len()));
-    has_digest && is_database(&db).unwrap_or(false) && !places.has_own_data()
+    let is_snapshot = has_digest && is_database(&db).unwrap_or(false);
+    // Beside its identity, a member's copy is not the operator's choice, and may lack the last writes.
+    let is_placed_copy = snapshot::marker::is_copy(&db) && !places.snap().join(RECORD_COPY).exists();
+    (is_snapshot || is_placed_copy) && !places.has_own_data()
 }
 
 /// Returns true if the restore of that snapshot is complete, and not yet in its place.

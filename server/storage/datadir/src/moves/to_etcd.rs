@@ -53,6 +53,7 @@ pub(crate) fn complete(places: &Places) -> anyhow::Result<()> {
     let mut own = files(wal, "")?;
     own.retain(|path| is_of_log(path));
     own.extend([wal.join(GIVING_BACK), snap.join(GIVING_BACK), places.states(), places.converted()]);
+    own.extend([places.unfinished_copy(), places.last_copy()]);
     own.extend(places.records_of_log());
     own.extend([wal.join(RESERVE), member.join(RESERVE), places.disks()]);
     own.extend([places.repair_request(), places.repair_list(), places.record()]);

@@ -165,13 +165,13 @@ fn the_path_of_etcds_database_is_a_socket() {
     fs::remove_file(&place).unwrap();
     fs::write(&place, "").unwrap();
     for is_file in [true, true, false, true] {
-        open().set_marker(is_file);
+        open().set_marker(if is_file { crate::Marker::Text } else { crate::Marker::Socket });
         assert_eq!((place.exists(), place.is_file(), is_marker_file(&place)), (true, is_file, is_file));
     }
     // A marker that was cut before bbolt's magic number counted as etcd's database, and stopped each start.
     for len in [1, 15, 19, 20, 100] {
         fs::write(&place, &TEXT[..len]).unwrap();
-        open().set_marker(true);
+        open().set_marker(crate::Marker::Text);
         assert!(is_marker_file(&place), "{len} bytes");
     }
 }

@@ -125,6 +125,8 @@ pub(super) fn bucket_bytes(root: u64) -> [u8; BUCKET_LEN] {
 pub(super) struct Meta {
     pub(super) page_size: u32,
     pub(super) root: u64,
+    /// The sequence number of the root bucket. etcd leaves it as it is.
+    pub(super) sequence: u64,
     pub(super) freelist: u64,
     /// The number of pages.
     pub(super) high_water: u64,
@@ -150,6 +152,7 @@ impl Meta {
         Ok(Self {
             page_size: u32_at(bytes, 8),
             root: u64_at(bytes, 16),
+            sequence: u64_at(bytes, 24),
             freelist: u64_at(bytes, 32),
             high_water: u64_at(bytes, 40),
             txid: u64_at(bytes, 48),
@@ -159,12 +162,20 @@ impl Meta {
     pub(super) fn to_bytes(self) -> [u8; META_LEN] {
         let mut bytes = [0; META_LEN];
         bytes[..16].copy_from_slice(&four(MAGIC, VERSION, self.page_size, 0));
-        for (at, number) in [(16, self.root), (32, self.freelist), (40, self.high_water), (48, self.txid)] {
+        let numbers = [self.root, self.sequence, self.freelist, self.high_water, self.txid];
+        for (at, number) in (16..).step_by(8).zip(numbers) {
             bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());
         }
         let checksum = fnv1a(&bytes[..56]);
         bytes[56..].copy_from_slice(&checksum.to_le_bytes());
         bytes
+    }
+
+    /// The meta page with this number.
+    pub(super) fn to_page(self, id: u64) -> Vec<u8> {
+        let mut page = [&Header { id, kind: META, count: 0, overflow: 0 }.to_bytes()[..], &self.to_bytes()].concat();
+        page.resize(PAGE_SIZE, 0);
+        page
     }
 }
 
@@ -181,7 +192,7 @@ fn four(a: u32, b: u32, c: u32, d: u32) -> [u8; 16] {
     (u128::from(a) | u128::from(b) << 32 | u128::from(c) << 64 | u128::from(d) << 96).to_le_bytes()
 }
 
-fn fnv1a(bytes: &[u8]) -> u64 {
+pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
@@ -193,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_meta_is_decoded_and_every_flipped_bit_is_noticed() {
-        let meta = Meta { page_size: 4096, root: 3, freelist: NO_FREELIST, high_water: 1 << 40, txid: 7 };
+        let meta = Meta { page_size: 4096, root: 3, sequence: 5, freelist: NO_FREELIST, high_water: 1 << 40, txid: 7 };
         let bytes = meta.to_bytes();
         assert_eq!(Meta::parse(&bytes), Ok(meta));
         for at in 0..META_LEN * 8 {

@@ -8,7 +8,7 @@
 //!   meta meta │ leaf leaf leaf … branch leaf … branch branch │ …next bucket… │ root
 //! ```
 
-use super::format::{BUCKET_FLAG, Header, LEAF, META, Meta, NO_FREELIST, bucket_bytes};
+use super::format::{BUCKET_FLAG, Meta, NO_FREELIST};
 use super::tree::{Out, Pages, Tree};
 use super::{KEY_LEN_MAX, PAGE_SIZE, VALUE_LEN_MAX};
 
@@ -149,13 +149,12 @@ impl Plan {
             let meta = Meta {
                 page_size: PAGE_SIZE as u32,
                 root: self.root,
+                sequence: 0,
                 freelist: NO_FREELIST,
                 high_water: self.pages,
                 txid: TXID - id,
             };
-            pages.extend_from_slice(&Header { id, kind: META, count: 0, overflow: 0 }.to_bytes());
-            pages.extend_from_slice(&meta.to_bytes());
-            pages.resize((id as usize + 1) * PAGE_SIZE, 0);
+            pages.extend_from_slice(&meta.to_page(id));
         }
         pages
     }
@@ -196,17 +195,8 @@ impl<'a, E: From<Unwritable>> Loader<'a, E> {
 
     fn end_bucket(&mut self) -> Result<(), E> {
         let Some(mut tree) = self.bucket.take() else { return Ok(()) };
-        if !tree.is_inline() {
-            let entry = bucket_bytes(tree.end(&mut self.pages)?);
-            return self.root.row(&mut self.pages, BUCKET_FLAG, &self.name, entry.len(), &[&entry]);
-        }
-        let leaf = &tree.leaf;
-        let mut entry = bucket_bytes(0).to_vec();
-        let value_len = entry.len() + leaf.used();
-        let count = leaf.elements.len() as u16;
-        entry.extend_from_slice(&Header { id: 0, kind: LEAF, count, overflow: 0 }.to_bytes());
-        leaf.put_elements(&mut entry);
-        self.root.row(&mut self.pages, BUCKET_FLAG, &self.name, value_len, &[&entry, &leaf.data])
+        let (entry, len) = tree.end_bucket(&mut self.pages)?;
+        self.root.row(&mut self.pages, BUCKET_FLAG, &self.name, len, &[&entry])
     }
 
     /// Adds a bucket (kind 0) or a row (kind 1) to the checksum. Both passes must have the same one.
@@ -231,12 +221,18 @@ impl<E: From<Unwritable>> Visitor<E> for Loader<'_, E> {
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), E> {
         self.add_to_crc(1, key, value.len());
         let Some(tree) = &mut self.bucket else { return Err(Unwritable::NoBucket.into()) };
-        check_key(&self.name, key, &tree.last_key)?;
-        if value.len() > VALUE_LEN_MAX {
-            return Err(Unwritable::LongValue { bucket: text(&self.name), len: value.len() }.into());
-        }
+        check_row(&self.name, key, value, &tree.last_key)?;
         tree.row(&mut self.pages, 0, key, value.len(), &[value])
     }
+}
+
+/// Checks that a row fits into a bucket, after the key `last`.
+pub(super) fn check_row(bucket: &[u8], key: &[u8], value: &[u8], last: &[u8]) -> Result<(), Unwritable> {
+    check_key(bucket, key, last)?;
+    if value.len() > VALUE_LEN_MAX {
+        return Err(Unwritable::LongValue { bucket: text(bucket), len: value.len() });
+    }
+    Ok(())
 }
 
 /// Checks the length of a key, and that it is greater than the `last` one. `last` is empty for the first key.

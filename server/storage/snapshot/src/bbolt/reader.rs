@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::ahead::Ahead;
 use super::format::{BUCKET_LEN, HEADER_LEN, META_LEN, Meta, NO_FREELIST, u64_at};
 use super::node::{Content, Element, Node};
+use super::tree::Edge;
 use super::walk::{LEVELS_MAX, Leaf, PageSet, Walk};
 use super::{Damage, Error, Problem};
 
@@ -203,6 +204,30 @@ enum Root {
 }
 
 impl<'a> Bucket<'a> {
+    /// The children of the last page on each level of branches, the lowest level first. Each higher level lacks its last child, which
+    /// the level below describes. `None`: the bucket is inline.
+    pub(super) fn right_edge(&self) -> Result<Option<Edge>, Error> {
+        let Root::Page(mut page) = self.root else { return Ok(None) };
+        let mut edge = Edge::new();
+        for _ in 0..LEVELS_MAX {
+            let mut node = self.database.node(page, self.page, self.offset)?;
+            let mut children = Vec::new();
+            for index in 0..node.count {
+                let Element { key, content, .. } = node.element(self.database, index)?;
+                let Content::Child(child) = content else {
+                    // A leaf that is the root becomes the first child of a branch.
+                    return Ok(Some(if edge.is_empty() { vec![vec![(key.to_vec(), page)]] } else { edge }));
+                };
+                children.push((key.to_vec(), child));
+            }
+            let Some((_, last)) = children.last() else { break };
+            page = *last;
+            edge.first_mut().and_then(Vec::pop);
+            edge.insert(0, children);
+        }
+        Ok(None)
+    }
+
     /// Makes a bucket of an element of the root tree.
     pub(super) fn of(database: &'a Database, leaf: Leaf) -> Result<Self, Error> {
         let Leaf { page, offset, index: element, key: name, bucket, value, value_offset } = leaf;

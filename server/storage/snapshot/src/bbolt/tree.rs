@@ -3,8 +3,11 @@
 //! A page is written when it is full, and gets its number then. So a page follows its
 //! children in the file, and only one page of each level is in memory.
 
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use super::format::{
-    BRANCH, BranchElement, CHILDREN_MIN, ELEMENT_LEN, HEADER_LEN, Header, INLINE_FRACTION, LEAF, LeafElement,
+    BRANCH, BranchElement, CHILDREN_MIN, ELEMENT_LEN, HEADER_LEN, Header, INLINE_FRACTION, LEAF, LeafElement, bucket_bytes,
 };
 use super::{PAGE_SIZE, Unwritable};
 
@@ -58,12 +61,12 @@ impl<E: From<Unwritable>> Pages<'_, E> {
 }
 
 /// The leaf page that receives the next rows.
-#[derive(Default)]
-pub(super) struct Leaf {
-    pub(super) elements: Vec<LeafElement>,
+#[derive(Clone, Default)]
+struct Leaf {
+    elements: Vec<LeafElement>,
     first_key: Vec<u8>,
     /// Keys and values; empty in the first pass.
-    pub(super) data: Vec<u8>,
+    data: Vec<u8>,
     /// The length of all keys and values in bytes.
     data_len: usize,
     /// The length that the page may reach: the pages that its first row needs. Later rows use the space after a long
@@ -75,7 +78,7 @@ pub(super) struct Leaf {
 const LONG: usize = 1 << 16;
 
 impl Leaf {
-    pub(super) fn used(&self) -> usize {
+    fn used(&self) -> usize {
         HEADER_LEN + self.elements.len() * ELEMENT_LEN + self.data_len
     }
 
@@ -97,13 +100,21 @@ impl Leaf {
     }
 
     /// Appends the elements to a page's header.
-    pub(super) fn put_elements(&self, head: &mut Vec<u8>) {
+    fn put_elements(&self, head: &mut Vec<u8>) {
         let mut to_end = self.elements.len() * ELEMENT_LEN;
         for element in &self.elements {
             let pos = element.pos + to_end as u32;
             head.extend_from_slice(&LeafElement { pos, ..*element }.to_bytes());
             to_end -= ELEMENT_LEN;
         }
+    }
+
+    /// A hash of the rows.
+    fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.elements.iter().for_each(|element| element.to_bytes().hash(&mut hasher));
+        self.data.hash(&mut hasher);
+        hasher.finish()
     }
 
     fn clear(&mut self) {
@@ -114,7 +125,7 @@ impl Leaf {
 }
 
 /// The branch page that receives the next children on its level.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Branch {
     /// The first key and the number of each child.
     children: Vec<(Vec<u8>, u64)>,
@@ -169,16 +180,43 @@ impl Branch {
     }
 }
 
+/// For each level of branches, the first key and the number of some children.
+pub(super) type Edge = Vec<Vec<(Vec<u8>, u64)>>;
+
+/// The numbers of written leaves, by the hashes of their rows.
+pub(super) type Leaves = HashMap<u64, u64>;
+
+/// The leaves of a tree that shares pages with an earlier one.
+#[derive(Clone)]
+pub(super) struct Sharing {
+    pub(super) earlier: Leaves,
+    pub(super) own: Leaves,
+}
+
 /// A tree under construction.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Tree {
-    pub(super) leaf: Leaf,
+    leaf: Leaf,
     /// The branch levels, the lowest first.
     branches: Vec<Branch>,
     pub(super) last_key: Vec<u8>,
+    /// `None`: each leaf is written.
+    pub(super) sharing: Option<Sharing>,
 }
 
 impl Tree {
+    /// A tree that continues a written one. `edge` has the children that the last page of each level keeps, the lowest level first.
+    pub(super) fn after(edge: Edge, last_key: Vec<u8>) -> Self {
+        let mut branches: Vec<Branch> = edge.into_iter().map(|children| Branch { children, ..Branch::default() }).collect();
+        branches.iter_mut().for_each(Branch::refit);
+        Self { branches, last_key, ..Self::default() }
+    }
+
+    /// An empty tree that writes only the leaves which an earlier tree lacks.
+    pub(super) fn sharing(earlier: Leaves) -> Self {
+        Self { sharing: Some(Sharing { earlier, own: Leaves::new() }), ..Self::default() }
+    }
+
     /// Adds a row. `value` may come in several pieces; the first pass uses only their length, `value_len`.
     pub(super) fn row<E: From<Unwritable>>(
         &mut self,
@@ -211,10 +249,24 @@ impl Tree {
         Ok(())
     }
 
+    /// Lets the next row begin a new leaf.
+    pub(super) fn cut<E: From<Unwritable>>(&mut self, pages: &mut Pages<'_, E>) -> Result<(), E> {
+        if self.leaf.elements.is_empty() { Ok(()) } else { self.end_leaf(pages) }
+    }
+
     fn end_leaf<E: From<Unwritable>>(&mut self, pages: &mut Pages<'_, E>) -> Result<(), E> {
         let leaf = &mut self.leaf;
         let head = |head: &mut Vec<u8>| leaf.put_elements(head);
-        let id = pages.write(LEAF, leaf.elements.len(), leaf.used(), head, &[&leaf.data])?;
+        let mut write = || pages.write(LEAF, leaf.elements.len(), leaf.used(), head, &[&leaf.data]);
+        let id = match &mut self.sharing {
+            None => write()?,
+            Some(Sharing { earlier, own }) => {
+                let digest = leaf.digest();
+                let id = earlier.get(&digest).copied().map_or_else(write, Ok)?;
+                own.insert(digest, id);
+                id
+            }
+        };
         let key = std::mem::take(&mut leaf.first_key);
         leaf.clear();
         self.child(pages, 0, key, id)
@@ -241,8 +293,23 @@ impl Tree {
         Ok(())
     }
 
+    /// Writes the remaining pages of a bucket. Returns its entry, and the length of that. In the first pass, the entry lacks the rows.
+    pub(super) fn end_bucket<E: From<Unwritable>>(&mut self, pages: &mut Pages<'_, E>) -> Result<(Vec<u8>, usize), E> {
+        if !self.is_inline() {
+            let entry = bucket_bytes(self.end(pages)?);
+            return Ok((entry.to_vec(), entry.len()));
+        }
+        let mut entry = bucket_bytes(0).to_vec();
+        let len = entry.len() + self.leaf.used();
+        let count = self.leaf.elements.len() as u16;
+        entry.extend_from_slice(&Header { id: 0, kind: LEAF, count, overflow: 0 }.to_bytes());
+        self.leaf.put_elements(&mut entry);
+        entry.extend_from_slice(&self.leaf.data);
+        Ok((entry, len))
+    }
+
     /// Whether the tree is small enough for an inline bucket.
-    pub(super) fn is_inline(&self) -> bool {
+    fn is_inline(&self) -> bool {
         self.branches.is_empty() && self.leaf.used() <= PAGE_SIZE / INLINE_FRACTION
     }
 

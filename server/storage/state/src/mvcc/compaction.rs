@@ -172,6 +172,7 @@ impl Worker {
         if to <= from || !self.wait_for_older_views(earlier) {
             return Ok(());
         }
+        self.shared.tails.keep_before(to, &self.shared.storage);
         let started = Instant::now();
         let mut next = Some(Box::default());
         let mut deleted = 0;

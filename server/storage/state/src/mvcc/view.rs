@@ -17,6 +17,7 @@ use super::query::Query;
 use super::read_buffer::Room;
 use super::rows::{self, Rows};
 use super::table::Table;
+use super::tail::Tails;
 use crate::cancel::is_wanted;
 use crate::revision::KEY_LEN;
 use crate::storage::{Column, Read, Storage};
@@ -36,6 +37,7 @@ pub(super) struct Shared {
     /// The revision of the last compaction that has stopped at a damaged block.
     pub abandoned: AtomicI64,
     pub finished_changed: (Mutex<()>, Condvar),
+    pub tails: Tails,
 }
 
 /// The state after one commit.
@@ -61,6 +63,11 @@ impl Views {
     /// The newest committed state.
     pub fn view(&self) -> View {
         View { snapshot: self.shared.current.load_full(), shared: self.shared.clone() }
+    }
+
+    /// The readers that need each record.
+    pub(crate) fn tails(&self) -> &Tails {
+        &self.shared.tails
     }
 
     /// The revision up to which superseded rows have been deleted; -1 before the first compaction.

@@ -92,6 +92,7 @@ impl Mvcc {
             finished: AtomicI64::new(finished),
             abandoned: AtomicI64::new(-1),
             finished_changed: (Mutex::new(()), Condvar::new()),
+            tails: Default::default(),
         });
         let compactor = Compactor::start(shared.clone(), options);
         let views = Views { shared: shared.clone() };
