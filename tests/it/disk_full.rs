@@ -17,6 +17,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tests::{Client, Member, Options, Program, eventually, skipped};
 
+use crate::database_file::{database, until_copied};
 use crate::program;
 
 /// A small file system. It is unmounted when the test ends.
@@ -44,9 +45,23 @@ impl Disk {
     /// Uses up the free space except for some MiB. Returns the file that has the rest.
     fn fill_but(&self, mebibytes: u64) -> Result<PathBuf> {
         let filler = self.dir.path().join("filler");
-        let bytes = self.free_bytes()? - (mebibytes << 20);
-        fallocate(File::create(&filler)?, FallocateFlags::empty(), 0, bytes)?;
+        let file = File::options().create(true).append(true).open(&filler)?;
+        let bytes = file.metadata()?.len() + self.free_bytes()? - (mebibytes << 20);
+        file.set_len(bytes)?;
+        fallocate(file, FallocateFlags::empty(), 0, bytes)?;
         Ok(filler)
+    }
+
+    /// Like [`Disk::fill_but`], after the member has freed all the space that it can.
+    async fn squeeze_to(&self, member: &Member, mebibytes: u64) -> Result<PathBuf> {
+        eventually("the member frees its reserve", || async {
+            self.fill_but(1)?;
+            ensure!(member.log().contains("freed reserved space"));
+            Ok(())
+        })
+        .await?;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        self.fill_but(mebibytes)
     }
 
     fn free_bytes(&self) -> Result<u64> {
@@ -80,6 +95,7 @@ fn to_format_1(member: &Path) -> Result<()> {
     let snap = member.join("snap");
     let identity = member.join("quorate-format");
     std::fs::remove_file(snap.join("db"))?;
+    std::fs::remove_file(member.join("wal/not-for-etcd.wal")).ok();
     for entry in std::fs::read_dir(snap.join("state"))? {
         let entry = entry?;
         std::fs::rename(entry.path(), snap.join(entry.file_name()))?;
@@ -105,10 +121,10 @@ impl Drop for Disk {
     }
 }
 
-/// The member logs the reason and exits. It loses no acknowledged write, and starts again once the disk has space.
+/// Regression: the member ended, although it held a reserve, spare files and a long log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_stops_the_member_and_loses_nothing() -> Result<()> {
-    let Some(disk) = Disk::mount(400)? else {
+async fn a_member_uses_up_its_disk_and_then_refuses_puts() -> Result<()> {
+    let Some(disk) = Disk::mount(500)? else {
         skipped("a full disk", "tmpfs cannot be mounted here");
         return Ok(());
     };
@@ -116,35 +132,36 @@ async fn a_full_disk_stops_the_member_and_loses_nothing() -> Result<()> {
     options.data_dir = Some(disk.path());
     let mut member = Member::start_with(options).await?;
     let client = member.connect().await?;
-    let value = vec![b'x'; 1 << 20];
-    let mut acknowledged = Vec::new();
-    for at in 0..2_000 {
-        let key = format!("k/{at:05}");
-        match tokio::time::timeout(Duration::from_secs(60), client.put(key.clone(), value.clone())).await {
-            Ok(Ok(_)) => acknowledged.push(key),
-            Ok(Err(_)) | Err(_) => break,
+    until_copied(&member, 1).await?;
+    let value = |at: u64| StdRng::seed_from_u64(at).random::<[u8; 100_000]>().repeat(10);
+    let mut acknowledged = 0;
+    let refusal = loop {
+        match client.put(format!("k/{acknowledged}"), value(acknowledged)).await {
+            Ok(_) => acknowledged += 1,
+            Err(refusal) => break refusal,
         }
-    }
-    ensure!(acknowledged.len() < 2_000, "2 GB fit on 400 MB");
-    member.wait_exit(Duration::from_secs(60)).await?;
-    let log = member.log().to_lowercase();
-    ensure!(
-        log.contains("no space left") || log.contains("storagefull"),
-        "the reason is named:\n{}",
-        member.log_tail()
-    );
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    };
+    ensure!(refusal.message().ends_with("database space exceeded"), "{refusal}: {}", member.log_tail());
+    ensure!(acknowledged > 350, "it has stored only {acknowledged} MB");
 
+    // The copy in etcd's format has made way.
+    ensure!(database(&member).is_file() && std::fs::read(database(&member)).is_err());
+    ensure!(member.metric("quorate_database_file_missing")? == 1.0);
+    let report = crate::doctor::examine(&member.client_url(), &[])?.report.to_string();
+    ensure!(report.contains("has no data, so a copy of it fails: its disk lacks"), "{report}");
+
+    member.kill().await?;
     disk.grow(4_000)?;
     member.start_again().await?;
     let client = member.connect().await?;
-    for key in &acknowledged {
+    for at in 0..acknowledged {
         ensure!(
-            client.get(key.as_str()).await?.is_some_and(|kv| kv.value == value),
-            "{key} was acknowledged"
+            client.get(format!("k/{at}")).await?.is_some_and(|kv| kv.value == value(at)),
+            "k/{at} is lost"
         );
     }
-    client.put("after", "1").await?;
-    Ok(())
+    until_copied(&member, client.put("after", "1").await?.revision).await
 }
 
 /// Regression test: a killed member did not start again on a full disk, because the storage engine could not write its
@@ -215,7 +232,7 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
         member.start_again().await?;
         client = member.connect().await?;
     }
-    let filler = disk.fill_but(1)?;
+    let filler = disk.squeeze_to(&member, 1).await?;
     for _ in 0..150 {
         // The member may already refuse the last ones.
         client.put("k", "1").await.ok();
@@ -241,9 +258,10 @@ async fn a_defragmentation_needs_room_for_the_live_data_and_does_no_harm_without
         skipped("a defragmentation on a full disk", "tmpfs cannot be mounted here");
         return Ok(());
     };
-    let (_member, mut client) = member_with_merged_values(&disk, 300).await?;
+    let (member, mut client) = member_with_merged_values(&disk, 300).await?;
     forget(&mut client, "k/100", "k/110").await?;
-    let filler = disk.fill_but(10)?;
+    disk.squeeze_to(&member, 12).await?;
+    eventually("it accepts writes", || async { Ok(client.put("after", "1").await?) }).await?;
     for _ in 0..10 {
         lacks_space_to_defragment(&client).await?;
         client.put("after", "1").await?;
@@ -251,12 +269,11 @@ async fn a_defragmentation_needs_room_for_the_live_data_and_does_no_harm_without
 
     // 1 MB is live. etcd needs no more room than this either.
     forget(&mut client, "k/020", "k/300").await?;
-    std::fs::remove_file(filler)?;
     disk.fill_but(2)?;
     let before = disk.free_bytes()?;
     client.maintenance.defragment(DefragmentRequest {}).await?;
     ensure!(disk.free_bytes()? > before + 12_000_000, "the space of 14 MB of values is free");
-    client.put("after", "2").await?;
+    eventually("it accepts writes", || async { Ok(client.put("after", "2").await?) }).await?;
     ensure!(client.count("k/").await? == 20, "the other keys are there");
     Ok(())
 }
@@ -273,13 +290,13 @@ async fn a_defragmentation_beside_a_stalled_download_leaves_room_for_writes() ->
     download.message().await?;
     forget(&mut client, "k/100", "k/800").await?;
 
-    disk.fill_but(60)?;
+    disk.squeeze_to(&member, 60).await?;
+    eventually("it accepts writes", || async { Ok(client.put("after", "1").await?) }).await?;
     lacks_space_to_defragment(&client).await?;
     let mut rng = StdRng::seed_from_u64(1);
     for at in 0..200 {
         client.put(format!("after/{at}"), rng.random::<[u8; 50_000]>().to_vec()).await?;
     }
-    ensure!(!member.log().contains("the disk is full"), "a merge has failed");
     Ok(())
 }
 

@@ -14,6 +14,7 @@ mod cluster;
 mod completion;
 mod crash;
 mod damage;
+mod database_file;
 mod decode;
 mod descriptors;
 mod differential;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use datadir::Places;
 use gocli::failure::Failure;
-use state::snapshot::Copy;
 use gocli::output::{self, line};
+use state::snapshot::Copy;
 
 use crate::archive::read::workspace;
 use crate::workspace::{Workspace, deliver};

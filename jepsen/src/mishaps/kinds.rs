@@ -174,6 +174,7 @@ pub static KINDS: &[Kind] = &[
             op.delete_files(member, "*.log").await?;
         }
     }),
+    kind!(4, Peers, "restart {a} with a wrong bit in its data", |op, a, _| op.restart_damaged(a).await?),
     kind!(1, Nothing, "delete the files *.tmp of {a}", |op, a, _| op.delete_files(a, "*.tmp").await?),
     kind!(2, Backups, "restore an old snapshot on {a}", |op, a, _| op.restore_on(a).await?),
     kind!(2, Backups, "restore an old snapshot on all members", |op, _, _| op.restore_on_all().await?),

@@ -136,7 +136,8 @@ fn log_files(cluster: &Cluster, at: usize) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(&dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let path = entry?.path();
-        if path.extension().is_some_and(|end| end == "seg" || end == "log" || end == "wal") {
+        let is_guard = path.ends_with("not-for-etcd.wal");
+        if !is_guard && path.extension().is_some_and(|end| end == "seg" || end == "log" || end == "wal") {
             files.push(path);
         }
     }

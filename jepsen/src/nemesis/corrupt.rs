@@ -81,6 +81,7 @@ impl Corrupt {
             walk(&member.join("wal"), &mut found)?;
             found.retain(|path| {
                 path.extension().is_some_and(|end| end == "seg" || end == "log" || end == "wal")
+                    && !path.ends_with("not-for-etcd.wal")
             });
             found.sort();
             return Ok((found, rng.random_bool(0.5)));

@@ -366,6 +366,18 @@ groups:
             The disk of {{ $labels.instance }} of {{ $labels.job }} is full. The member refuses writes until the disk
             has free space again.
 
+      - alert: quorateDatabaseFileIsMissing
+        expr: quorate_database_file_missing{job=~".*etcd.*"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A member has no copy of its data in etcd's format.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#the-database-file-has-no-data
+          description: >-
+            {{ $labels.instance }} of {{ $labels.job }} has given up the file member/snap/db, so scripts that copy it
+            fail. Its log has the cause.
+
       - alert: quorateLogDiskHangs
         expr: max_over_time(quorate_log_disk_hangs{job=~".*etcd.*"}[10m]) > 0
         labels:

@@ -211,3 +211,23 @@ async fn a_member_that_receives_slowly_gets_only_one_snapshot() -> Result<()> {
     ensure!(sent == 1.0, "{sent} snapshots were sent");
     cluster.finish().await
 }
+
+/// Regression: with default flags, 22,000 small writes were too many, and a damaged leader had no state to send.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_default_flags_each_member_keeps_its_log_for_a_voter_that_is_down() -> Result<()> {
+    let mut cluster = Cluster::start(shape(3).arg("--snapshot-count=1000").arg("--log-level=debug")).await?;
+    cluster[2].terminate().await?;
+    super::put_eventually(&cluster, 0, "k", "v").await?;
+    fill(&[cluster.client(0)], 0, 12_000, 10).await?;
+    for at in [0, 1] {
+        cluster[at].terminate().await?;
+        cluster[at].spawn()?;
+    }
+    super::put_eventually(&cluster, 0, "k", "v").await?;
+    // A member checks its log twice a second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster[2].start_again().await?;
+    ensure!(cluster.client(2).count("fill/").await? == 12_000);
+    ensure!(!cluster[2].log().contains("received and applied a database snapshot"));
+    await_purge(&cluster, &[0, 1]).await
+}

@@ -36,6 +36,32 @@ rules! {
     VerifyFilters: a_damaged_filter_is_found_without_a_read,
 }
 
+/// Regression: RocksDB refused all writes after the failed merge, and the member ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_merge_meets_a_damaged_block_repairs_itself_without_a_restart() -> Result<()> {
+    let mut cluster = three_with(ours().arg("--db-marker=text"), "--max-repairs-per-day=3").await?;
+    let mut writes = Writes::default();
+    // Each stop flushes a file of the index. The eighth one begins a merge of all.
+    for turn in 0..7 {
+        writes.put(&cluster.client(2), 0..300).await?;
+        cluster[2].terminate().await?;
+        if turn == 6 {
+            tables::flip(&cluster[2].data_dir(), "idx", Block::Data)?;
+        }
+        cluster[2].start_again().await?;
+    }
+    let client = cluster.client(0);
+    eventually("the repair", || async {
+        crate::cluster::catch_up::fill(std::slice::from_ref(&client), 0, 500, 10).await?;
+        client.put("zz", "").await?;
+        ensure!(cluster[2].log().contains(REPAIRED), "{}", cluster[2].log_tail());
+        Ok(())
+    })
+    .await?;
+    eventually("it serves", || async { writes.are_served_by(&cluster.client(2)).await }).await?;
+    cluster.finish().await
+}
+
 /// Regression: the watcher heard that its revision was compacted, so it gave up events that the other members had.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_is_sent_to_another_member() -> Result<()> {

@@ -62,6 +62,23 @@ impl Operator {
         delete_below(&self.cluster[at].data_dir(), &["-type", "f", "-name", pattern]).await
     }
 
+    /// Stops a member, flips a bit in the middle of the largest file of its state, and starts it.
+    pub async fn restart_damaged(&mut self, at: usize) -> Result<()> {
+        self.stop(at).await?;
+        let snap = self.cluster[at].data_dir().join("member/snap");
+        let is_ours = self.cluster[at].options().program.is_ours();
+        let mut paths = tests::files::list(&snap).unwrap_or_default();
+        paths.retain(
+            |path| if is_ours { path.extension() == Some("sst".as_ref()) } else { path.ends_with("db") },
+        );
+        let paths = paths.into_iter().map(|path| snap.join(path));
+        if let Some(path) = paths.max_by_key(|path| path.metadata().map_or(0, |file| file.len())) {
+            // A full disk may refuse the write. The step then does nothing.
+            tokio::task::spawn_blocking(move || flip_a_bit(&path)).await?.ok();
+        }
+        self.start(at).await
+    }
+
     /// Starts a member on a copy of another member's directory. Its own directory stays.
     pub async fn start_on_directory_of(&mut self, at: usize, other: usize) -> Result<()> {
         if !self.cluster[other].data_dir().exists() {
@@ -189,4 +206,13 @@ pub(super) async fn run(command: &mut Command) -> Result<()> {
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(())
+}
+
+/// Flips a bit in the middle of the bytes that are not zero.
+fn flip_a_bit(path: &Path) -> std::io::Result<()> {
+    let bytes = std::fs::read(path)?;
+    let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
+    let Some(&at) = used.get(used.len() / 2) else { return Ok(()) };
+    let file = std::fs::File::options().write(true).open(path)?;
+    std::os::unix::fs::FileExt::write_all_at(&file, &[bytes[at] ^ 1], at as u64)
 }

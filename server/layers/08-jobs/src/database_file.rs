@@ -136,7 +136,8 @@ impl Keeper {
     /// Returns false until the member has a history and a state in it, and all members know the format.
     fn is_due(&mut self) -> bool {
         if !self.is_allowed {
-            let has_state = self.node.reader().first_history().is_some() || self.node.raft().fence().is_stuck();
+            let has_state =
+                self.node.reader().first_history().is_some() || self.node.raft().fence().is_stuck();
             self.is_allowed = has_state && self.file.format().has_format_7();
             self.current_at = Instant::now();
         }

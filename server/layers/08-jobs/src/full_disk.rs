@@ -165,6 +165,9 @@ mod tests {
         let after = |before, mebibytes: u64| room(before, mebibytes << 20, 10 << 20, 100 << 20);
         let falling = [800, 700, 140, 130, 9].map(|free| after(Room::Ample, free));
         assert_eq!(falling, [Room::Ample, Room::Limited, Room::Limited, Room::Short, Room::None]);
-        assert_eq!([10, 500, 530].map(|free| after(Room::None, free)), [Room::Short, Room::Short, Room::Limited]);
+        assert_eq!(
+            [10, 500, 530].map(|free| after(Room::None, free)),
+            [Room::Short, Room::Short, Room::Limited]
+        );
     }
 }

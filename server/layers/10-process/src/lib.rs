@@ -44,10 +44,10 @@ use config::Config;
 use config::gates::Gate;
 use config::help::{ETCD_VERSION, QUORATE_VERSION};
 use config::value::DbMarker;
-use datadir::{DatabaseFile, Marker};
-use jobs::database_file;
 use datadir::{DataDir, Founding, Places};
+use datadir::{DatabaseFile, Marker};
 use end::End;
+use jobs::database_file;
 use jobs::integrity::corruption;
 use net::descriptors;
 use net::dial::Dialer;
@@ -196,7 +196,8 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     let http = peers.http.clone();
     let promotion = tasks.promotion();
     let fence = node.raft().fence();
-    let mut member = ending::Running { node: node.clone(), dir, peers, tasks, database_file, dialer: dialer.clone() };
+    let mut member =
+        ending::Running { node: node.clone(), dir, peers, tasks, database_file, dialer: dialer.clone() };
     let mut ended = pin!(ending::without_signal(cluster.clone(), &dialer, survival));
     // Without its password, a lone member that is stuck must not serve even old data.
     let lacks_password = root_password.is_some() && !node.auth_enabled();

@@ -82,7 +82,8 @@ impl Places {
     /// If the file cannot be read.
     pub fn has_foreign_database(&self) -> io::Result<bool> {
         let db = self.database();
-        let is_own = provenance(&db) == Provenance::Changed && self.record().exists() && !self.has_log_of_etcd();
+        let is_own =
+            provenance(&db) == Provenance::Changed && self.record().exists() && !self.has_log_of_etcd();
         // Some file systems and copies turn a marker into an empty file.
         Ok(!is_own && is_database(&db)? && db.metadata()?.len() > 0)
     }

@@ -10,13 +10,13 @@ use durable::Batch;
 use tracing::warn;
 
 use crate::database_file::DatabaseFile;
-use crate::marker::Marker;
 use crate::etcd_files::{self, EtcdFiles};
 use crate::files::{entries, holds_files, make_dir, real_path, remove_all, warn_if_open, write, write_at};
 use crate::format::Format;
 use crate::founding::Founding;
 use crate::layout::{ASIDE_REMOVED, ASIDE_REPLACED, LOCK, NewDirs, Places, REJOIN, REMOVED, STAGING};
 use crate::lock::Lock;
+use crate::marker::Marker;
 use crate::moves::replacement::{self, Rejoin};
 use crate::moves::{aside, from_etcd, in_place, to_etcd};
 use crate::record::Record;

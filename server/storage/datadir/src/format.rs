@@ -39,7 +39,9 @@ impl Format {
 
     /// Returns true if the directory has format 7, and keeps it. A newcomer may still take history 0.
     pub fn has_format_7(&self) -> bool {
-        self.read().is_ok_and(|record| record.newest_format() == NEWEST && record.founding.lineage.pedigree.history.is_some())
+        self.read().is_ok_and(|record| {
+            record.newest_format() == NEWEST && record.founding.lineage.pedigree.history.is_some()
+        })
     }
 
     /// Changes the format from 6 to 7, durably.

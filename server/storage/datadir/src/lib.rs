@@ -36,6 +36,7 @@ mod upgrade;
 pub mod url;
 
 pub use advice::{IF_MAJORITY_LOST, IF_NOT_FOLLOWING, IF_REMOVED};
+pub use database_file::DatabaseFile;
 pub use directory::DataDir;
 pub use etcd_files::EtcdFiles;
 pub use files::{make_dir, write};
@@ -44,12 +45,11 @@ pub use founding::{
     Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls, parse_initial_cluster,
 };
 pub use layout::{COVERED_FILE, LOG_END_FILE, NewDirs, Places};
+pub use marker::Marker;
 pub use modes::{make_files_private, usual_mode};
 pub use moves::replacement::{Rejoin, Replaced};
 pub use open_files::storage_files_max;
 pub use record::{Cause, Fence};
 pub use repairs::{Forbidden, Repair, Repairs};
-pub use database_file::DatabaseFile;
-pub use marker::Marker;
 pub use reserve::Reserve;
 pub use survey::{Disk, Emptied, Flaw, Interrupted, LoneLog, Marks};

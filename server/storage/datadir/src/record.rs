@@ -151,7 +151,11 @@ impl Record {
 
     /// The format in the first line, if it is 6 or higher.
     pub fn newest_format(&self) -> u32 {
-        if self.founding.lineage == Lineage::default() && !self.is_raised { WITH_RECORDS_IN_SNAP } else { NEWEST }
+        if self.founding.lineage == Lineage::default() && !self.is_raised {
+            WITH_RECORDS_IN_SNAP
+        } else {
+            NEWEST
+        }
     }
 
     pub fn has_pending_moves(&self) -> bool {

@@ -216,7 +216,9 @@ fn only_file(wal: &Path) -> Result<PathBuf, Refusal> {
     let mut files = Vec::new();
     for entry in fs::read_dir(wal).map_err(io)? {
         let path = entry.map_err(io)?.path();
-        if path.extension().is_some_and(|extension| extension == "wal") && !path.ends_with(crate::marker::GUARD) {
+        if path.extension().is_some_and(|extension| extension == "wal")
+            && !path.ends_with(crate::marker::GUARD)
+        {
             files.push(path);
         }
     }

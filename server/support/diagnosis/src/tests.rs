@@ -178,7 +178,13 @@ fn each_trouble_has_its_finding() {
             "3 was added to the cluster, but has never started",
         ),
         (|c| (0..3).for_each(|at| status(c, at).leader = 0), Fault, "leader", "", "although enough members"),
-        (|c| c.members[0].database_file_obstacle = "db has no data".into(), Warning, "database-file", "n1", "On n1, db has no"),
+        (
+            |c| c.members[0].database_file_obstacle = "db has no data".into(),
+            Warning,
+            "database-file",
+            "n1",
+            "On n1, db has no",
+        ),
         (|c| c.members[0].archive_failing = true, Warning, "archive", "n1", "n1 cannot write to the archive"),
         (|c| status(c, 1).leader = 0, Fault, "leader", "n2", "n2 knows no leader"),
         (

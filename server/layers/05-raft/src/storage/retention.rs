@@ -170,7 +170,10 @@ pub(crate) mod tests {
             retention.purgeable(LogIndex::new(ENTRIES), LogIndex::MAX, LogIndex::MAX),
             LogIndex::new(ENTRIES - ENTRIES_MAX)
         );
-        assert_eq!(retention.purgeable(LogIndex::new(ENTRIES_MAX), LogIndex::MAX, LogIndex::MAX), LogIndex::NONE);
+        assert_eq!(
+            retention.purgeable(LogIndex::new(ENTRIES_MAX), LogIndex::MAX, LogIndex::MAX),
+            LogIndex::NONE
+        );
     }
 
     /// Regression: a member that had missed 5 MB of small writes needed a whole state.
@@ -179,7 +182,8 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let configured = Retention { bytes_max: u64::MAX, ..long(dir.path()) };
         let covered = LogIndex::new(ENTRIES_BY_DEFAULT + 100);
-        let purgeable = |retention: &Retention| retention.purgeable(covered, LogIndex::MAX, LogIndex::new(10));
+        let purgeable =
+            |retention: &Retention| retention.purgeable(covered, LogIndex::MAX, LogIndex::new(10));
         assert_eq!(purgeable(&configured), covered - ENTRIES_MAX);
         let retention = Retention { entries_max: ENTRIES_BY_DEFAULT, ..configured };
         assert_eq!(purgeable(&retention), LogIndex::new(10));
@@ -198,7 +202,10 @@ pub(crate) mod tests {
             "it does not grow without limit"
         );
         let retention = Retention { bytes_max: u64::MAX, ..retention };
-        assert_eq!(retention.purgeable(LogIndex::new(ENTRIES), LogIndex::new(10), LogIndex::MAX), LogIndex::new(10));
+        assert_eq!(
+            retention.purgeable(LogIndex::new(ENTRIES), LogIndex::new(10), LogIndex::MAX),
+            LogIndex::new(10)
+        );
         assert_eq!(
             retention.purgeable(LogIndex::new(ENTRIES), LogIndex::new(ENTRIES), LogIndex::MAX),
             LogIndex::new(ENTRIES - ENTRIES_MAX),

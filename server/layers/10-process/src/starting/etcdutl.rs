@@ -37,7 +37,13 @@ pub(super) async fn restore_snapshot(config: &Config, dir: &DataDir) -> anyhow::
     let token = &config.flags.initial_cluster_token;
     // A member's copy has no digest.
     let skips_digest = snapshot::marker::is_copy(&snapshot).then_some("--skip-hash-check".into());
-    as_only_member(config, [snapshot].into_iter().chain(skips_digest), &dir.places().snapshot_scratch(), token).await?;
+    as_only_member(
+        config,
+        [snapshot].into_iter().chain(skips_digest),
+        &dir.places().snapshot_scratch(),
+        token,
+    )
+    .await?;
     dir.finish(&Interrupted::Installation)
 }
 

@@ -55,9 +55,12 @@ impl Provenance {
         let mut head = Vec::new();
         File::open(path)?.take(2 * PAGE_SIZE as u64).read_to_end(&mut head)?;
         let pages = head.chunks(PAGE_SIZE);
-        let metas = pages.filter_map(|page| Some((Meta::parse(page.get(HEADER_LEN..)?.first_chunk()?).ok()?, page)));
+        let metas =
+            pages.filter_map(|page| Some((Meta::parse(page.get(HEADER_LEN..)?.first_chunk()?).ok()?, page)));
         Ok(match metas.max_by_key(|(meta, _)| meta.txid) {
-            Some((meta, page)) if meta.sequence == SIGNATURE => note_in(page).map_or(Self::Changed, Self::Appended),
+            Some((meta, page)) if meta.sequence == SIGNATURE => {
+                note_in(page).map_or(Self::Changed, Self::Appended)
+            }
             _ => Self::Other,
         })
     }
@@ -143,7 +146,7 @@ impl Appender {
         let mut tree = Tree::sharing(self.leaves.remove(name).unwrap_or_default());
         rows(&mut |key, value| {
             check_row(name, key, value, &tree.last_key)?;
-            if fnv1a(key).rotate_right(32).is_multiple_of(ROWS_PER_CUT.into()) {
+            if crc32c::crc32c(key).is_multiple_of(ROWS_PER_CUT) {
                 tree.cut(&mut pages)?;
             }
             tree.row(&mut pages, 0, key, value.len(), &[value])

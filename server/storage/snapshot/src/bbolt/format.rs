@@ -173,7 +173,8 @@ impl Meta {
 
     /// The meta page with this number.
     pub(super) fn to_page(self, id: u64) -> Vec<u8> {
-        let mut page = [&Header { id, kind: META, count: 0, overflow: 0 }.to_bytes()[..], &self.to_bytes()].concat();
+        let mut page =
+            [&Header { id, kind: META, count: 0, overflow: 0 }.to_bytes()[..], &self.to_bytes()].concat();
         page.resize(PAGE_SIZE, 0);
         page
     }
@@ -204,7 +205,14 @@ mod tests {
 
     #[test]
     fn a_meta_is_decoded_and_every_flipped_bit_is_noticed() {
-        let meta = Meta { page_size: 4096, root: 3, sequence: 5, freelist: NO_FREELIST, high_water: 1 << 40, txid: 7 };
+        let meta = Meta {
+            page_size: 4096,
+            root: 3,
+            sequence: 5,
+            freelist: NO_FREELIST,
+            high_water: 1 << 40,
+            txid: 7,
+        };
         let bytes = meta.to_bytes();
         assert_eq!(Meta::parse(&bytes), Ok(meta));
         for at in 0..META_LEN * 8 {

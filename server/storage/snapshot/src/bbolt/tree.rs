@@ -7,7 +7,8 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::format::{
-    BRANCH, BranchElement, CHILDREN_MIN, ELEMENT_LEN, HEADER_LEN, Header, INLINE_FRACTION, LEAF, LeafElement, bucket_bytes,
+    BRANCH, BranchElement, CHILDREN_MIN, ELEMENT_LEN, HEADER_LEN, Header, INLINE_FRACTION, LEAF, LeafElement,
+    bucket_bytes,
 };
 use super::{PAGE_SIZE, Unwritable};
 
@@ -207,7 +208,8 @@ pub(super) struct Tree {
 impl Tree {
     /// A tree that continues a written one. `edge` has the children that the last page of each level keeps, the lowest level first.
     pub(super) fn after(edge: Edge, last_key: Vec<u8>) -> Self {
-        let mut branches: Vec<Branch> = edge.into_iter().map(|children| Branch { children, ..Branch::default() }).collect();
+        let mut branches: Vec<Branch> =
+            edge.into_iter().map(|children| Branch { children, ..Branch::default() }).collect();
         branches.iter_mut().for_each(Branch::refit);
         Self { branches, last_key, ..Self::default() }
     }
@@ -294,7 +296,10 @@ impl Tree {
     }
 
     /// Writes the remaining pages of a bucket. Returns its entry, and the length of that. In the first pass, the entry lacks the rows.
-    pub(super) fn end_bucket<E: From<Unwritable>>(&mut self, pages: &mut Pages<'_, E>) -> Result<(Vec<u8>, usize), E> {
+    pub(super) fn end_bucket<E: From<Unwritable>>(
+        &mut self,
+        pages: &mut Pages<'_, E>,
+    ) -> Result<(Vec<u8>, usize), E> {
         if !self.is_inline() {
             let entry = bucket_bytes(self.end(pages)?);
             return Ok((entry.to_vec(), entry.len()));

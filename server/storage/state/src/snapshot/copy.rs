@@ -108,7 +108,9 @@ impl Copy {
     /// # Errors
     /// If the state cannot be read.
     pub fn resume(reader: &Reader, path: &Path, owner: u64) -> Result<Resumed, Fault> {
-        let Some(stamp) = Stamp::of_file(path).filter(|stamp| stamp.owner == owner) else { return Ok(Resumed::Unfit) };
+        let Some(stamp) = Stamp::of_file(path).filter(|stamp| stamp.owner == owner) else {
+            return Ok(Resumed::Unfit);
+        };
         let source = reader.source();
         let tail = source.views.tails().add(stamp.revision);
         let snapshot = source.storage.snapshot();
@@ -117,11 +119,19 @@ impl Copy {
             return Ok(Resumed::Ahead);
         }
         // A lone member that has lost the end of its log gives the same revisions to other writes.
-        if progress.compacted > stamp.revision || last_record(&snapshot, stamp.revision)? != stamp.last_record {
+        if progress.compacted > stamp.revision || last_record(&snapshot, stamp.revision)? != stamp.last_record
+        {
             return Ok(Resumed::Unfit);
         }
         let Some((output, appender)) = open(path) else { return Ok(Resumed::Unfit) };
-        Ok(Resumed::Continued(Box::new(Self { output, appender, tail, stamp, table_writes: None, table_bytes: 0 })))
+        Ok(Resumed::Continued(Box::new(Self {
+            output,
+            appender,
+            tail,
+            stamp,
+            table_writes: None,
+            table_bytes: 0,
+        })))
     }
 
     /// Adds all that the state has applied since the last commit. Writes nothing if that is nothing.
@@ -175,7 +185,12 @@ impl Copy {
         Stamp::of_file(path).map(|stamp| stamp.revision)
     }
 
-    fn commit(&mut self, source: &Source, is_first: bool, goes_on: &mut dyn FnMut() -> bool) -> Result<(), ExportError> {
+    fn commit(
+        &mut self,
+        source: &Source,
+        is_first: bool,
+        goes_on: &mut dyn FnMut() -> bool,
+    ) -> Result<(), ExportError> {
         let table_writes = source.storage.table_writes_ended();
         let newest = || Image::of(&source.storage, &|| true);
         let (mut image, older) = self.tail.advance(newest, Image::revision)?.ok_or(ExportError::Unwanted)?;
@@ -199,7 +214,11 @@ impl Copy {
     }
 
     /// Adds the records of a snapshot that the file lacks.
-    fn add_records(&mut self, snapshot: &DbSnapshot<'_>, goes_on: &mut dyn FnMut() -> bool) -> Result<(), ExportError> {
+    fn add_records(
+        &mut self,
+        snapshot: &DbSnapshot<'_>,
+        goes_on: &mut dyn FnMut() -> bool,
+    ) -> Result<(), ExportError> {
         let Self { output, appender, stamp, .. } = self;
         let revision = Progress::read(snapshot)?.revision;
         let len_before = appender.len();
@@ -276,7 +295,16 @@ impl Stamp {
 
     fn to_note(&self) -> Note {
         let &Self { owner, applied, revision, finished, last_record, record_bytes, record_page_bytes } = self;
-        [owner, applied, revision as u64, finished as u64, last_record.into(), record_bytes, record_page_bytes, 0]
+        [
+            owner,
+            applied,
+            revision as u64,
+            finished as u64,
+            last_record.into(),
+            record_bytes,
+            record_page_bytes,
+            0,
+        ]
     }
 }
 
@@ -296,7 +324,10 @@ impl Output {
 
     fn sync(&mut self) -> Result<(), Fault> {
         self.unsynced_bytes = 0;
-        self.file.flush().and_then(|()| self.file.get_ref().sync_data()).map_err(|error| self.fault(error))?;
+        self.file
+            .flush()
+            .and_then(|()| self.file.get_ref().sync_data())
+            .map_err(|error| self.fault(error))?;
         // The member never reads these pages, so they need not push others out of memory.
         fadvise(self.file.get_ref(), 2 * snapshot::bbolt::PAGE_SIZE as u64, None, Advice::DontNeed).ok();
         Ok(())

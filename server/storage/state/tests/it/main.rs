@@ -1,5 +1,6 @@
 //! The integration tests of the state machine. They are one program, because each program takes seconds to link.
 
+mod copy;
 mod hash;
 mod install;
 mod model;

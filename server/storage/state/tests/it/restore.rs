@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::generate::{Generator, MEMBERS};
+use crate::support::naive::Naive;
 use crate::support::world::{End, World, options};
 use bytes::Bytes;
 use numbering::{LeaseId, LogIndex};
@@ -103,10 +104,14 @@ fn raise(image: &Database, dir: &Path, bump: u64) -> Database {
 
 /// Restores a file to a new world, and applies the changes that a restore makes to the model of the original world.
 fn restored(file: &Path, original: &World, bump: Option<u64>) -> (World, Restored) {
+    restored_as(file, original.model.clone(), bump)
+}
+
+/// The same, for the model of a world.
+pub fn restored_as(file: &Path, mut model: Naive, bump: Option<u64>) -> (World, Restored) {
     let dir = tempfile::tempdir().expect("a folder");
     let done = import(file, dir.path(), bump).expect("restored");
     let Restore { applied, membership, nodes } = parameters();
-    let mut model = original.model.clone();
     let member = |node: Node| proto::etcdserverpb::Member {
         id: node.id,
         name: node.name,
