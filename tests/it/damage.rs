@@ -10,7 +10,7 @@ mod repairs;
 mod rules;
 mod salvage;
 mod sectors;
-mod tables;
+pub mod tables;
 pub mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -16,6 +16,7 @@ use tests::{Client, Cluster, Member, Options, Program, Shape, eventually};
 
 use crate::cluster::catch_up::{ENTRIES, fill, with_short_logs};
 use crate::cluster::move_leader;
+use crate::damage::tables::{self, Block};
 
 pub fn database(member: &Member) -> PathBuf {
     member.data_dir().join("member/snap/db")
@@ -95,7 +96,8 @@ async fn has_one_revision(file: &Path, history: &History) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_during_writes_compactions_rewrites_transfers_and_kills_have_one_revision() -> Result<()> {
+async fn copies_during_writes_compactions_rewrites_transfers_repairs_and_kills_have_one_revision()
+-> Result<()> {
     let seed = seeds::first();
     println!("SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
@@ -112,6 +114,7 @@ async fn copies_during_writes_compactions_rewrites_transfers_and_kills_have_one_
             3 => cluster[2].kill().await?,
             // The member then needs a transfer.
             4 if turn < 6 => drop(fill(&[cluster.client(0)], 0, ENTRIES, 10).await?),
+            4 => tables::flip(&cluster[2].data_dir(), "rev", Block::Data)?,
             5 => cluster[2].start_again().await?,
             _ => {}
         }
@@ -119,6 +122,10 @@ async fn copies_during_writes_compactions_rewrites_transfers_and_kills_have_one_
         copies.push(cluster.dir().join(format!("copy-{turn}")));
         cp(&database(&cluster[2]), &copies[turn])?;
     }
+    // This finds the damage, unless the member has found it before.
+    cluster.client(2).maintenance.defragment(pb::DefragmentRequest {}).await.ok();
+    copies.push(cluster.dir().join("copy-in-repair"));
+    cp(&database(&cluster[2]), &copies[12])?;
     let revision = cluster.client(0).put("last", "").await?.revision;
     until_copied(&cluster[2], revision).await?;
     if writer.is_finished() {

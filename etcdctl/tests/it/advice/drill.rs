@@ -147,8 +147,10 @@ impl Drill {
     fn salvage_the_last_copy(&mut self) {
         self.hosts.repeat(1, "ETCDCTL_ENDPOINTS=https://10.0.0.1:2379 etcdctl get quota");
         (2..=3).for_each(|host| self.lose(host));
+        self.hosts.run(1, "systemctl kill etcd");
+        self.hosts.run(1, &self.guide.block("members-have-different-histories", 0));
         self.hosts
-            .run(1, "systemctl kill etcd; rm /root/restore.db /var/lib/etcd/member/snap/state/*/MANIFEST-*");
+            .run(1, "rm /root/dropped.db /root/restore.db /var/lib/etcd/member/snap/state/*/MANIFEST-*");
         // Without the manifest, the tool cannot know that it has all table files.
         let salvage = self.guide.block("the-last-copy-is-damaged", 0);
         self.hosts.run(1, &format!("{} --accept-loss", salvage.trim_end()));
