@@ -67,6 +67,9 @@ pub struct Args {
     /// Instead of the cases: puts on our server with and without an archive.
     #[arg(long, conflicts_with = "kubernetes")]
     pub archive: bool,
+    /// Instead of the cases: puts on our server with and without its copy at `member/snap/db`, and on etcd.
+    #[arg(long)]
+    pub database_file: bool,
     /// Instead of the cases: runs each operation on our server at its usual size and at ten times that size. Fails
     /// if the CPU time or the memory of an operation grows faster than its result.
     #[arg(long)]

@@ -36,6 +36,10 @@ async fn main() -> Result<()> {
         return kubernetes::run(args.servers(etcd)?.map(|(name, program)| (name, args.shape(program))), plan)
             .await;
     }
+    if args.database_file {
+        println!("{}", benches::database_file::cost_of_puts(&etcd, data, args.pairs, args.scale).await?);
+        return Ok(());
+    }
     if let Some(minutes) = args.uptime {
         return uptimes(etcd, minutes, &args).await;
     }

@@ -131,11 +131,11 @@ impl Side {
             table.add(self.name, [("median", 0.5), ("p99", 0.99)].map(figure));
         }
         table.add(self.name, [("memory, MiB", turn.rss_mib())]);
-        // The busiest thread, which more cores do not relieve.
-        table.add(
-            self.name,
-            threads.get("raft").map(|us| ("µs of the leader's thread `raft` per write", *us)),
-        );
+        // The first is the busiest thread, which more cores do not relieve.
+        for thread in ["raft", "database-file"] {
+            let name = format!("µs of the leader's thread `{thread}` per write");
+            table.add(self.name, threads.get(thread).map(|us| (name, *us)));
+        }
         Ok(())
     }
 

@@ -13,6 +13,7 @@ pub mod cases;
 pub mod cluster;
 pub mod compaction;
 pub mod comparison;
+pub mod database_file;
 pub mod drill;
 pub mod growth;
 pub mod kubernetes;
