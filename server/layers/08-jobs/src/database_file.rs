@@ -53,6 +53,7 @@ impl Running {
             stopping,
             stop_began: None,
             is_allowed: false,
+            may_resume: true,
             copy: None,
             current_at: Instant::now(),
             failure: None,
@@ -94,6 +95,8 @@ struct Keeper {
     stop_began: Option<Instant>,
     /// True once the directory has the format for the file.
     is_allowed: bool,
+    /// True until the file of the last process was judged.
+    may_resume: bool,
     /// `None`: the path has no file that this thread can continue.
     copy: Option<Copy>,
     /// When the file last had all changes.
@@ -151,12 +154,13 @@ impl Keeper {
             return Err(Obstacle::Fenced);
         }
         self.check_room(0)?;
-        if self.copy.is_none() {
+        if self.may_resume {
             match Copy::resume(self.node.reader(), &self.file.path(), self.owner()).map_err(failed)? {
                 Resumed::Continued(copy) => self.copy = Some(*copy),
                 Resumed::Ahead => return Ok(()),
                 Resumed::Unfit => {}
             }
+            self.may_resume = false;
         }
         self.append();
         let is_wanted = self.copy.as_ref().is_none_or(|copy| {
@@ -182,7 +186,7 @@ impl Keeper {
                 self.current_at = began;
             }
             None | Some(Err(ExportError::Unwanted)) => {}
-            Some(Err(error)) => self.failure = Some((failed(error), began)),
+            Some(Err(error)) => warn!(%error, "cannot append to the copy of the data in etcd's format"),
         }
     }
 
