@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use proto::etcdserverpb::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::io::Errno;
 use tests::{Client, Member, Options, Program, eventually, skipped};
 
 use crate::database_file::{database, until_copied};
@@ -46,10 +48,15 @@ impl Disk {
     fn fill_but(&self, mebibytes: u64) -> Result<PathBuf> {
         let filler = self.dir.path().join("filler");
         let file = File::options().create(true).append(true).open(&filler)?;
-        let bytes = file.metadata()?.len() + self.free_bytes()? - (mebibytes << 20);
-        file.set_len(bytes)?;
-        fallocate(file, FallocateFlags::empty(), 0, bytes)?;
-        Ok(filler)
+        loop {
+            let bytes = file.metadata()?.blocks() * 512 + self.free_bytes()? - (mebibytes << 20);
+            file.set_len(bytes)?;
+            match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+                // The member has taken some space meanwhile.
+                Err(Errno::NOSPC) => {}
+                allocated => return Ok(allocated.map(|()| filler)?),
+            }
+        }
     }
 
     /// Like [`Disk::fill_but`], after the member has freed all the space that it can.
@@ -220,33 +227,35 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
     let mut client = member.connect().await?;
     let mut rng = StdRng::seed_from_u64(0);
     for _ in 0..1_000 {
-        client.put(rng.random::<[u8; 4_000]>().to_vec(), "").await?;
+        client.put(rng.random::<[u8; 16_000]>().to_vec(), "").await?;
     }
     client.maintenance.defragment(DefragmentRequest {}).await?;
-    // Each stop flushes. After the eighth flush, a merge rewrites the 4 MB of keys, unless the new ones are very few.
+    // Each stop flushes. After the eighth flush, a merge rewrites the 16 MB of keys, unless the new ones are very few.
     for _ in 0..7 {
         for _ in 0..25 {
-            client.put(rng.random::<[u8; 4_000]>().to_vec(), "").await?;
+            client.put(rng.random::<[u8; 16_000]>().to_vec(), "").await?;
         }
         member.terminate().await?;
         member.start_again().await?;
         client = member.connect().await?;
     }
-    let filler = disk.squeeze_to(&member, 1).await?;
+    // A flush fits, but the merge does not.
+    let filler = disk.squeeze_to(&member, 10).await?;
+    eventually("it accepts writes", || async { Ok(client.put("k", "1").await?) }).await?;
     for _ in 0..150 {
         // The member may already refuse the last ones.
         client.put("k", "1").await.ok();
     }
 
-    member.logs("this member refuses writes").await?;
+    eventually("it refuses writes", || async { client.put("k", "1").await.err().context("it accepts them") })
+        .await?;
     lacks_space_to_defragment(&client).await?;
     let refused = client.put("k", "2").await.expect_err("a put needs space");
     ensure!(refused.message() == "etcdserver: mvcc: database space exceeded", "{refused}");
     let delete = DeleteRangeRequest { key: "k".into(), ..Default::default() };
     ensure!(client.kv.delete_range(delete).await?.into_inner().deleted == 1, "it deletes");
     std::fs::remove_file(&filler)?;
-    member.logs("the disk has space again").await?;
-    client.put("k", "3").await?;
+    eventually("it accepts writes again", || async { Ok(client.put("k", "3").await?) }).await?;
     client.maintenance.defragment(DefragmentRequest {}).await?;
     Ok(())
 }

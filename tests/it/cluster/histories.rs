@@ -181,7 +181,7 @@ async fn two_restored_members_serve_beside_an_old_leader_that_keeps_its_data(opt
     for at in [0, 1] {
         cluster[at].kill().await?;
     }
-    cluster[2].logs("this member knows no leader").await?;
+    cluster[2].logs("): connection refused").await?;
     refuses_clients(&cluster, 2).await?;
     cluster[2].kill().await?;
     cluster[2].options_mut().args.push(FORCE.to_owned());

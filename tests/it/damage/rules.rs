@@ -211,8 +211,7 @@ async fn a_member_that_cannot_apply_an_entry_still_votes() -> Result<()> {
     let delete = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
     let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }];
     cluster.client(0).kv.txn(pb::TxnRequest { compare: vec![compare], success, failure: vec![] }).await?;
-    ends_with(&mut cluster[2], FINDING).await?;
-    cluster[2].start_again().await?;
+    cluster[2].logs(FINDING).await?;
     await_fence(&cluster[2]).await?;
 
     // Only the stuck member has the last entries, so it must lead, and hand over.

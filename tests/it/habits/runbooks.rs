@@ -57,7 +57,7 @@ fn old_files(member: &Member) -> Result<PathBuf> {
 async fn an_emptied_lone_member_starts_empty() -> Result<()> {
     let (mut member, _) = used().await?;
     script(&member.data_dir(), &format!("cp member/snap/db ../copy; {EMPTY}; cp ../copy member/snap/db"))?;
-    refuses(&mut member, "only a marker and no backup").await?;
+    refuses(&mut member, "is a copy of a member's data").await?;
     script(&member.data_dir(), EMPTY)?;
     has(&mut member, &[]).await?;
     ensure!(old_files(&member)?.join("quorate-format").exists());

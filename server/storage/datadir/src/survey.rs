@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Context;
 use rustix::io::Errno;
-use snapshot::marker::is_marker_file;
+use snapshot::marker::{is_copy, is_marker_file};
 
 use crate::access::is_denied;
 use crate::etcd_files::{self, EtcdFiles, has_database};
@@ -119,7 +119,7 @@ pub(crate) fn disk(places: &Places) -> anyhow::Result<Disk> {
         return Ok(Disk::Interrupted(interrupted));
     }
     if in_place::has_snapshot(places) && !places.has_log_of_etcd() {
-        return Ok(Disk::Snapshot(Flaw(etcd_files::without_log(places, false))));
+        return Ok(Disk::Snapshot(without_log(places)));
     }
     if has_restore_beside_data(places) {
         return Ok(Disk::RestoreBesideData(in_place::check_restore(places).err().map(|cause| {
@@ -153,6 +153,18 @@ fn interrupted(places: &Places) -> Option<Interrupted> {
     } else {
         None
     }
+}
+
+fn without_log(places: &Places) -> Flaw {
+    let db = places.database();
+    Flaw(match is_copy(&db) {
+        true => format!(
+            "{} is a copy of a member's data, and there is no log beside it: restore it with `etcdutl snapshot restore --skip-hash-check`, \
+             or start once with --force-new-cluster to make it a cluster of one",
+            db.display()
+        ),
+        false => etcd_files::without_log(places, false),
+    })
 }
 
 fn has_restore_beside_data(places: &Places) -> bool {
