@@ -80,6 +80,8 @@ async fn has_one_revision(file: &Path, history: &History) -> Result<()> {
         let output = Command::new(etcdutl).args(["snapshot", "status"]).arg(file).output()?;
         ensure!(output.status.success(), "{output:?}");
     }
+    let output = Command::new(Program::etcdutl()).args(["snapshot", "verify"]).arg(file).output()?;
+    ensure!(output.status.success(), "{output:?}");
     let member = restored(file).await?;
     let list = member.connect().await?.list("k/").await?;
     let revision = list.header.context("a header")?.revision;
@@ -230,5 +232,29 @@ async fn the_text_marker_frees_the_space() -> Result<()> {
     member.start_again().await?;
     member.terminate().await?;
     ensure!(fs::read_to_string(database(&member))?.contains("no backup"));
+    Ok(())
+}
+
+/// Regression: the text marker replaced the only sound copy of the data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_member_keeps_its_last_copy_and_the_salvage_names_it() -> Result<()> {
+    let mut member = Member::start(Program::ours()).await?;
+    fill(&[member.connect().await?], 0, 200, 1_000).await?;
+    member.terminate().await?;
+    tables::flip(&member.data_dir(), "rev", Block::Data)?;
+    member.start_again().await?;
+    ensure!(member.connect().await?.list("fill/").await.is_err(), "it has not found the damage");
+    member.terminate().await?;
+    member.options_mut().args.push("--db-marker=text".to_owned());
+    member.start_again().await?;
+    member.terminate().await?;
+
+    let last = member.data_dir().join("member/snap/last-copy.db");
+    let mut salvage = Command::new(Program::etcdutl());
+    let output = salvage.args(["snapshot", "salvage"]).arg(member.data_dir()).arg(member.dir().join("saved")).output()?;
+    let advice = format!("{} has all data up to revision 201", last.display());
+    ensure!(String::from_utf8_lossy(&output.stdout).contains(&advice), "{output:?}");
+    let restored = restored(&last).await?;
+    ensure!(restored.connect().await?.list("fill/").await?.kvs.len() == 200);
     Ok(())
 }

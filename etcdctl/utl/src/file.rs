@@ -60,6 +60,10 @@ pub fn refuse_marker(path: &Path) -> Result<(), Failure> {
         let text = "is no backup: it only marks the directory of a member; save a backup with `etcdctl snapshot save`";
         return Err(Failure::general(format!("{} {text}", path.display())));
     }
+    if snapshot::marker::is_unreadable_link(path) {
+        let text = "has no data: its member had given the file up, and its log says why; save a backup with `etcdctl snapshot save`";
+        return Err(Failure::general(format!("{} {text}", path.display())));
+    }
     Ok(())
 }
 

@@ -129,7 +129,7 @@ impl Restore {
         let _salvaged = match source_dir.map(|dir| marker::redirect(&dir, &mut request)).transpose() {
             // As with etcd, the flag accepts the file as it is.
             Err(_) if self.skip_hash_check && snapshot::marker::is_copy(path) => {
-                let text = "restoring the member's copy of its data, which lacks the last seconds unless the member has stopped regularly";
+                let text = "restoring the member's copy of its data, which lacks the last seconds unless the member has stopped cleanly";
                 console("warn", text, &[("path", Value::Text(&path.display().to_string()))]);
                 None
             }

@@ -120,7 +120,8 @@ fn advise_copy(places: &Places) -> Option<String> {
     let mut paths = [places.database(), places.last_copy()].into_iter();
     let (revision, path) = paths.find_map(|path| Some((Copy::revision_of(&path)?, path)))?;
     Some(format!(
-        "{} has all data up to revision {revision}: copy that file to another folder, and restore the copy with --skip-hash-check",
+        "{} has all data up to revision {revision}, and no later write: copy that file to another folder, and restore the copy with \
+         --skip-hash-check --bump-revision=1000000000 --mark-compacted",
         path.display()
     ))
 }

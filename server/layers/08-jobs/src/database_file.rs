@@ -77,9 +77,9 @@ impl Running {
 /// The reason why the file is not up to date.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
-    #[error("its disk lacks {} for it; enlarge the disk, or set --db-marker=text", diagnosis::text::size(*.0 as i64))]
+    #[error("its disk lacks at least {} for it; enlarge the disk, or move other files off it", diagnosis::text::size(*.0 as i64))]
     NoRoom(u64),
-    #[error("the member's data is damaged, or differs from the others'; it comes back after the repair")]
+    #[error("the member's data is damaged, or differs from the others'; the file comes back after a repair or a restore")]
     Fenced,
     #[error("a new file is not whole yet")]
     Unfinished,

@@ -113,13 +113,16 @@ impl DatabaseFile {
         }
     }
 
-    /// At a start without a copy: puts this marker at the path, and frees the space of earlier copies.
+    /// At a start without a copy: puts this marker at the path. The copy of a fenced member moves aside, because it may be the last sound one.
     pub(crate) fn replace_by(&self, marker: Marker) {
         self.abandon();
+        let is_needed = is_copy(&self.path()) && !matches!(self.format().fence(), Ok(None));
+        if is_needed && let Err(error) = self.give_up(true) {
+            return warn!(error = format!("{error:#}"), "cannot set the copy of the data in etcd's format aside");
+        }
         marker::set(&self.path(), marker);
         if !is_copy(&self.path()) {
-            // Usually there is none. Both do no harm.
-            fs::remove_file(self.places.last_copy()).ok();
+            // Usually there is none, and it does no harm.
             fs::remove_file(self.places.wal.join(GUARD)).ok();
         }
     }

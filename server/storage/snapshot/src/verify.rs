@@ -89,8 +89,12 @@ pub fn verify(path: &Path, progress: &mut impl FnMut(u64, u64)) -> Result<Report
     let opened = Database::open(path);
     let image_len = opened.as_ref().map_or(0, Database::image_len);
     let of = file_len + 2 * image_len;
+    let is_copy = crate::marker::is_copy(path);
     match file::verify(path, &mut |done, _| progress(done, of)) {
         Ok(_) => {}
+        Err(Error::DigestMissing { .. }) if is_copy => {
+            report.note(Place::NONE, "a copy of member/snap/db has no SHA-256: restore it with --skip-hash-check");
+        }
         Err(Error::DigestMissing { .. }) => report.error(Place::NONE, "no SHA-256 at the end of the file"),
         Err(Error::DigestMismatch { expected, got, .. }) => {
             report.error(
@@ -106,7 +110,7 @@ pub fn verify(path: &Path, progress: &mut impl FnMut(u64, u64)) -> Result<Report
     };
     report.image_len = image_len;
     let tail = file_len - image_len;
-    if tail != 0 && tail != DIGEST_LEN as u64 {
+    if tail != 0 && tail != DIGEST_LEN as u64 && !is_copy {
         report.note(Place::NONE, format!("{tail} bytes after the image"));
     }
     let problems = database.check(&mut |done, _| progress(file_len + done, of))?;
