@@ -251,7 +251,11 @@ async fn a_damaged_member_keeps_its_last_copy_and_the_salvage_names_it() -> Resu
 
     let last = member.data_dir().join("member/snap/last-copy.db");
     let mut salvage = Command::new(Program::etcdutl());
-    let output = salvage.args(["snapshot", "salvage"]).arg(member.data_dir()).arg(member.dir().join("saved")).output()?;
+    let output = salvage
+        .args(["snapshot", "salvage"])
+        .arg(member.data_dir())
+        .arg(member.dir().join("saved"))
+        .output()?;
     let advice = format!("{} has all data up to revision 201", last.display());
     ensure!(String::from_utf8_lossy(&output.stdout).contains(&advice), "{output:?}");
     let restored = restored(&last).await?;

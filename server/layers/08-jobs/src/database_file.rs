@@ -79,7 +79,9 @@ impl Running {
 enum Obstacle {
     #[error("its disk lacks at least {} for it; enlarge the disk, or move other files off it", diagnosis::text::size(*.0 as i64))]
     NoRoom(u64),
-    #[error("the member's data is damaged, or differs from the others'; the file comes back after a repair or a restore")]
+    #[error(
+        "the member's data is damaged, or differs from the others'; the file comes back after a repair or a restore"
+    )]
     Fenced,
     #[error("a new file is not whole yet")]
     Unfinished,

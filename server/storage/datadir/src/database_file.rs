@@ -118,7 +118,10 @@ impl DatabaseFile {
         self.abandon();
         let is_needed = is_copy(&self.path()) && !matches!(self.format().fence(), Ok(None));
         if is_needed && let Err(error) = self.give_up(true) {
-            return warn!(error = format!("{error:#}"), "cannot set the copy of the data in etcd's format aside");
+            return warn!(
+                error = format!("{error:#}"),
+                "cannot set the copy of the data in etcd's format aside"
+            );
         }
         marker::set(&self.path(), marker);
         if !is_copy(&self.path()) {

@@ -93,7 +93,10 @@ pub fn verify(path: &Path, progress: &mut impl FnMut(u64, u64)) -> Result<Report
     match file::verify(path, &mut |done, _| progress(done, of)) {
         Ok(_) => {}
         Err(Error::DigestMissing { .. }) if is_copy => {
-            report.note(Place::NONE, "a copy of member/snap/db has no SHA-256: restore it with --skip-hash-check");
+            report.note(
+                Place::NONE,
+                "a copy of member/snap/db has no SHA-256: restore it with --skip-hash-check",
+            );
         }
         Err(Error::DigestMissing { .. }) => report.error(Place::NONE, "no SHA-256 at the end of the file"),
         Err(Error::DigestMismatch { expected, got, .. }) => {
