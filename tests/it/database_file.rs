@@ -185,6 +185,21 @@ async fn an_etcd_that_starts_by_mistake_exits_and_harms_nothing() -> Result<()> 
     until_copied(&member, client.put("later", "").await?.revision).await
 }
 
+/// Regression: the member took the new file for a foreign database, and did not start.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcds_offline_defragmentation_harms_nothing() -> Result<()> {
+    let (Some(_), Some(etcdutl)) = (Program::etcd_or_skip(), std::env::var_os("OFFICIAL_ETCDUTL_BIN")) else {
+        return Ok(());
+    };
+    let mut member = Member::start(Program::ours()).await?;
+    let revision = member.connect().await?.put("key", "").await?.revision;
+    member.terminate().await?;
+    let output = Command::new(etcdutl).args(["defrag", "--data-dir"]).arg(member.data_dir()).output()?;
+    ensure!(output.status.success() && Copy::revision_of(&database(&member)).is_none(), "{output:?}");
+    member.start_again().await?;
+    until_copied(&member, revision).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_becomes_the_data_of_a_member_only_on_request() -> Result<()> {
     let mut member = Member::start(Program::ours()).await?;
@@ -204,13 +219,21 @@ async fn a_copy_becomes_the_data_of_a_member_only_on_request() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_file_comes_back_and_a_foreign_one_is_not_replaced() -> Result<()> {
+async fn a_deleted_or_cut_file_comes_back_and_a_foreign_one_is_not_replaced() -> Result<()> {
     let mut member = Member::start(Program::ours()).await?;
     let client = member.connect().await?;
     let revision = client.put("key", "").await?.revision;
     until_copied(&member, revision).await?;
     fs::remove_file(database(&member))?;
     until_copied(&member, revision).await?;
+    fs::File::options().write(true).open(database(&member))?.set_len(8192)?;
+    let guard = member.data_dir().join("member/wal/not-for-etcd.wal");
+    fs::remove_file(&guard)?;
+    eventually("both files are whole again", || async {
+        ensure!(guard.exists() && database(&member).metadata()?.len() > 8192);
+        Ok(())
+    })
+    .await?;
 
     member.storage_is_current().await?;
     let snapshot = crate::snapshot::stream(&client).await?;
@@ -249,6 +272,8 @@ async fn a_damaged_member_keeps_its_last_copy_and_the_salvage_names_it() -> Resu
     member.start_again().await?;
     member.terminate().await?;
 
+    // The log would still have all writes.
+    fs::remove_dir_all(member.data_dir().join("member/wal"))?;
     let last = member.data_dir().join("member/snap/last-copy.db");
     let mut salvage = Command::new(Program::etcdutl());
     let output = salvage

@@ -321,8 +321,8 @@ async fn snapshots_can_be_restored_for_either_server() -> Result<()> {
             assert_eq!(Content::read(&client).await?, seen, "{what}");
             assert_eq!(watched(&client, seen.hash.1, seen.revision).await?, history, "{what}");
             disarm(&client).await.context(what.clone())?;
-            let raised = start_restored(to.clone(), &file, 1_000_000).await.context(what.clone())?;
-            let client = raised.connect().await?;
+            let raised_member = start_restored(to.clone(), &file, 1_000_000).await.context(what.clone())?;
+            let client = raised_member.connect().await?;
             let revision = seen.revision + 1_000_000;
             assert_eq!(watched(&client, seen.revision, revision).await?, Err(revision), "{what}");
             let raised = Content::read(&client).await?;
@@ -338,6 +338,7 @@ async fn snapshots_can_be_restored_for_either_server() -> Result<()> {
             // A snapshot of the restored member can be restored for both servers, too.
             let now = Content::read(&client).await?;
             let again = target.dir().join("again");
+            raised_member.storage_is_current().await?;
             std::fs::write(&again, stream(&client).await?)?;
             for last in [program(), etcd.clone()] {
                 let member = start_restored(last, &again, 0).await.context(what.clone())?;

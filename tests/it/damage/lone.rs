@@ -36,14 +36,22 @@ impl Lone {
             }
             member.start_again().await?;
         }
-        let client = member.connect().await?;
-        writes.put(&client, 2300..2500).await?;
-        writes.delete(&client, 7).await?;
-        match is_killed {
-            true => kill_at_rest(&mut member).await?,
-            false => drop(member.terminate().await?),
+        loop {
+            let client = member.connect().await?;
+            writes.put(&client, 2300..2500).await?;
+            writes.delete(&client, 7).await?;
+            match is_killed {
+                true => kill_at_rest(&mut member).await?,
+                false => drop(member.terminate().await?),
+            }
+            // RocksDB may just have merged all files into one level.
+            let levels: BTreeSet<i32> =
+                tables::list(&member.data_dir())?.iter().map(|table| table.level).collect();
+            if levels.len() > 1 {
+                return Ok(Self { member, writes, older });
+            }
+            member.start_again().await?;
         }
-        Ok(Self { member, writes, older })
     }
 
     /// Starts the member, and checks that it has one of the three right results.
@@ -82,8 +90,6 @@ async fn sweep(is_killed: bool) -> Result<()> {
     let dir = lone.member.data_dir();
     let sound = lone.member.dir().join("sound");
     files::copy(&dir, &sound)?;
-    let levels: BTreeSet<i32> = tables::list(&sound)?.iter().map(|table| table.level).collect();
-    ensure!(levels.len() > 1, "{levels:?}");
     let mut failures = Vec::new();
     for case in cases(&sound, &lone.older, 8)? {
         files::copy(&sound, &dir)?;

@@ -165,6 +165,9 @@ impl Keeper {
             self.may_resume = false;
         }
         self.append();
+        if self.copy.is_some() {
+            self.file.guard().map_err(failed)?;
+        }
         let is_wanted = self.copy.as_ref().is_none_or(|copy| {
             let is_outdated = self.defragmentations != self.node.defragmentations();
             self.stop_began.is_none() && (is_outdated || copy.is_wasteful(self.node.reader()))

@@ -1,11 +1,12 @@
 //! Simple facts about a member's files. Reading them needs no lock.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use snapshot::bbolt::Provenance;
+use snapshot::bbolt::{Database, Provenance};
 use snapshot::directory::is_database;
 use snapshot::marker::{GUARD, provenance};
+use snapshot::schema::{Bucket, member_key};
 
 use crate::files::{entries, files, holds_files, is_of_log, is_segment};
 use crate::layout::{ETCD_LOG, GIVING_BACK, LOCK, Places, RESERVE};
@@ -75,20 +76,38 @@ impl Places {
         Ok(logs)
     }
 
-    /// Returns true if the path of etcd's database has one that is not this member's copy. An etcd that is started by mistake writes to
-    /// that copy, but leaves no log.
+    /// Returns true if the path of etcd's database has one that is not this member's copy.
     ///
     /// # Errors
     /// If the file cannot be read.
     pub fn has_foreign_database(&self) -> io::Result<bool> {
         let db = self.database();
-        let is_own =
-            provenance(&db) == Provenance::Changed && self.record().exists() && !self.has_log_of_etcd();
         // Some file systems and copies turn a marker into an empty file.
-        Ok(!is_own && is_database(&db)? && db.metadata()?.len() > 0)
+        Ok(is_database(&db)? && db.metadata()?.len() > 0 && !self.has_changed_copy())
+    }
+
+    /// Returns true if etcd or its tools have written to the member's copy. They leave no log, and append no digest.
+    pub(crate) fn has_changed_copy(&self) -> bool {
+        let db = self.database();
+        let Some(member_id) = self.member_id().filter(|_| !self.has_log_of_etcd()) else { return false };
+        match provenance(&db) {
+            Provenance::Appended(_) => false,
+            Provenance::Changed => true,
+            // etcd's `etcdutl defrag` writes a new file, without the signature.
+            Provenance::Other => {
+                let lacks_digest = db.metadata().is_ok_and(|db| !snapshot::file::has_digest(db.len()));
+                self.wal.join(GUARD).exists() && lacks_digest && lists_member(&db, member_id).unwrap_or(false)
+            }
+        }
     }
 
     fn folders_of_state(&self) -> impl Iterator<Item = PathBuf> {
         entries(&self.states()).unwrap_or_default().into_iter()
     }
+}
+
+fn lists_member(db: &Path, id: u64) -> Result<bool, snapshot::bbolt::Error> {
+    let database = Database::open(db)?;
+    let Some(members) = database.bucket(Bucket::Members.name().as_bytes())? else { return Ok(false) };
+    Ok(members.get(member_key(id).as_bytes())?.is_some())
 }

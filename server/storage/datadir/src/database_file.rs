@@ -11,13 +11,16 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use durable::Batch;
-use snapshot::bbolt::Provenance;
-use snapshot::marker::{GUARD, is_copy, provenance};
+use snapshot::marker::{GUARD, is_copy};
 use tracing::warn;
 
 use crate::format::Format;
 use crate::layout::Places;
 use crate::marker::{self, Marker};
+
+/// The content of the guard. Jobs that clean up delete empty files.
+const GUARD_TEXT: &str =
+    "Keep this file. It makes an etcd exit, which would otherwise replace this folder.\n";
 
 /// The place of the copy.
 #[derive(Debug, Clone)]
@@ -86,7 +89,7 @@ impl DatabaseFile {
         self.ensure_own()?;
         let path = self.path();
         let last = self.places.last_copy();
-        let has_copy = provenance(&path) != Provenance::Other;
+        let has_copy = is_copy(&path) || self.places.has_changed_copy();
         if has_copy || !keeps {
             Batch::default().remove(&last).with_context(|| format!("remove {}", last.display()))?;
         }
@@ -102,11 +105,15 @@ impl DatabaseFile {
     pub(crate) fn prepare(&self) {
         self.abandon();
         let path = self.path();
-        let prepared = match provenance(&path) {
-            Provenance::Appended(_) => self.guard(),
-            Provenance::Changed => self.give_up(true),
-            Provenance::Other if Marker::Unreadable.is_at(&path) => Ok(()),
-            Provenance::Other => return marker::set(&path, Marker::Text),
+        let prepared = if is_copy(&path) {
+            self.guard()
+        } else if self.places.has_changed_copy() {
+            warn!(path = %path.display(), "another program has changed this file: the member ignores it, and writes it anew");
+            self.give_up(true)
+        } else if Marker::Unreadable.is_at(&path) {
+            Ok(())
+        } else {
+            return marker::set(&path, Marker::Text);
         };
         if let Err(error) = prepared {
             warn!(error = format!("{error:#}"), "cannot prepare the copy of the data in etcd's format");
@@ -130,10 +137,14 @@ impl DatabaseFile {
         }
     }
 
-    fn guard(&self) -> anyhow::Result<()> {
+    /// Creates the file that makes an etcd exit, unless it exists.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn guard(&self) -> anyhow::Result<()> {
         let guard = self.places.wal.join(GUARD);
         if !guard.exists() {
-            let created = File::create(&guard).and_then(|_| durable::sync_parent(&guard));
+            let created = fs::write(&guard, GUARD_TEXT).and_then(|()| durable::sync_parent(&guard));
             created.with_context(|| format!("create {}", guard.display()))?;
         }
         Ok(())

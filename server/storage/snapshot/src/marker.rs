@@ -12,7 +12,7 @@ pub const TEXT: &str = "This file is no database and no backup. It only shows th
 /// The target of the link that stands for a missing copy. It is a regular file whose first byte nobody can read or write, not even root.
 pub const UNREADABLE: &str = "/proc/self/mem";
 
-/// The empty file in the folder of the log that makes an etcd exit. Without a file `*.wal`, etcd would replace that folder.
+/// The file in the folder of the log that makes an etcd exit. Without a file `*.wal`, etcd would replace that folder.
 pub const GUARD: &str = "not-for-etcd.wal";
 
 /// True if `path` is the text marker, or a copy of it.

@@ -163,9 +163,10 @@ impl Copy {
         LogIndex::new(self.stamp.applied)
     }
 
-    /// Returns false if somebody has removed or replaced the file at this path.
+    /// Returns false if somebody has removed, cut or replaced the file at this path.
     pub fn is_at(&self, path: &Path) -> bool {
-        Stamp::of_file(path).as_ref() == Some(&self.stamp)
+        let is_whole = path.metadata().is_ok_and(|file| file.len() >= self.appender.len());
+        is_whole && Stamp::of_file(path).as_ref() == Some(&self.stamp)
     }
 
     /// Returns true if a new file would be much smaller.
