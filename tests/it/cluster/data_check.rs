@@ -463,12 +463,14 @@ async fn upgrades_downgrades_and_transfers_between_releases_raise_no_alarm() -> 
         );
         drop(writers);
 
-        // A release does not start on a later format of the directory.
-        if format(&cluster[0])? == earlier_format {
-            switch_under_load(&mut cluster, 0, &earlier).await?;
-            switch_under_load(&mut cluster, 0, &program()).await?;
-        }
+        // A member can go back until the last one is upgraded. Only then does it write its database file.
+        ensure!(format(&cluster[0])? == earlier_format, "the way back is closed");
+        switch_under_load(&mut cluster, 0, &earlier).await?;
+        switch_under_load(&mut cluster, 0, &program()).await?;
         switch_under_load(&mut cluster, 2, &program()).await?;
+        for at in 0..3 {
+            crate::database_file::until_copied(&cluster[at], 2).await?;
+        }
         clean_round(&cluster, 0, COMPLETE).await?;
 
         // The members were upgraded at different entries.
