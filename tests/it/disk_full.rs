@@ -247,8 +247,15 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
         client.put("k", "1").await.ok();
     }
 
-    eventually("it refuses writes", || async { client.put("k", "1").await.err().context("it accepts them") })
-        .await?;
+    eventually("it refuses writes", || async {
+        // The member goes on purging its log.
+        if disk.free_bytes()? > 11 << 20 {
+            disk.fill_but(10)?;
+        }
+        client.put("k", "1").await.err().context("it accepts them")
+    })
+    .await?;
+    disk.fill_but(1)?;
     lacks_space_to_defragment(&client).await?;
     let refused = client.put("k", "2").await.expect_err("a put needs space");
     ensure!(refused.message() == "etcdserver: mvcc: database space exceeded", "{refused}");

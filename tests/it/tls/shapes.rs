@@ -238,8 +238,9 @@ async fn servers_and_clients_take_the_certificates_that_etcd_takes() -> Result<(
     Ok(())
 }
 
-/// Whether two members that present this certificate to each other form a cluster.
-async fn forms_cluster(program: &Program, shape: &KeyPair) -> Result<bool> {
+/// Whether two members that present this certificate to each other form a cluster. If they `should`, a rejected connection is no
+/// verdict: on a busy machine, a peer may give a slow handshake up.
+async fn forms_cluster(program: &Program, shape: &KeyPair, should: bool) -> Result<bool> {
     let mut members = Vec::new();
     for name in ["a", "b"] {
         let mut options = Options::new(program.clone());
@@ -250,7 +251,9 @@ async fn forms_cluster(program: &Program, shape: &KeyPair) -> Result<bool> {
     Member::spawn_cluster(&mut members)?;
     let says = |text: &str| members.iter().any(|member| member.log().contains(text));
     eventually("a verdict", || async {
-        ensure!(says("ready to serve client requests") || says("rejected connection on peer endpoint"));
+        ensure!(
+            says("ready to serve client requests") || !should && says("rejected connection on peer endpoint")
+        );
         Ok(())
     })
     .await?;
@@ -264,8 +267,8 @@ async fn members_take_the_certificates_that_etcds_members_take() -> Result<()> {
     let dir = tempfile::tempdir()?;
     for shape in SHAPES.iter().filter(|(name, _)| AMONG_MEMBERS.contains(name)) {
         let files = make(dir.path(), *shape).await?;
-        let theirs = forms_cluster(&etcd, &files).await?;
-        let ours = forms_cluster(&Program::ours(), &files).await?;
+        let theirs = forms_cluster(&etcd, &files, false).await?;
+        let ours = forms_cluster(&Program::ours(), &files, theirs).await.context(shape.0)?;
         ensure!(theirs == ours, "{}: etcd's members form a cluster: {theirs}, ours: {ours}", shape.0);
     }
     Ok(())
