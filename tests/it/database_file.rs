@@ -159,6 +159,27 @@ async fn a_stop_leaves_all_data_and_an_idle_restart_writes_nothing() -> Result<(
     Ok(())
 }
 
+/// Regression: the last read for the file started a merge, which deleted a table file of the last flush. The state before
+/// the last record of the manifest then lacked that file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_starts_without_the_last_record_that_its_stop_added_to_the_manifest() -> Result<()> {
+    let mut member = Member::start(Program::ours()).await?;
+    let client = member.connect().await?;
+    until_copied(&member, client.put("k/early", "").await?.revision).await?;
+    client.put("k/late", "").await?;
+    member.terminate().await?;
+    let is_manifest = |path: &PathBuf| path.to_string_lossy().contains("MANIFEST-");
+    let files = fs::read_dir(member.data_dir().join("member/snap/state/db"))?;
+    let manifest = files.flatten().map(|file| file.path()).find(is_manifest).context("a manifest")?;
+    let mut bytes = fs::read(&manifest)?;
+    let end = bytes.len();
+    bytes[end - 16..].fill(0);
+    fs::write(&manifest, bytes)?;
+    member.start_again().await?;
+    ensure!(member.connect().await?.list("k/").await?.kvs.len() == 2);
+    Ok(())
+}
+
 /// Without its guard, etcd replaces the folder of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etcd_that_starts_by_mistake_exits_and_harms_nothing() -> Result<()> {

@@ -59,6 +59,7 @@ impl Running {
         self.node.raft().clone().shutdown().await;
         self.peers.close().await;
         if let Some(database_file) = self.database_file {
+            self.node.reader().end_background_work();
             database_file.finish().await;
         }
         info!(took_ms = started.elapsed().as_millis() as u64, "log and state are flushed");

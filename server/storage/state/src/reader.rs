@@ -400,6 +400,12 @@ impl Reader {
         flush(&source.storage, source.views.view().applied())
     }
 
+    /// Leaves the files as they are, after the last flush of a stop. Otherwise the end of a later read would start a merge
+    /// of the files that this flush has written.
+    pub fn end_background_work(&self) {
+        self.source.load().storage.end_background_work();
+    }
+
     /// Collects the files of the state in `dir` and returns which state they contain: all entries applied so far, and
     /// perhaps later ones. `dir` must not exist, and its parent must be on the same file system. Commands are applied
     /// meanwhile. The call includes a flush.

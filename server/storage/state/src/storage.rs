@@ -341,6 +341,11 @@ impl Storage {
         self.db().flush_cfs_opt(&columns, &options).map_err(|e| self.fault(e))
     }
 
+    /// Lets RocksDB begin no further flush or merge. Reads still work.
+    pub(crate) fn end_background_work(&self) {
+        self.db().cancel_all_background_work(false);
+    }
+
     /// Merges adjacent small files. RocksDB only moves a file that overlaps no other one. So where keys ascend, as
     /// revisions do, each flush would leave a file.
     pub(crate) fn merge_small_files(&self) -> Result<(), Fault> {
