@@ -129,6 +129,11 @@ impl Disk {
         self.switches().set_free_space(bytes);
     }
 
+    /// Takes all free space of a full disk beyond this many bytes, as another program would.
+    pub fn limit_free_space(&self, bytes: u64) {
+        self.switches().limit_free_space(bytes);
+    }
+
     /// While the disk hangs, writes and syncs wait. Reads are answered, as if from the kernel's cache.
     ///
     /// A process that waits for the disk can neither be paused nor killed until the hang ends.

@@ -43,6 +43,11 @@ impl Switches {
         self.free_space.store(bytes, Ordering::Relaxed);
     }
 
+    /// Takes all free space of a full disk beyond this many bytes.
+    pub fn limit_free_space(&self, bytes: u64) {
+        self.free_space.fetch_min(bytes, Ordering::Relaxed);
+    }
+
     /// Takes space for `wanted` bytes, or as much as is left; gives the number of bytes.
     pub fn take_space(&self, wanted: u64) -> u64 {
         if !self.is_full() {

@@ -189,10 +189,12 @@ async fn a_state_arrives_damaged_that_met_a_full_disk() -> Result<()> {
         cluster.try_start(at, Duration::ZERO).await?;
         wait_for_snapshot(cluster, begun + 1).await?;
         let failed = snapshots_failed(cluster);
+        let free = (1 << 20) + 1_234;
+        cluster.with_disk(at, |disk| disk.set_free_space(free))?;
         // Waits for several failures, because writes of the member itself may cause some.
         eventually("a snapshot fails on the full disk", || async {
-            // The member frees its reserve, in which the snapshot would fit. So the disk is filled again each time.
-            cluster.with_disk(at, |disk| disk.set_free_space((1 << 20) + 1_234))?;
+            // The member frees its reserve, in which the snapshot would fit.
+            cluster.with_disk(at, |disk| disk.limit_free_space(free))?;
             ensure!(snapshots_failed(cluster) >= failed + 3, "it arrives");
             Ok(())
         })
