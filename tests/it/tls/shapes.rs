@@ -238,8 +238,10 @@ async fn servers_and_clients_take_the_certificates_that_etcd_takes() -> Result<(
     Ok(())
 }
 
-/// Whether two members that present this certificate to each other form a cluster. If they `should`, a rejected connection is no
-/// verdict: on a busy machine, a peer may give a slow handshake up.
+/// Returns true if two members that both use this certificate form a cluster.
+///
+/// If `should` is true, the function ignores rejected connections, and waits for the cluster. On a busy machine, a handshake
+/// can time out, and the member logs that as a rejection too.
 async fn forms_cluster(program: &Program, shape: &KeyPair, should: bool) -> Result<bool> {
     let mut members = Vec::new();
     for name in ["a", "b"] {
