@@ -61,6 +61,12 @@ impl From<command::command::Op> for command::Command {
 pub mod insight {
     tonic::include_proto!("quorate");
 
+    /// The path of a member's [`SelfReport`] on the client port.
+    pub const REPORT_PATH: &str = "/quorate/report";
+    /// A member that starts answers only connections whose first bytes contain this text. With TLS, the client offers it as an
+    /// application protocol.
+    pub const REPORT_MARK: &[u8] = b"quorate/report";
+
     /// The end of a refusal of `FinishAdoption` after which the client calls again.
     pub const STILL_COMPARING: &str = "the members still compare their data: repeat the command";
 }

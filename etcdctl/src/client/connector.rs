@@ -16,6 +16,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use proto::health::HealthCheckRequest;
 use proto::health::health_client::HealthClient;
+use proto::insight::{REPORT_MARK, REPORT_PATH};
 use rustls::{AlertDescription, CertificateError, ClientConfig};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -53,8 +54,10 @@ pub struct Connector {
 /// Why an attempt to connect failed, with a text for the user.
 #[derive(Debug)]
 pub enum ConnectError {
-    /// No process listens at the address, or its host is down.
-    Absent(String),
+    /// The host has answered that no process listens at the address.
+    Refused(String),
+    /// Nothing has answered at the address.
+    Silent(String),
     /// The server did not answer for another reason, or the address is invalid.
     Unreachable(String),
     /// The server speaks another protocol. Often only one side uses TLS.
@@ -69,13 +72,20 @@ impl ConnectError {
     /// Converts the error of a direct attempt to connect. An error of a proxy says nothing about the server.
     fn from_dial(error: io::Error) -> Self {
         let reason = gotext::io_error(&error);
-        if crate::system::is_absent(&error) { Self::Absent(reason) } else { Self::Unreachable(reason) }
+        if crate::system::is_refusal(&error) {
+            Self::Refused(reason)
+        } else if crate::system::is_silence(&error) {
+            Self::Silent(reason)
+        } else {
+            Self::Unreachable(reason)
+        }
     }
 
     /// The text for the user.
     pub fn reason(self) -> String {
         match self {
-            Self::Absent(reason)
+            Self::Refused(reason)
+            | Self::Silent(reason)
             | Self::Unreachable(reason)
             | Self::WrongProtocol(reason)
             | Self::TlsFailed(reason)
@@ -151,9 +161,12 @@ impl Connector {
         let connector = Self { tls: Some(tls::config(&self.settings).ok()?), ..self.clone() };
         let url = other.url();
         match connector.connect(&other).await {
-            Err(ConnectError::Absent(_) | ConnectError::Unreachable(_) | ConnectError::WrongProtocol(_)) => {
-                None
-            }
+            Err(
+                ConnectError::Refused(_)
+                | ConnectError::Silent(_)
+                | ConnectError::Unreachable(_)
+                | ConnectError::WrongProtocol(_),
+            ) => None,
             _ if endpoint.encrypted => Some(format!("the server does not speak TLS: use {url}")),
             _ if self.settings.cacert.is_some() || self.settings.skip_verify => {
                 Some(format!("the server speaks TLS: use {url}"))
@@ -171,12 +184,18 @@ impl Connector {
     }
 
     /// Fetches a path by HTTP/1.1.
-    pub async fn get(&self, endpoint: &Endpoint, path: &str) -> Result<http::Response<Bytes>, String> {
-        let tls = if endpoint.encrypted { tls::http(&self.settings).map(Some) } else { Ok(None) };
+    pub async fn get(
+        &self,
+        endpoint: &Endpoint,
+        path: &str,
+        authorization: Option<&str>,
+    ) -> Result<http::Response<Bytes>, String> {
+        let mark = (path == REPORT_PATH).then_some(REPORT_MARK);
+        let tls = if endpoint.encrypted { tls::http(&self.settings, mark).map(Some) } else { Ok(None) };
         let tls = tls.map_err(|failure| failure.message.unwrap_or_default())?;
         let connector = Self { tls, ..self.clone() };
         let stream = connector.dial(endpoint).await.map_err(ConnectError::reason)?;
-        let response = http1::get(stream, &endpoint.authority()?, path, BODY_BYTES_MAX).await;
+        let response = http1::get(stream, &endpoint.authority()?, path, authorization, BODY_BYTES_MAX).await;
         response.map_err(|error| causes(&*error))
     }
 
@@ -365,17 +384,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_error_number_decides_whether_a_server_is_absent() {
-        let of_system = |errno: Errno| io::Error::from_raw_os_error(errno.raw_os_error());
-        let is_absent = |error| matches!(ConnectError::from_dial(error), ConnectError::Absent(_));
-        for errno in [Errno::CONNREFUSED, Errno::NOENT, Errno::HOSTUNREACH, Errno::HOSTDOWN, Errno::TIMEDOUT]
-        {
-            assert!(is_absent(of_system(errno)), "{errno:?}");
+    fn only_a_refusal_shows_that_no_server_runs() {
+        let of_system =
+            |errno: Errno| ConnectError::from_dial(io::Error::from_raw_os_error(errno.raw_os_error()));
+        for errno in [Errno::CONNREFUSED, Errno::NOENT] {
+            assert!(matches!(of_system(errno), ConnectError::Refused(_)), "{errno:?}");
         }
-        for errno in [Errno::NETUNREACH, Errno::ACCESS, Errno::CONNRESET] {
-            assert!(!is_absent(of_system(errno)), "{errno:?}");
+        for errno in [Errno::HOSTUNREACH, Errno::HOSTDOWN, Errno::NETUNREACH, Errno::TIMEDOUT] {
+            assert!(matches!(of_system(errno), ConnectError::Silent(_)), "{errno:?}");
         }
-        assert!(!is_absent(io::Error::other("connection refused")));
-        assert_eq!(ConnectError::from_dial(of_system(Errno::CONNREFUSED)).reason(), "connection refused");
+        assert!(matches!(of_system(Errno::ACCESS), ConnectError::Unreachable(_)));
+        let of_proxy = ConnectError::from_dial(io::Error::other("connection refused"));
+        assert!(matches!(of_proxy, ConnectError::Unreachable(_)));
     }
 }

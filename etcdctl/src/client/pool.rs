@@ -146,7 +146,9 @@ async fn connect(connector: &Connector, endpoint: &Endpoint, failed: impl Fn(Str
             Err(_) => ConnectError::Unreachable(NO_ANSWER.to_owned()),
         };
         failed(match why {
-            ConnectError::Absent(reason) | ConnectError::Unreachable(reason) => reason,
+            ConnectError::Refused(reason)
+            | ConnectError::Silent(reason)
+            | ConnectError::Unreachable(reason) => reason,
             ConnectError::TlsFailed(reason) | ConnectError::Expired(reason) => known.insert(reason).clone(),
             ConnectError::WrongProtocol(reason) => {
                 if known.is_none() {

@@ -3,7 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use prost::Message;
+use proto::insight::{REPORT_PATH, SelfReport};
 use tokio::time::timeout;
 use trust::Certificate;
 
@@ -11,7 +15,7 @@ use super::connector::{ConnectError, Connector};
 use super::endpoint::Endpoint;
 use super::tls;
 use crate::failure::Failure;
-use crate::globals::Settings;
+use crate::globals::{Auth, Settings};
 
 /// The timeout for a connection if `--dial-timeout` is 0.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,9 +23,11 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The way in which a connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreached {
-    /// No process listens at the address, or its host is down.
-    Absent,
-    /// The host has not answered in time.
+    /// The host has answered that no process listens at the address.
+    Refused,
+    /// There is no route to the host, or the attempt has timed out.
+    NoRoute,
+    /// The host has not answered within the caller's limit.
     Silent,
     /// The host has accepted the connection, but the process has not answered in time.
     Accepted,
@@ -59,7 +65,8 @@ pub async fn reach(
             let advice = timeout(limit, connector.advice(&endpoint)).await;
             (Unreached::Settings, advice.ok().flatten().unwrap_or(reason))
         }
-        Ok(Err(ConnectError::Absent(reason))) => (Unreached::Absent, reason),
+        Ok(Err(ConnectError::Refused(reason))) => (Unreached::Refused, reason),
+        Ok(Err(ConnectError::Silent(reason))) => (Unreached::NoRoute, reason),
         Ok(Err(ConnectError::Expired(reason))) => (Unreached::Expired, reason),
         Ok(Err(why)) => (Unreached::Settings, why.reason()),
         Err(_elapsed) if connector.was_accepted() => (Unreached::Accepted, silence()),
@@ -79,10 +86,31 @@ pub async fn server_certificate(settings: &Settings, endpoint: &str) -> Option<(
     Some(Certificate::read(&certificate).ok()?.validity())
 }
 
-/// The first and the last second of the validity of this client's own certificate, since 1970. `None` if it has none.
-pub fn client_certificate(settings: &Settings) -> Option<(i64, i64)> {
+/// This client's own certificate. `None` if it has none.
+pub fn client_certificate(settings: &Settings) -> Option<Certificate> {
     let chain = trust::pem::certificates(&std::fs::read(settings.cert.as_ref()?).ok()?).ok()?;
-    Some(Certificate::read(chain.first()?).ok()?.validity())
+    Certificate::read(chain.first()?).ok()
+}
+
+/// Asks a member of Quorate for its report about itself. That needs no leader, and works while the member starts. The caller
+/// limits the time.
+///
+/// # Errors
+/// If the endpoint cannot be reached, refuses the user, or has no such report.
+pub async fn self_report(settings: &Settings, endpoint: &str) -> Result<SelfReport, String> {
+    let (connector, endpoint) =
+        connector(settings, endpoint).map_err(|failure| failure.message.unwrap_or_default())?;
+    let authorization = match &settings.auth {
+        Auth::Password { user, password } => {
+            Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))))
+        }
+        Auth::None | Auth::Token(_) => None,
+    };
+    let response = connector.get(&endpoint, REPORT_PATH, authorization.as_deref()).await?;
+    if !response.status().is_success() {
+        return Err(format!("{REPORT_PATH} answers {}", response.status()));
+    }
+    SelfReport::decode(response.into_body()).map_err(|error| error.to_string())
 }
 
 /// Sends an HTTP GET request to one endpoint.
@@ -97,7 +125,7 @@ pub async fn http_response(
     let (connector, endpoint) =
         connector(settings, endpoint).map_err(|failure| failure.message.unwrap_or_default())?;
     let limit = settings.command_timeout;
-    let response = timeout(limit, connector.get(&endpoint, path)).await;
+    let response = timeout(limit, connector.get(&endpoint, path, None)).await;
     response.map_err(|_elapsed| format!("no answer within {limit:?}"))?
 }
 

@@ -60,10 +60,12 @@ pub fn config(settings: &Settings) -> Result<Arc<ClientConfig>, Failure> {
     Ok(Arc::new(config))
 }
 
-/// The TLS configuration for HTTP/1.1 connections.
-pub fn http(settings: &Settings) -> Result<Arc<ClientConfig>, Failure> {
+/// The TLS configuration for HTTP/1.1 connections. The client offers `mark` as a further protocol, which a server can read
+/// before the handshake.
+pub fn http(settings: &Settings, mark: Option<&[u8]>) -> Result<Arc<ClientConfig>, Failure> {
     let mut config = ClientConfig::clone(&*config(settings)?);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols.extend(mark.map(<[u8]>::to_vec));
     Ok(Arc::new(config))
 }
 

@@ -100,12 +100,18 @@ pub async fn connect_socket(path: impl AsRef<Path>) -> io::Result<UnixStream> {
     UnixStream::connect(path).await
 }
 
-/// Returns true if the error means that no process listens at the address, or that its host is down. Only on Linux, a timeout
-/// also means that.
-pub fn is_absent(error: &io::Error) -> bool {
+/// Returns true if the host has answered that no process listens at the address.
+pub fn is_refusal(error: &io::Error) -> bool {
+    [Errno::CONNREFUSED, Errno::NOENT]
+        .into_iter()
+        .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+}
+
+/// Returns true if the error means that nothing has answered at the address. Only on Linux, a timeout also means that.
+pub fn is_silence(error: &io::Error) -> bool {
     let is = |errno: Errno| error.raw_os_error() == Some(errno.raw_os_error());
     let is_timeout = cfg!(target_os = "linux") && is(Errno::TIMEDOUT);
-    is_timeout || [Errno::CONNREFUSED, Errno::NOENT, Errno::HOSTUNREACH, Errno::HOSTDOWN].into_iter().any(is)
+    is_timeout || [Errno::HOSTUNREACH, Errno::HOSTDOWN, Errno::NETUNREACH, Errno::NETDOWN].into_iter().any(is)
 }
 
 /// Go's text for the signal that ended a program, if one did.

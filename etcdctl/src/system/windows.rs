@@ -93,8 +93,13 @@ pub async fn connect_socket(_: impl AsRef<Path>) -> io::Result<TcpStream> {
 }
 
 /// No error of Windows counts as proof that a server is absent.
-pub fn is_absent(_: &io::Error) -> bool {
+pub fn is_refusal(_: &io::Error) -> bool {
     false
+}
+
+/// Returns true if the error means that nothing has answered at the address.
+pub fn is_silence(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::TimedOut
 }
 
 /// No signal ends a program on Windows.

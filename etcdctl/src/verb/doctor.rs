@@ -3,7 +3,8 @@
 //! ```text
 //!   budget    divides the time of the command among its rounds
 //!   survey    asks all members, and compares their answers
-//!   contact   asks one endpoint: Status, and quorate.Insight or /metrics
+//!   contact   asks one endpoint: Status, and quorate.Insight, its own report or /metrics
+//!   rounds    the later questions to all members: lag, reads, hashes
 //!   metrics   reads the metrics of a server without quorate.Insight, for example etcd
 //!   diagnosis (a crate, shared with the server) compares the answers with limits
 //!   report    prints the findings
@@ -13,6 +14,7 @@ mod budget;
 mod contact;
 mod metrics;
 mod report;
+mod rounds;
 mod survey;
 
 use std::ffi::OsString;
@@ -30,10 +32,10 @@ pub const ABOUT: &str = "\
 Finds the problems of the whole cluster, and names the next steps. One endpoint is enough: the command asks
 this member for the others. It only reads.
 
-It checks whether all members answer and have a leader and a vote; versions, clocks, disks, certificates,
+It checks whether all members serve reads and have a leader and a vote; versions, clocks, disks, certificates,
 quota and alarms; whether a member lags behind, and whether all members have the same data. Servers of etcd
 itself report less than those of Quorate: the last lines name the facts that are unknown. With
-authentication, the user needs the role root. Without a leader it needs no login.
+authentication, the user needs the role root. It also works without a leader.
 
 The whole command ends within --command-timeout. By default that is 5s, and five times --dial-timeout: 15s.
 

@@ -3,6 +3,7 @@
 //! ```text
 //!   sample    polls each member: Status, and quorate.Insight if the member supports it
 //!   figures   calculates rates, latencies and busy prefixes from two samples
+//!   sizes     the largest prefixes, as lists and as a tree
 //!   screen    formats the figures as lines that fit the terminal
 //!   terminal  raw mode and keys; restores the terminal at the end
 //! ```
@@ -10,11 +11,12 @@
 mod figures;
 mod sample;
 mod screen;
+mod sizes;
 mod terminal;
 
 use std::ffi::OsString;
 use std::io::IsTerminal as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proto::etcdserverpb as pb;
 use tokio::time::MissedTickBehavior;
@@ -92,19 +94,29 @@ impl Top {
         let _quiet = log::quiet();
         match form {
             Form::Screen => watch(&poller, self.interval).await,
-            _ => print(&poller, self.interval, form, self.once).await,
+            _ => print(&poller, self.interval, form, self.once.then_some(settings.command_timeout)).await,
         }
     }
 }
 
-/// Prints the figures after each interval, or once.
-async fn print(poller: &Poller, interval: Duration, form: Form, once: bool) -> Result<(), Failure> {
+/// Prints the figures after each interval, or only once. `patience` is set for the latter: so long it waits for the sizes.
+async fn print(
+    poller: &Poller,
+    interval: Duration,
+    form: Form,
+    patience: Option<Duration>,
+) -> Result<(), Failure> {
+    let once = patience.is_some();
+    let began = Instant::now();
     let mut ticks = ticker(interval);
     ticks.tick().await;
     let mut before = poller.sample().await;
     loop {
         ticks.tick().await;
         let sample = poller.sample().await;
+        if sample.waits_for_sizes() && patience.is_some_and(|patience| began.elapsed() < patience) {
+            continue;
+        }
         let figures = Figures::between(Some(&before), &sample);
         match form {
             Form::Json => {

@@ -1,18 +1,19 @@
 //! Asks one endpoint, and tells apart why it gives no status.
 //!
 //! ```text
-//!   connect ── refused, or no answer ──────────────► not running
-//!      │    ── accepted, but silent ───────────────► waiting
+//!   connect ── refused ────────────────────────────► not running
+//!      │    ── no answer ──────────────────────────► silent
+//!      │    ── accepted, but silent ─► own report ─► waiting
 //!      │    ── TLS, protocol, unknown name ────────► not reachable
 //!   log in  ── needs a leader, and a voter: after a failure, go on without the password
-//!   status  ── refused for the user: ask for the leader, which needs no user ─► no leader, or not checked
+//!   status  ── refused for the user ─► own report; or else ask for the leader, which needs no user ─► no leader, or not checked
 //! ```
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use diagnosis::{Certificate, Member, State, Unchecked};
+use diagnosis::{Certificate, Fact, Member, Program, State, Unchecked};
 use proto::etcdserverpb as pb;
-use proto::insight::{Health, SampleRequest};
+use proto::insight::{Health, SampleRequest, SelfReport};
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
@@ -31,6 +32,8 @@ pub struct Contact {
     pub member: Member,
     /// The client, if the member has sent its status.
     pub client: Option<Client>,
+    /// The members that its own report lists.
+    pub listed: Option<pb::MemberListResponse>,
     /// The facts that are unknown, with the reasons.
     pub unknown: Vec<String>,
     /// The reason why the client has not logged in.
@@ -46,10 +49,10 @@ impl Contact {
     /// An endpoint that has sent no status.
     pub fn without_status(endpoint: String, state: State, reason: String) -> Self {
         let listed = pb::Member { client_ur_ls: vec![endpoint], ..Default::default() };
-        let mut member = Member::new(&listed, Err(reason));
+        let mut member = Member::new(&listed, Fact::default());
         member.is_listed = false;
-        member.state_without_status = state;
-        Self { member, client: None, unknown: Vec::new(), no_login: None }
+        member.lose_status(state, reason);
+        Self { member, client: None, listed: None, unknown: Vec::new(), no_login: None }
     }
 
     /// Asks an endpoint for everything that it reports.
@@ -60,35 +63,45 @@ impl Contact {
         let mut contact = Self::without_status(endpoint.clone(), State::NotChecked, String::new());
         let limit = budget::step(settings, until);
         if let Err((how, reason)) = client::reach(settings, &endpoint, limit).await? {
-            let is_hasty = limit < SILENCE_MIN.min(client::dial_timeout(settings));
             let state = match how {
-                Unreached::Silent | Unreached::Accepted if is_hasty => {
-                    contact.member.unchecked = Some(Unchecked::Deadline);
-                    State::NotChecked
-                }
-                Unreached::Absent | Unreached::Silent => State::NotRunning,
+                Unreached::Refused => State::NotRunning,
+                Unreached::NoRoute | Unreached::Silent => State::Silent,
                 Unreached::Accepted => State::Waiting,
                 Unreached::Settings | Unreached::Expired => State::NotReachable,
             };
-            contact.member.state_without_status = state;
+            contact.member.lose_status(state, reason);
             contact.member.has_met_expired_certificate = how == Unreached::Expired;
-            contact.member.status = Err(reason);
+            if how == Unreached::Accepted
+                && contact.add_own_report(settings, until.min(Instant::now() + limit)).await
+            {
+                return Ok(contact);
+            }
+            let is_hasty = limit < SILENCE_MIN.min(client::dial_timeout(settings));
+            if is_hasty && matches!(how, Unreached::Silent | Unreached::Accepted) {
+                contact.member.unchecked = Some(Unchecked::Deadline);
+            }
             return Ok(contact);
         }
         let client = contact.log_in(settings, until).await?;
         match client.status_once(Some(until), pb::StatusRequest {}).await {
             Ok(status) => {
-                contact.member.id = status.header.map_or(0, |header| header.member_id);
-                contact.member.status = Ok(status);
+                contact.add_status(status);
                 contact.add_health(settings, &client, until).await;
                 contact.client = Some(client);
             }
-            Err(error) if error.is_about_user() => contact.ask_for_leader(&client, error, until).await?,
+            Err(error) if error.is_about_user() => {
+                if !contact.add_own_report(settings, until).await {
+                    contact.ask_for_leader(&client, error, until).await?;
+                }
+            }
             Err(error) if error.says(proto::refusal::CORRUPT) => {
                 contact.lose_status(&error);
-                // A member that is fenced for any other reason refuses this call too.
-                if let Ok(health) = health(&client, until).await {
-                    contact.member.other_histories = health.other_histories;
+                // A member that is fenced for its history tells that to a user with a token, too.
+                let asked = unix_time();
+                if !contact.add_own_report(settings, until).await
+                    && let Ok(health) = health(&client, false, until).await
+                {
+                    contact.member.add_health(health, asked, unix_time());
                 }
             }
             Err(error) => contact.lose_status(&error),
@@ -96,16 +109,37 @@ impl Contact {
         Ok(contact)
     }
 
+    /// Records the answer to a question for the status.
+    pub fn add_status(&mut self, status: pb::StatusResponse) {
+        self.member.id = status.header.map_or(0, |header| header.member_id);
+        self.member.status = Fact::known(status, unix_time());
+    }
+
     /// Records that the member has not answered the question for its status.
     pub fn lose_status(&mut self, error: &CallError) {
-        self.member.state_without_status = match error {
+        let state = match error {
             CallError::DeadlineExceeded => State::Waiting,
-            _ if error.is_end_of_member() => State::NotRunning,
+            _ if error.says(proto::refusal::CORRUPT) => State::Corrupt,
+            // A connection that breaks does not show which side has failed.
+            _ if error.is_end_of_member() => State::Silent,
             CallError::Status(_) => State::NotReachable,
         };
-        self.member.status = Err(error.to_string());
-        self.member.unchecked = None;
+        self.member.lose_status(state, error);
         self.client = None;
+    }
+
+    /// Asks for the member's report about itself. Returns false if it gives none.
+    pub async fn add_own_report(&mut self, settings: &Settings, until: Instant) -> bool {
+        let asked = unix_time();
+        let report = timeout_at(until, client::self_report(settings, &self.member.endpoint)).await;
+        let Ok(Ok(SelfReport { status: Some(status), health: Some(health), members })) = report else {
+            return false;
+        };
+        self.listed =
+            (!members.is_empty()).then_some(pb::MemberListResponse { header: status.header, members });
+        self.add_status(status);
+        self.member.add_health(health, asked, unix_time());
+        true
     }
 
     /// Records that some facts are unknown because of an error.
@@ -144,8 +178,7 @@ impl Contact {
         until: Instant,
     ) -> Result<(), Failure> {
         if client.lacks_leader(Some(until)).await {
-            self.member.state_without_status = State::NoLeader;
-            self.member.status = Err("it knows no leader".to_owned());
+            self.member.lose_status(State::NoLeader, "it knows no leader");
             self.unknown.push(format!(
                 "the other members, and the status of {}: a login needs a leader",
                 self.member.endpoint
@@ -156,8 +189,8 @@ impl Contact {
             let advice = "the doctor needs a user with the role root: give one with --user or ETCDCTL_USER";
             return Err(Failure::general(format!("{error}; {advice}")));
         }
+        self.member.lose_status(State::NotChecked, "the login failed");
         self.member.unchecked = self.no_login;
-        self.member.status = Err("the login failed".to_owned());
         Ok(())
     }
 
@@ -165,10 +198,11 @@ impl Contact {
     async fn add_health(&mut self, settings: &Settings, client: &Client, until: Instant) {
         let asked = unix_time();
         let facts = "disk, clock and changes of the leader on";
-        match health(client, until).await {
-            Ok(health) => self.member.add_health(&health, asked, unix_time()),
+        match health(client, true, until).await {
+            Ok(health) => self.member.add_health(health, asked, unix_time()),
             Err(CallError::Status(status)) if status.code() == Code::Unimplemented => {
-                self.member.needs_defrag = true;
+                self.member.program = Fact::known(Program::Etcd, unix_time());
+                self.member.health = Fact::unknown("etcd has no such report");
                 match timeout_at(until, metrics::add(settings, &mut self.member, unix_time)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(reason)) => {
@@ -177,21 +211,27 @@ impl Contact {
                     Err(_elapsed) => self.miss(facts, &CallError::DeadlineExceeded),
                 }
             }
-            Err(error) => self.miss(facts, &error),
+            Err(error) if error.is_about_user() && self.add_own_report(settings, until).await => {}
+            Err(error) => {
+                self.member.health = Fact::unknown(&error);
+                self.miss(facts, &error);
+            }
         }
         let member = &mut self.member;
-        if member.certificates.iter().all(|certificate| certificate.used_for != "client port")
+        if member.certificates.value().is_none()
             && let Ok(Some((begin, end))) =
                 timeout_at(until, client::server_certificate(settings, &member.endpoint)).await
         {
-            let used_for = "client port".to_owned();
-            member.certificates.push(Certificate { used_for, file: String::new(), begin, end });
+            let certificate =
+                Certificate { used_for: "client port".to_owned(), begin, end, ..Certificate::default() };
+            member.certificates = Fact::known(vec![certificate], unix_time());
         }
     }
 }
 
-/// The report of a member of Quorate about itself.
-pub async fn health(client: &Client, until: Instant) -> Result<Health, CallError> {
-    let sample = client.insight(Some(until), SampleRequest { depth: 1, ..Default::default() }).await?;
+/// The health of a member of Quorate. If `tries_read` is true, the member first tries a linearizable read.
+pub async fn health(client: &Client, tries_read: bool, until: Instant) -> Result<Health, CallError> {
+    let sample =
+        client.insight(Some(until), SampleRequest { depth: 1, tries_read, ..Default::default() }).await?;
     Ok(sample.health.unwrap_or_default())
 }

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use diagnosis::{Clock, Disk, LeaderChanges, Member};
+use diagnosis::{Clock, Disk, Fact, LeaderChanges, Member};
 
 use crate::client::http_response;
 use crate::globals::Settings;
@@ -20,8 +20,11 @@ pub async fn add(settings: &Settings, member: &mut Member, now: fn() -> f64) -> 
     }
     let date = response.headers().get(http::header::DATE).and_then(|date| unix_seconds(date.to_str().ok()?));
     // The header has whole seconds, rounded down.
-    let ahead = date.map(|date| date + 0.5 - (asked + answered) / 2.0);
-    member.clock = ahead.map(|ahead| Clock { ahead, error: 0.5 + (answered - asked) / 2.0 });
+    if let Some(date) = date {
+        let clock =
+            Clock { ahead: date + 0.5 - (asked + answered) / 2.0, error: 0.5 + (answered - asked) / 2.0 };
+        member.clock = Fact::known(clock, answered);
+    }
     let text = String::from_utf8_lossy(response.body()).into_owned();
     add_from(&text, member, date.unwrap_or(answered));
     Ok(())
@@ -32,13 +35,16 @@ fn add_from(text: &str, member: &mut Member, now: f64) {
     let running = (now - began).max(1.0);
     let log = histogram(text, "etcd_disk_wal_fsync_duration_seconds");
     let state = histogram(text, "etcd_disk_backend_commit_duration_seconds");
-    member.disk = Some(Disk::from_histograms(&log, &state, running));
+    member.disk = Fact::known(Disk::from_histograms(&log, &state, running), now);
     if let Some(seen) = value(text, "etcd_server_leader_changes_seen_total") {
         // The first leader is no change.
-        member.leader_changes = Some(LeaderChanges { times: (seen - 1.0).max(0.0) as u64, seconds: running });
+        member.leader_changes =
+            Fact::known(LeaderChanges { times: (seen - 1.0).max(0.0) as u64, seconds: running }, now);
     }
     let snapshots = value(text, "etcd_disk_backend_snapshot_duration_seconds_count");
-    member.seconds_without_snapshot = (snapshots == Some(0.0)).then_some(running);
+    if snapshots == Some(0.0) {
+        member.seconds_without_snapshot = Fact::known(running, now);
+    }
 }
 
 /// The value of a metric without labels.
@@ -74,8 +80,6 @@ fn unix_seconds(date: &str) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use proto::etcdserverpb as pb;
-
     use super::*;
 
     #[test]
@@ -91,11 +95,11 @@ etcd_disk_backend_snapshot_duration_seconds_count 0
 etcd_server_leader_changes_seen_total 3
 process_start_time_seconds 1.5e+09
 ";
-        let mut member = Member::new(&pb::Member::default(), Err(String::new()));
+        let mut member = Member::default();
         add_from(text, &mut member, 1_500_000_060.0);
         let disk = Disk { log_sync: Some(0.00199), state_commit: None, hangs: false, seconds: 60.0 };
-        assert_eq!(member.disk, Some(disk));
-        assert_eq!(member.leader_changes, Some(LeaderChanges { times: 2, seconds: 60.0 }));
-        assert_eq!(member.seconds_without_snapshot, Some(60.0));
+        assert_eq!(member.disk.value(), Some(&disk));
+        assert_eq!(member.leader_changes.value(), Some(&LeaderChanges { times: 2, seconds: 60.0 }));
+        assert_eq!(member.seconds_without_snapshot.value(), Some(&60.0));
     }
 }

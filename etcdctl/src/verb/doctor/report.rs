@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use diagnosis::{Finding, Member, Severity, State, Timing, diagnose, text};
+use diagnosis::{Finding, Member, Severity, State, Timing, diagnose, newest_log, text};
 use serde::Serialize;
 
 use super::survey::Survey;
@@ -26,6 +26,9 @@ pub struct Report {
     not_checked: Vec<String>,
     /// False if only the given endpoints are known, and not all members.
     members_listed: bool,
+    /// Without a leader: the member with the newest log, among those that answer. Absent if that is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newest_log: Option<String>,
     /// Absent if no member reports a round trip.
     #[serde(skip_serializing_if = "Option::is_none")]
     timing: Option<Times>,
@@ -66,6 +69,10 @@ struct Row {
     endpoint: String,
     answers: bool,
     state: State,
+    /// Whether it serves clients. `None`: unknown.
+    serves: Option<bool>,
+    /// The time of its status, in seconds since 1970.
+    seen_unix_seconds: Option<u64>,
     is_leader: bool,
     version: String,
     revision: i64,
@@ -75,18 +82,20 @@ struct Row {
 
 impl Row {
     fn new(member: &Member) -> Self {
-        let status = member.status.as_ref().ok();
+        let status = member.status.value();
         let header = status.and_then(|status| status.header).unwrap_or_default();
         Self {
             id: format!("{:x}", member.id),
             name: member.name.clone(),
             endpoint: member.endpoint.clone(),
-            answers: status.is_some() || member.state() == State::NoLeader,
+            answers: member.answers(),
+            serves: member.serves(),
+            seen_unix_seconds: member.status.unix_seconds().map(|seconds| seconds as u64),
             state: member.state(),
-            is_leader: status.is_some_and(|status| status.leader != 0 && status.leader == member.id),
+            is_leader: member.leads(),
             version: status.map(|status| status.version.clone()).unwrap_or_default(),
             revision: header.revision,
-            hash: member.hash.map(|hash| hash.value),
+            hash: member.hash.value().map(|hash| hash.value),
         }
     }
 }
@@ -103,6 +112,7 @@ impl Report {
             findings,
             members: survey.cluster.members.iter().map(Row::new).collect(),
             members_listed: survey.cluster.is_listed(),
+            newest_log: newest_log(&survey.cluster).map(Member::label),
             timing: Timing::of(&survey.cluster).map(Times::new),
             restorable_until: survey
                 .cluster
@@ -191,6 +201,11 @@ fn with_flags(command: &str, flags: &[(&str, String)]) -> String {
         flags.iter().filter(|(name, _)| !has_endpoint || !["endpoints", "discovery-srv"].contains(name));
     let flags: String =
         flags.map(|(name, value)| format!(" --{name}={}", gotext::shell_word(value))).collect();
+    // A compaction gets its revision from `$(etcdctl … | …)`.
+    let command = match command.starts_with("etcdctl compaction ") {
+        true => command.replacen(" | ", &format!("{flags} | "), 1),
+        false => command.to_owned(),
+    };
     let (head, words) = command.split_at(command.find(" -- ").unwrap_or(command.len()));
     format!("{head}{flags}{words}")
 }
@@ -228,7 +243,7 @@ fn wrapped(text: &str, indent: usize) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use diagnosis::Cluster;
+    use diagnosis::{Cluster, Fact};
     use proto::etcdserverpb as pb;
 
     use super::*;
@@ -242,6 +257,11 @@ mod tests {
             (
                 "ETCDCTL_ENDPOINTS=b:1 etcdctl defrag",
                 "ETCDCTL_ENDPOINTS=b:1 etcdctl defrag --cacert='my ca.crt'",
+            ),
+            (
+                "etcdctl compaction $(etcdctl get k | cat)",
+                "etcdctl compaction $(etcdctl get k --endpoints=a:1,b:1 --cacert='my ca.crt' | cat) --endpoints=a:1,b:1 \
+                 --cacert='my ca.crt'",
             ),
             ("df -h", "df -h"),
         ] {
@@ -258,11 +278,12 @@ mod tests {
             ..Default::default()
         };
         let status = pb::StatusResponse { leader: 1, ..Default::default() };
-        let members = vec![
-            Member::new(&listed(1, "a"), Ok(status.clone())),
-            Member::new(&listed(2, "b"), Err("connection refused".into())),
-            Member::new(&listed(3, "c"), Ok(status)),
-        ];
+        let member = |(id, name)| Member {
+            serving: Fact::known(Ok(()), 0.0),
+            ..Member::new(&listed(id, name), Fact::known(status.clone(), 0.0))
+        };
+        let mut members = Vec::from([(1, "a"), (2, "b"), (3, "c")].map(member));
+        members[1].lose_status(State::NotRunning, "connection refused");
         let not_checked = vec!["the clock of a".to_owned()];
         let report =
             Report::new(Survey { cluster: Cluster { members, ..Cluster::default() }, not_checked }, &[]);

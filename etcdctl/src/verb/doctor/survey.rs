@@ -6,14 +6,15 @@
 
 use std::time::Duration;
 
-use diagnosis::{Certificate, Cluster, Hash, Member, State, Unchecked};
+use diagnosis::{Certificate, Cluster, Member, State, Unchecked};
 use proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::budget::Budget;
-use super::contact::{Contact, health, unix_time};
-use crate::client::{self, Client};
+use super::contact::{Contact, unix_time};
+use super::rounds;
+use crate::client;
 use crate::failure::{Failure, exit};
 use crate::globals::Settings;
 
@@ -21,8 +22,6 @@ use crate::globals::Settings;
 const LAG_TIME: Duration = Duration::from_secs(1);
 /// The pause before the second question to members without a leader: an election with the default timeout.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
-/// Larger databases are not hashed, because this takes long and slows the member down.
-const HASHED_BYTES_MAX: i64 = 1 << 30;
 
 /// The facts about a cluster.
 #[derive(Debug)]
@@ -46,7 +45,7 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
     let mut not_checked = Vec::new();
     let mut strangers = Vec::new();
     let mut outsiders = Vec::new();
-    if let Some(listed) = list(&mut contacts, budget.others()).await {
+    if let Some(listed) = list(settings, &mut contacts, budget.others()).await {
         let others = contacts.extract_if(.., |contact| is_stranger(&contact.member, &listed));
         strangers.extend(others.map(|contact| contact.member.endpoint));
         let is_outsider = |Contact { member, .. }: &mut Contact| {
@@ -56,29 +55,31 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
         contacts = ask_others(settings, contacts, &listed, budget.others(), &mut not_checked).await;
     }
     tokio::time::sleep_until(budget.others().min(Instant::now() + LAG_TIME)).await;
-    measure_lag(&mut contacts, budget.again()).await;
-    ask_peers(&mut contacts, budget.again()).await;
-    find_compaction(&mut contacts, budget.again()).await;
-    not_checked.extend(hash(&mut contacts, budget.end()).await);
+    rounds::measure_lag(&mut contacts, budget.again()).await;
+    rounds::refresh_health(&mut contacts, budget.again()).await;
+    rounds::try_reads(&mut contacts, client::dial_timeout(settings), budget.again()).await;
+    not_checked.extend(rounds::hash(&mut contacts, budget.end()).await);
     not_checked.extend(contacts.iter_mut().flat_map(|contact| contact.unknown.drain(..)));
     let members: Vec<Member> = contacts.into_iter().map(|contact| contact.member).collect();
-    let own = client::client_certificate(settings).map(|(begin, end)| Certificate {
-        used_for: "client".to_owned(),
+    let own = client::client_certificate(settings).map(|certificate| Certificate {
+        used_for: certificate.common_name().unwrap_or_default().to_owned(),
         file: settings.cert.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
-        begin,
-        end,
+        begin: certificate.validity().0,
+        end: certificate.validity().1,
+        is_authority: false,
     });
     let alarms = alarms(&members);
     let certificates = own.into_iter().collect();
-    let cluster = Cluster {
+    let mut cluster = Cluster {
         members,
         strangers,
         outsiders,
         alarms,
         certificates,
         unix_seconds: unix_time() as i64,
-        restored_branch: None,
+        ..Cluster::default()
     };
+    cluster.believe_witnesses();
     Ok(Survey { cluster, not_checked })
 }
 
@@ -110,17 +111,16 @@ async fn ask_all(
     for (index, urls) in members.into_iter().enumerate() {
         let settings = settings.clone();
         asking.spawn(async move {
-            let reason = "it has no client URL".to_owned();
-            let mut best =
-                (String::new(), Ok(Contact::without_status(String::new(), State::NotRunning, reason)));
+            let reason = "it has published no client URL".to_owned();
+            let mut best = (String::new(), Ok(Contact::without_status(String::new(), State::Silent, reason)));
             for url in urls {
                 let asked = Contact::ask(&settings, url.clone(), until).await;
                 let state = asked.as_ref().map_or(State::NotReachable, |contact| contact.member.state());
-                // A sign of life at one URL counts more than silence at another.
+                // A sign of life at one URL counts more than silence at another, and silence more than a refusal.
                 if state != State::NotRunning || best.0.is_empty() {
                     best = (url, asked);
                 }
-                if !matches!(state, State::NotRunning | State::NotReachable) {
+                if !matches!(state, State::NotRunning | State::Silent | State::NotReachable) {
                     break;
                 }
             }
@@ -132,31 +132,23 @@ async fn ask_all(
     contacts.into_iter().map(|(_, contact)| contact).collect()
 }
 
-/// Runs a call at each member that has sent its status, at the same time. Returns the index of each with its result.
-async fn call_all<T, F>(contacts: &[Contact], call: impl Fn(&Member, Client) -> Option<F>) -> Vec<(usize, T)>
-where
-    T: Send + 'static,
-    F: Future<Output = T> + Send + 'static,
-{
-    let mut calls = JoinSet::new();
-    for (index, contact) in contacts.iter().enumerate() {
-        if let Some(call) = contact.client.clone().and_then(|client| call(&contact.member, client)) {
-            calls.spawn(async move { (index, call.await) });
-        }
-    }
-    calls.join_all().await
-}
-
 /// The members of the cluster, as the contact with the newest state knows them. Needs no leader, but prefers a contact that has
 /// one: a server from before a restore has none, and a longer log.
-async fn list(contacts: &mut [Contact], until: Instant) -> Option<pb::MemberListResponse> {
+async fn list(
+    settings: &Settings,
+    contacts: &mut [Contact],
+    until: Instant,
+) -> Option<pb::MemberListResponse> {
     let newness = |contact: &Contact| {
-        contact.member.status.as_ref().ok().map(|status| (status.leader != 0, status.raft_applied_index))
+        contact.member.status.value().map(|status| (status.leader != 0, status.raft_applied_index))
     };
     let mut newest_first: Vec<&mut Contact> = contacts.iter_mut().collect();
     newest_first.sort_by_key(|contact| std::cmp::Reverse(newness(contact)));
     let mut failed = Vec::new();
     for contact in newest_first {
+        if contact.listed.is_some() {
+            return contact.listed.take();
+        }
         let Some(client) = &contact.client else { continue };
         match client.member_list(Some(until), pb::MemberListRequest { linearizable: false }).await {
             // `etcd grpc-proxy` lists itself.
@@ -165,6 +157,12 @@ async fn list(contacts: &mut [Contact], until: Instant) -> Option<pb::MemberList
                 contact.member.endpoint
             )),
             Ok(reply) => return Some(reply).filter(|reply| !reply.members.is_empty()),
+            Err(_)
+                if contact.member.health.value().is_some()
+                    && contact.add_own_report(settings, until).await =>
+            {
+                return contact.listed.take();
+            }
             Err(error) => failed.push((contact, error)),
         }
     }
@@ -186,10 +184,11 @@ async fn ask_others(
     not_checked: &mut Vec<String>,
 ) -> Vec<Contact> {
     let mut take = |member: &pb::Member| {
-        let has_answered = |contact: &Contact| contact.client.is_some() && contact.member.id == member.id;
+        let has_answered = |contact: &Contact| contact.member.id == member.id;
         // A second question at the same address would only take the same time again.
         let is_silent = |contact: &Contact| {
-            matches!(contact.member.state(), State::NotRunning | State::Waiting)
+            contact.member.id == 0
+                && matches!(contact.member.state(), State::NotRunning | State::Silent | State::Waiting)
                 && matches!(&member.client_ur_ls[..], [url] if without_scheme(url) == without_scheme(&contact.member.endpoint))
         };
         let at = contacts.iter().position(has_answered).or_else(|| contacts.iter().position(is_silent))?;
@@ -211,12 +210,16 @@ async fn ask_others(
         }
         contact.member.id = member.id;
         contact.member.is_listed = true;
+        // A member publishes its name at its first start.
+        if member.name.is_empty() && contact.member.state() == State::Silent {
+            contact.member.state_without_status = State::NotRunning;
+        }
         contact.member.name.clone_from(&member.name);
         contact.member.peer_urls.clone_from(&member.peer_ur_ls);
         contact.member.is_learner = member.is_learner;
     }
-    for Contact { member, client, .. } in &contacts {
-        if let (Err(reason), None, false) = (&member.status, client, has_url(listed, &member.endpoint)) {
+    for Contact { member, .. } in &contacts {
+        if let Some(reason) = member.status.reason().filter(|_| !has_url(listed, &member.endpoint)) {
             not_checked.push(format!(
                 "the endpoint {}, which is the address of no member: {reason}",
                 member.endpoint
@@ -228,7 +231,7 @@ async fn ask_others(
 
 /// True if a server has answered that is not listed. At the URL of a member, [`mismatch`] reports that.
 fn is_stranger(answered: &Member, listed: &pb::MemberListResponse) -> bool {
-    let Some(header) = answered.status.as_ref().ok().and_then(|status| status.header) else { return false };
+    let Some(header) = answered.status.value().and_then(|status| status.header) else { return false };
     let is_member = header.cluster_id == listed.header.unwrap_or_default().cluster_id
         && listed.members.iter().any(|member| member.id == header.member_id);
     !is_member && !has_url(&listed.members, &answered.endpoint)
@@ -243,7 +246,7 @@ fn has_url(members: &[pb::Member], endpoint: &str) -> bool {
 
 /// The reason why the process that has answered is not the listed member.
 fn mismatch(answered: &Member, cluster_id: u64, member_id: u64) -> Option<String> {
-    let its_cluster = answered.status.as_ref().ok()?.header?.cluster_id;
+    let its_cluster = answered.status.value()?.header?.cluster_id;
     if its_cluster != cluster_id {
         return Some(format!(
             "a member of the cluster {its_cluster:x} answers there, not of {cluster_id:x}: check its --initial-cluster and \
@@ -258,107 +261,9 @@ fn without_scheme(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
-/// Asks for the status again, and compares it with the first one.
-async fn measure_lag(contacts: &mut [Contact], until: Instant) {
-    let first = contacts.iter().filter_map(|contact| contact.member.status.as_ref().ok());
-    let committed = first.map(|status| status.raft_index).max().unwrap_or(0);
-    let status = |_: &Member, client: Client| {
-        Some(async move { client.status_once(Some(until), pb::StatusRequest {}).await })
-    };
-    for (index, status) in call_all(contacts, status).await {
-        let contact = &mut contacts[index];
-        match status {
-            Ok(status) => {
-                contact.member.lag = committed.saturating_sub(status.raft_applied_index);
-                contact.member.status = Ok(status);
-            }
-            Err(error) => contact.lose_status(&error),
-        }
-    }
-}
-
-/// Finds members that run although this client gets no connection: all members that report their peers still hear them.
-async fn ask_peers(contacts: &mut [Contact], until: Instant) {
-    let is_absent = |member: &Member| member.state() == State::NotRunning && !member.name.is_empty();
-    if !contacts.iter().any(|contact| is_absent(&contact.member)) {
-        return;
-    }
-    let report = |_: &Member, client: Client| Some(async move { health(&client, until).await.ok() });
-    let reports: Vec<_> =
-        call_all(contacts, report).await.into_iter().filter_map(|(_, health)| health).collect();
-    for Contact { member, .. } in contacts.iter_mut().filter(|contact| is_absent(&contact.member)) {
-        let mut silent = reports.iter().flat_map(|health| &health.silent_peers);
-        let is_heard = !reports.is_empty() && silent.all(|peer| peer.member_id != member.id);
-        if is_heard && member.endpoint.is_empty() {
-            // It has never been ready, so it has published no client URLs.
-            member.state_without_status = State::Waiting;
-        } else if let (true, Err(reason)) = (is_heard, &mut member.status) {
-            *reason += ", but it answers the other members: check its --listen-client-urls and --advertise-client-urls";
-            member.state_without_status = State::NotReachable;
-        }
-    }
-}
-
-/// Finds out whether there is a history to compact. Only members near their quota are asked.
-async fn find_compaction(contacts: &mut [Contact], until: Instant) {
-    let read = |member: &Member, client: Client| {
-        let status =
-            member.status.as_ref().ok().filter(|status| status.db_size > status.db_size_quota / 2)?;
-        let revision = status.header?.revision - 1;
-        let request =
-            pb::RangeRequest { key: "health".into(), revision, serializable: true, ..Default::default() };
-        Some(async move { client.range(Some(until), request).await })
-    };
-    for (index, read) in call_all(contacts, read).await {
-        contacts[index].member.is_compacted = read.is_err_and(|error| error.says(proto::refusal::COMPACTED));
-    }
-}
-
-/// Adds the hashes of all voters and replicas up to the same revision. Returns the reason if they cannot be compared.
-async fn hash(contacts: &mut [Contact], until: Instant) -> Option<String> {
-    let asked = || contacts.iter().filter(|contact| contact.member.gives_hashes());
-    let statuses: Vec<_> = asked().filter_map(|contact| contact.member.status.as_ref().ok()).collect();
-    let revision = statuses.iter().filter_map(|status| status.header).map(|header| header.revision).min()?;
-    if statuses.len() < 2 {
-        return None;
-    }
-    if let Some(large) =
-        statuses.iter().map(|status| status.db_size_in_use).max().filter(|size| *size > HASHED_BYTES_MAX)
-    {
-        let size = diagnosis::text::size(large);
-        return Some(format!(
-            "whether the members have the same data, because they have {size}: run `ETCDCTL_COMMAND_TIMEOUT=10m etcdctl endpoint hashkv --cluster --rev={revision}`"
-        ));
-    }
-    let hash = |member: &Member, client: Client| {
-        let request = pb::HashKvRequest { revision };
-        member.gives_hashes().then_some(async move { client.hash_kv_once(Some(until), request).await })
-    };
-    for (index, hash) in call_all(contacts, hash).await {
-        let contact = &mut contacts[index];
-        match hash {
-            Ok(hash) => {
-                let value = hash.hash;
-                let compacted = hash.compact_revision;
-                contact.member.hash = Some(Hash { value, revision, compacted });
-            }
-            // A member that reads a damaged block fences itself, and closes its connections. etcd may stop.
-            Err(error) if error.is_end_of_member() => {
-                contact.lose_status(&error);
-                contact.member.status = Err(format!(
-                    "it stopped answering while it read its data, which may be damaged: {error}"
-                ));
-            }
-            Err(error) => contact.miss("the data on", &error),
-        }
-    }
-    None
-}
-
 /// The alarms in the statuses. So they are known even without a leader.
 fn alarms(members: &[Member]) -> Vec<pb::AlarmMember> {
-    let errors =
-        members.iter().filter_map(|member| member.status.as_ref().ok()).flat_map(|status| &status.errors);
+    let errors = members.iter().filter_map(|member| member.status.value()).flat_map(|status| &status.errors);
     let mut alarms: Vec<pb::AlarmMember> = errors.filter_map(|error| alarm(error)).collect();
     alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
     alarms.dedup();

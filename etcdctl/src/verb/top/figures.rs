@@ -7,10 +7,12 @@
 use std::collections::{BTreeMap, HashMap};
 
 use diagnosis::histogram::quantile;
+use diagnosis::text::key;
 use proto::insight;
 use serde::Serialize;
 
 use super::sample::{MemberSample, NoLoad, Sample};
+use super::sizes::Sizes;
 
 /// All figures of one interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -43,10 +45,13 @@ pub struct Figures {
     pub changed: Vec<Hot>,
     /// The prefixes with the most reads.
     pub read: Vec<Hot>,
-    /// The prefixes with the most keys.
-    pub largest: Vec<Size>,
-    /// The prefixes with the most bytes.
-    pub most_bytes: Vec<Size>,
+    /// The users with the most calls.
+    pub users: Vec<Caller>,
+    /// The client addresses with the most calls.
+    pub addresses: Vec<Caller>,
+    /// The largest prefixes.
+    #[serde(flatten)]
+    pub sizes: Sizes,
     /// The usage of the prefixes in `--prefix-quotas`.
     pub usage: Vec<Usage>,
     /// The reasons for unknown figures.
@@ -78,8 +83,8 @@ pub struct Member {
     pub raft_index: u64,
     /// The index of the last applied entry.
     pub raft_applied_index: u64,
-    /// The difference between the highest committed index of any member and this member's applied index.
-    pub lag: u64,
+    /// The difference between the leader's committed index and this member's applied index. `None`: no leader was polled.
+    pub lag: Option<u64>,
     /// The errors in the member's status.
     pub errors: Vec<String>,
     /// Why the member did not answer.
@@ -133,17 +138,13 @@ pub struct Hot {
     pub bytes_per_second: Option<f64>,
 }
 
-/// A prefix with many keys or bytes.
+/// A user or an address with many calls.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Size {
-    /// The prefix. Escaped if it is not text.
-    pub prefix: String,
-    /// The exact number of keys.
-    pub keys: u64,
-    /// The estimated size of the keys and values, in bytes.
-    pub bytes_estimate: u64,
-    /// Whether the member did not count the longer prefixes in it separately, because there were too many.
-    pub undivided: bool,
+pub struct Caller {
+    /// The name of the user, or the IP address.
+    pub name: String,
+    /// Calls per second, at least.
+    pub per_second: f64,
 }
 
 /// The usage of a configured prefix.
@@ -180,7 +181,7 @@ impl Figures {
         let seconds = before.map(|before| now.at.duration_since(before.at).as_secs_f64());
         let header = now.members.iter().find_map(|member| member.status.as_ref().ok()?.header);
         let revision = revision(now);
-        let grown = before.map(revision_of).filter(|before| *before > 0 && revision >= *before);
+        let grown = before.map(self::revision).filter(|before| *before > 0 && revision >= *before);
         Self {
             seconds,
             cluster_id: header.map(|header| format!("{:x}", header.cluster_id)).unwrap_or_default(),
@@ -198,16 +199,13 @@ impl Figures {
             watch_streams: sum(|load| load.watch_streams),
             changed: hot(&pairs, |load| &load.changed, f64::max, true),
             read: hot(&pairs, |load| &load.read, |a, b| a + b, false),
-            largest: sizes(&loads, |sizes| &sizes.largest),
-            most_bytes: sizes(&loads, |sizes| &sizes.most_bytes),
+            users: callers(&pairs, |load| &load.users),
+            addresses: callers(&pairs, |load| &load.addresses),
+            sizes: Sizes::of(&loads),
             usage: usage(&loads, &pairs),
             left_out: left_out(now),
         }
     }
-}
-
-fn revision_of(sample: &Sample) -> i64 {
-    revision(sample)
 }
 
 fn revision(sample: &Sample) -> i64 {
@@ -231,7 +229,9 @@ fn pairs<'a>(before: Option<&'a Sample>, now: &'a Sample) -> Vec<Pair<'a>> {
 fn members(sample: &Sample) -> Vec<Member> {
     let names: HashMap<u64, &str> = sample.names.iter().map(|(id, name)| (*id, name.as_str())).collect();
     let statuses = sample.members.iter().filter_map(|member| member.status.as_ref().ok());
-    let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
+    let leaders =
+        statuses.filter(|status| status.header.is_some_and(|header| header.member_id == status.leader));
+    let committed = leaders.map(|status| status.raft_index).max();
     let member = |member: &MemberSample| {
         let endpoint = member.endpoint.clone();
         let status = match &member.status {
@@ -255,7 +255,7 @@ fn members(sample: &Sample) -> Vec<Member> {
             raft_term: status.raft_term,
             raft_index: status.raft_index,
             raft_applied_index: status.raft_applied_index,
-            lag: committed.saturating_sub(status.raft_applied_index),
+            lag: committed.map(|committed| committed.saturating_sub(status.raft_applied_index)),
             errors: status.errors.clone(),
             error: None,
         }
@@ -350,7 +350,7 @@ fn hot(
     let mut list: Vec<Hot> = found
         .into_iter()
         .map(|(prefix, (per_second, bytes))| Hot {
-            prefix: text(prefix),
+            prefix: key(prefix),
             per_second,
             bytes_per_second: with_bytes.then_some(bytes),
         })
@@ -359,17 +359,10 @@ fn hot(
     list
 }
 
-/// One list of sizes, from the member with the most keys.
-fn sizes(loads: &[&insight::SampleResponse], list: fn(&insight::Sizes) -> &[insight::Size]) -> Vec<Size> {
-    let most = loads.iter().max_by_key(|load| load.keys);
-    let sizes = most.and_then(|load| load.sizes.as_ref());
-    let size = |size: &insight::Size| Size {
-        prefix: text(&size.prefix),
-        keys: size.keys,
-        bytes_estimate: size.bytes_estimate,
-        undivided: size.undivided,
-    };
-    sizes.map(|sizes| list(sizes).iter().map(size).collect()).unwrap_or_default()
+/// The busiest users or addresses between the samples, over all members.
+fn callers(pairs: &[Pair<'_>], of: fn(&insight::SampleResponse) -> &Vec<insight::Hot>) -> Vec<Caller> {
+    let busiest = hot(pairs, of, |a, b| a + b, false);
+    busiest.into_iter().map(|hot| Caller { name: hot.prefix, per_second: hot.per_second }).collect()
 }
 
 /// The usage from the member with the most keys, because all members have the same data. Its writes, too.
@@ -377,7 +370,7 @@ fn usage(loads: &[&insight::SampleResponse], pairs: &[Pair<'_>]) -> Vec<Usage> {
     let Some(most) = loads.iter().max_by_key(|load| load.keys) else { return Vec::new() };
     let pair = pairs.iter().find(|pair| pair.now.member_id == most.member_id);
     let usage = |now: &insight::PrefixUsage| Usage {
-        prefix: text(&now.prefix),
+        prefix: key(&now.prefix),
         keys: now.keys,
         bytes: now.bytes,
         limit_bytes: now.limit_bytes,
@@ -398,18 +391,23 @@ fn left_out(sample: &Sample) -> Vec<String> {
                 member.endpoint
             )),
             Err(NoLoad::Failed(error)) => reasons.push(format!("{} did not report its load: {error}", member.endpoint)),
+            Ok(load) if load.sizes.as_ref().is_some_and(|sizes| sizes.tree.is_empty()) => reasons.push(format!(
+                "{} runs an earlier release: it has no tree of sizes, and counts no users or addresses",
+                member.endpoint
+            )),
             Ok(_) => {}
         }
     }
-    reasons
-}
-
-/// A prefix as one line of text.
-fn text(prefix: &[u8]) -> String {
-    match std::str::from_utf8(prefix) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => prefix.escape_ascii().to_string(),
+    if sample.waits_for_sizes() {
+        reasons.push(
+            "the sizes by prefix are not measured yet: after its start, a member first reads its index"
+                .to_owned(),
+        );
     }
+    if members(sample).iter().any(|member| member.error.is_none() && member.lag.is_none()) {
+        reasons.push("the lag is unknown, because no leader is among the endpoints that answer".to_owned());
+    }
+    reasons
 }
 
 #[cfg(test)]
@@ -417,6 +415,7 @@ pub mod tests {
     use std::time::{Duration, Instant};
 
     use proto::etcdserverpb as pb;
+    use proto::insight::branch::Kind;
 
     use super::*;
 
@@ -437,6 +436,14 @@ pub mod tests {
                 count,
                 uncertain,
                 bytes: 10 * count,
+            };
+            let branch = |kind: Kind, name: &'static str, level, keys| insight::Branch {
+                kind: kind.into(),
+                name: name.into(),
+                level,
+                keys,
+                current_bytes: keys * 1000,
+                history_bytes: keys * 3000,
             };
             let load = insight::SampleResponse {
                 member_id: 0xa,
@@ -467,6 +474,8 @@ pub mod tests {
                     hot("idle", 9, 0),
                 ],
                 read: vec![hot("/registry/pods/", n, 0)],
+                users: vec![hot("apiserver", 4 * n, 0)],
+                addresses: vec![hot("10.0.0.7", 4 * n, 0)],
                 sizes: Some(insight::Sizes {
                     at_nanos: 0,
                     largest: vec![insight::Size {
@@ -475,12 +484,12 @@ pub mod tests {
                         bytes_estimate: 3 << 30,
                         undivided: true,
                     }],
-                    most_bytes: vec![insight::Size {
-                        prefix: "/registry/secrets/".into(),
-                        keys: 4000,
-                        bytes_estimate: 4 << 30,
-                        undivided: false,
-                    }],
+                    most_bytes: Vec::new(),
+                    tree: vec![
+                        branch(Kind::Prefix, "", 0, 5000),
+                        branch(Kind::Prefix, "/registry/", 1, 4000),
+                        branch(Kind::Rest, "", 1, 1000),
+                    ],
                 }),
                 prefixes: vec![insight::PrefixUsage {
                     prefix: "/tenants/a/".into(),
@@ -563,11 +572,23 @@ pub mod tests {
         let (_, now) = samples();
         let figures = Figures::between(None, &now);
         let [one, two, three] = &figures.members[..] else { panic!("{:?}", figures.members) };
-        assert_eq!((one.id.as_str(), one.name.as_str(), one.role, one.lag), ("a", "one", "leader", 0));
-        assert_eq!((two.role, two.lag), ("follower", 10));
+        assert_eq!((one.id.as_str(), one.name.as_str(), one.role, one.lag), ("a", "one", "leader", Some(0)));
+        assert_eq!((two.role, two.lag), ("follower", Some(10)));
         assert_eq!(three.error.as_deref(), Some("context deadline exceeded"));
         assert_eq!((figures.rates, figures.seconds, figures.keys), (None, None, Some(1_234_567)));
-        assert!(figures.latencies.is_empty() && figures.changed.is_empty() && figures.largest.len() == 1);
+        assert!(
+            figures.latencies.is_empty() && figures.changed.is_empty() && figures.sizes.largest.len() == 1
+        );
+    }
+
+    /// Regression: a lagging member that ran alone had the lag 0.
+    #[test]
+    fn the_lag_needs_the_leader() {
+        let (_, mut now) = samples();
+        now.members.remove(0);
+        let figures = Figures::between(None, &now);
+        assert_eq!(figures.members[0].lag, None);
+        assert!(figures.left_out.iter().any(|reason| reason.starts_with("the lag is unknown")));
     }
 
     /// The counters of a restarted member begin at zero, so there is no rate yet.

@@ -29,6 +29,14 @@ pub struct Sample {
     pub names: Vec<(u64, String)>,
 }
 
+impl Sample {
+    /// Returns true if a member reports its load, but has not measured its sizes yet.
+    pub fn waits_for_sizes(&self) -> bool {
+        let mut loads = self.members.iter().filter_map(|member| member.load.as_ref().ok()).peekable();
+        loads.peek().is_some() && loads.all(|load| load.sizes.is_none())
+    }
+}
+
 /// The answers of one member.
 #[derive(Clone, Debug)]
 pub struct MemberSample {
@@ -83,8 +91,12 @@ impl Poller {
         if let Some(error) = logins.join_all().await.into_iter().flatten().find(CallError::is_wrong_login) {
             return Err(Failure::new(exit::BAD_CONNECTION, error));
         }
-        let request =
-            insight::SampleRequest { delimiter: delimiter.into(), depth, prefixes_max: PREFIXES_MAX };
+        let request = insight::SampleRequest {
+            delimiter: delimiter.into(),
+            depth,
+            prefixes_max: PREFIXES_MAX,
+            tries_read: false,
+        };
         let timeout = settings.command_timeout.min(interval.max(TIMEOUT_MIN));
         Ok(Self { clients, request, timeout })
     }

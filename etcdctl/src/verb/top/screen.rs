@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use diagnosis::text::printable;
 
-use super::figures::{Figures, Hot, Latency, Member, Rates, Size, Usage};
+use super::figures::{Caller, Figures, Hot, Latency, Member, Rates, Usage};
+use super::sizes::{Branch, Size};
 
 /// The width if stdout is not a terminal.
 pub const WIDTH_OF_TEXT: usize = 140;
 /// The maximum number of prefixes in a list.
 const PREFIXES_SHOWN: usize = 20;
-/// The length of the list of the most bytes, which stands above the others.
-const MOST_BYTES_SHOWN: usize = 5;
+/// The maximum number of users, and of addresses.
+const CALLERS_SHOWN: usize = 5;
 /// The number of spaces between columns.
 const GAP: usize = 2;
-/// The note below the sizes of prefixes.
-const ESTIMATES: &str = "~ estimated from the first keys of the prefix: far off if the others differ";
 
 /// A line of text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,21 +53,12 @@ pub fn lines(figures: &Figures, interval: Duration, width: usize) -> Vec<Line> {
         lines.push(plain(""));
         lines.extend(table(&LATENCY, figures.latencies.iter().map(latency).collect(), width));
     }
-    if !figures.most_bytes.is_empty() {
-        lines.push(plain(""));
-        lines.extend(table(
-            &MOST_BYTES,
-            figures.most_bytes.iter().take(MOST_BYTES_SHOWN).map(size).collect(),
-            width,
-        ));
-    }
-    let prefixes = prefixes(figures, width);
-    if !prefixes.is_empty() {
-        lines.push(plain(""));
-        lines.extend(prefixes);
-    }
-    if !figures.largest.is_empty() {
-        lines.extend(wrapped(ESTIMATES, " ", width).into_iter().map(plain));
+    let tree = table(&TREE, figures.sizes.tree.iter().map(branch).collect(), width);
+    for block in [tree, callers(figures, width), prefixes(figures, width)] {
+        if !block.is_empty() {
+            lines.push(plain(""));
+            lines.extend(block);
+        }
     }
     if !figures.usage.is_empty() {
         lines.push(plain(""));
@@ -164,7 +154,7 @@ fn member(member: &Member) -> Vec<String> {
         member.raft_term.to_string(),
         member.raft_index.to_string(),
         member.raft_applied_index.to_string(),
-        member.lag.to_string(),
+        member.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
     ]
 }
 
@@ -203,12 +193,29 @@ fn latency(latency: &Latency) -> Vec<String> {
 fn prefixes(figures: &Figures, width: usize) -> Vec<Line> {
     let changed = figures.changed.iter().take(PREFIXES_SHOWN).map(hot).collect();
     let read = figures.read.iter().take(PREFIXES_SHOWN).map(|read| hot(read)[..2].to_vec()).collect();
-    let largest = figures.largest.iter().take(PREFIXES_SHOWN).map(size).collect();
+    let largest = figures.sizes.largest.iter().take(PREFIXES_SHOWN).map(size).collect();
     let lists: [(&Head, Vec<Vec<String>>); 3] = [
         (&["-CHANGED MOST", "PER SECOND", "BYTES"], changed),
         (&["-READ MOST", "PER SECOND"], read),
-        (&["-MOST KEYS", "KEYS", "~BYTES"], largest),
+        (&["-MOST KEYS", "KEYS", "BYTES"], largest),
     ];
+    side_by_side(lists, width)
+}
+
+/// The busiest users and addresses.
+fn callers(figures: &Figures, width: usize) -> Vec<Line> {
+    let rows = |callers: &[Caller]| {
+        callers.iter().take(CALLERS_SHOWN).map(|it| vec![it.name.clone(), decimal(it.per_second)]).collect()
+    };
+    let lists: [(&Head, Vec<Vec<String>>); 2] = [
+        (&["-BUSIEST USERS", "CALLS PER SECOND"], rows(&figures.users)),
+        (&["-BUSIEST ADDRESSES", "CALLS PER SECOND"], rows(&figures.addresses)),
+    ];
+    side_by_side(lists, width)
+}
+
+/// Tables beside each other if the width allows, or else below each other.
+fn side_by_side<const N: usize>(lists: [(&Head, Vec<Vec<String>>); N], width: usize) -> Vec<Line> {
     let lists: Vec<_> = lists.into_iter().filter(|(_, rows)| !rows.is_empty()).collect();
     if lists.is_empty() {
         return Vec::new();
@@ -238,11 +245,25 @@ fn size(size: &Size) -> Vec<String> {
     vec![
         format!("{}{mark}", prefix(&size.prefix)),
         size.keys.to_string(),
-        format!("~{}", bytes_of(size.bytes_estimate as f64)),
+        bytes_of(size.bytes_estimate as f64),
     ]
 }
 
-const MOST_BYTES: [&str; 3] = ["-MOST BYTES", "KEYS", "~BYTES"];
+const TREE: [&str; 5] = ["-MOST BYTES", "BYTES", "CURRENT", "HISTORY", "KEYS"];
+
+fn branch(branch: &Branch) -> Vec<String> {
+    let name = match (branch.kind, branch.level) {
+        ("rest", _) => "(other keys)",
+        (_, 0) => "(all keys)",
+        _ => &branch.prefix,
+    };
+    let Branch { current_bytes, history_bytes, .. } = *branch;
+    let sizes =
+        [current_bytes + history_bytes, current_bytes, history_bytes].map(|bytes| bytes_of(bytes as f64));
+    let indent = "  ".repeat(branch.level as usize);
+    [format!("{indent}{name}")].into_iter().chain(sizes).chain([branch.keys.to_string()]).collect()
+}
+
 const USAGE: [&str; 5] = ["-CONFIGURED PREFIX", "KEYS", "BYTES", "LIMIT", "CHANGES PER SECOND"];
 
 fn usage(usage: &Usage) -> Vec<String> {
@@ -367,13 +388,17 @@ now: keys 1234567, leases 3, watchers 20 (1 behind) on 2 streams
 LATENCY  PER SECOND     P50     P99
 Put             100  1.0 ms  3.9 ms
 
-MOST BYTES          KEYS   ~BYTES
-/registry/secrets/  4000  ~4.3 GB
+MOST BYTES       BYTES  CURRENT  HISTORY  KEYS
+(all keys)       20 MB   5.0 MB    15 MB  5000
+  /registry/     16 MB   4.0 MB    12 MB  4000
+  (other keys)  4.0 MB   1.0 MB   3.0 MB  1000
 
-CHANGED MOST       PER SECOND  BYTES            READ MOST       PER SECOND                     MOST KEYS           KEYS   ~BYTES
-/registry/leases/          50  500 B            /registry/pods/          50                    /registry/pods/…  1000000  ~3.2 GB
+BUSIEST USERS  CALLS PER SECOND    BUSIEST ADDRESSES  CALLS PER SECOND
+apiserver                   200    10.0.0.7                        200
+
+CHANGED MOST       PER SECOND  BYTES            READ MOST       PER SECOND                     MOST KEYS           KEYS    BYTES
+/registry/leases/          50  500 B            /registry/pods/          50                    /registry/pods/…  1000000   3.2 GB
 /registry/events/         0.5    5 B
-~ estimated from the first keys of the prefix: far off if the others differ
 
 CONFIGURED PREFIX  KEYS    BYTES    LIMIT  CHANGES PER SECOND
 /tenants/a/          12   1.0 MB  1.1 GB                  50
@@ -392,7 +417,7 @@ CONFIGURED PREFIX  KEYS    BYTES    LIMIT  CHANGES PER SECOND
         };
         let lines: Vec<&str> = shown.lines().collect();
         assert_eq!(column(lines[2], "APPLIED"), column(lines[4], " 590"));
-        assert_eq!(column(lines[17], "~BYTES"), column(lines[18], "3.2 GB"));
+        assert_eq!(column(lines[22], "KEYS   BYTES"), column(lines[23], "3.2 GB"));
     }
 
     #[test]

@@ -231,7 +231,7 @@ impl Dialer {
             let url = Url::parse(url).map_err(anyhow::Error::msg)?;
             let stream = self.connect_http1(&url).await.with_context(|| format!("connect to {url}"))?;
             let host = if url.is_unix() { "localhost" } else { url.address() };
-            let response = http1::get(stream, host, path, BODY_BYTES_MAX).await;
+            let response = http1::get(stream, host, path, None, BODY_BYTES_MAX).await;
             response.map_err(anyhow::Error::from_boxed).with_context(|| format!("GET {path} from {url}"))
         })
     }
@@ -433,7 +433,11 @@ impl ChannelConnector {
         connected.map_err(|error| {
             let reason = describe_connection_error(&error);
             let text = format!("connect to {url}: {reason}");
-            connection_errors.set_connection_error(url, reason);
+            connection_errors.set_connection_error(
+                url,
+                reason,
+                error.kind() == io::ErrorKind::ConnectionRefused,
+            );
             io::Error::new(error.kind(), text)
         })
     }

@@ -63,6 +63,16 @@ pub fn bind(url: &Url, flags: &Flags) -> anyhow::Result<Listener> {
     })
 }
 
+/// Gives a reader the bytes that were peeked before.
+fn replay(peeked: &mut bytes::BytesMut, buffer: &mut tokio::io::ReadBuf<'_>) {
+    let len = peeked.len().min(buffer.remaining());
+    buffer.put_slice(&peeked.split_to(len));
+    if peeked.is_empty() {
+        // Also frees the memory.
+        *peeked = bytes::BytesMut::new();
+    }
+}
+
 /// True if a listen URL in the flags has this port and an IPv6 address.
 fn has_ipv6_url(flags: &Flags, port: &str) -> bool {
     let lists = [

@@ -159,9 +159,13 @@ impl Acceptor {
 
     /// The common name in the client's verified certificate, if it is the name of a user (`--client-cert-auth`).
     pub fn common_name<S>(&self, stream: &TlsStream<S>) -> Option<Arc<str>> {
-        let leaf =
-            stream.get_ref().1.peer_certificates().and_then(<[_]>::first).filter(|_| self.names_users)?;
-        trust::Certificate::read(leaf).ok()?.common_name().map(Arc::from)
+        let leaf = self.names_users.then(|| Self::client_certificate(stream)).flatten()?;
+        leaf.common_name().map(Arc::from)
+    }
+
+    /// The client's verified certificate.
+    pub fn client_certificate<S>(stream: &TlsStream<S>) -> Option<trust::Certificate> {
+        trust::Certificate::read(stream.get_ref().1.peer_certificates()?.first()?).ok()
     }
 
     /// Does the TLS handshake with the client at `remote`.

@@ -1,36 +1,39 @@
-//! Shows which prefixes of keys are changed and read most, and which are the largest: the service `quorate.Insight`.
+//! Shows the busiest prefixes and clients, and the largest prefixes: the service `quorate.Insight`.
 //!
 //! While no client asks, a write and a read only check a flag. After a request, the member counts changes and reads for
 //! the requested [`Split`], until no client has asked for a minute. The memory is limited, however many keys there are:
 //! it is a few [`Sketch`]es. Each process has its own counts. They are not part of the state.
 //!
-//! A read never waits for the lock of the counts. If the lock is held, the thread adds the read to its next one.
-//!
 //! The load of the last minutes ([`history`]) and the condition of the host ([`host`]) are always recorded. This costs one
 //! look at the metrics every five seconds.
 
+pub mod certificates;
 pub mod history;
 pub mod host;
+mod latest;
 pub(super) mod report;
 mod sketch;
 mod split;
 mod survey;
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use base::clock::unix_time;
+pub use latest::Latest;
 use parking_lot::Mutex;
+use proto::insight::Sizes;
 pub use sketch::{Counted, Sketch};
 pub use split::Split;
-use state::cancel::is_wanted;
-use state::{Block, Fault, View};
-pub use survey::{Largest, Size, end_of, keys_from, survey};
+use state::Block;
 
-/// The number of prefixes that each sketch and each survey has at most.
+use crate::reads::long_read::blocking;
+use crate::{Node, read_failure};
+
+/// The number of items that each sketch has at most.
 const PREFIXES_MAX: usize = 256;
 /// Splits that are counted at the same time.
 const VIEWERS_MAX: usize = 4;
@@ -38,14 +41,11 @@ const VIEWERS_MAX: usize = 4;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// How old the sizes by prefix may be, because a survey costs time.
 const SIZES_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long a request waits for a survey. The survey goes on afterwards, and a later request gets its result.
+const SIZES_PATIENCE: Duration = Duration::from_millis(400);
 
 /// The counts of this process.
 pub static INSIGHT: LazyLock<Insight> = LazyLock::new(Insight::new);
-
-thread_local! {
-    /// Reads of this thread that are not counted yet.
-    static UNCOUNTED: Cell<u64> = const { Cell::new(0) };
-}
 
 /// Counts changes and reads by prefix, while clients ask for the counts.
 pub struct Insight {
@@ -65,6 +65,10 @@ pub struct Insight {
     pub removed_with_other_entries: Mutex<BTreeSet<u64>>,
     /// The reason why `member/snap/db` does not have the data. Empty: there is none.
     pub database_file_obstacle: Mutex<String>,
+    /// The certificates that clients present.
+    pub client_certificates: certificates::ClientCertificates,
+    /// True until the member serves clients.
+    is_starting: AtomicBool,
     /// When a client last received a whole snapshot, in seconds since 1970; 0: never.
     snapshot_sent: AtomicU64,
 }
@@ -76,20 +80,13 @@ struct Viewer {
     asked: Instant,
     changed: Sketch,
     read: Sketch,
-    sizes: Option<Sizes>,
-}
-
-/// Sizes by prefix, and the time of the survey.
-#[derive(Debug, Clone)]
-pub struct Sizes {
-    /// The time of the survey, since the start of the process.
-    pub at: Duration,
-    /// The largest prefixes.
-    pub largest: Largest,
+    users: Sketch,
+    addresses: Sketch,
+    sizes: Latest<Sizes>,
 }
 
 /// The counts for one split.
-#[derive(Debug)]
+#[derive(Default)]
 pub struct Counts {
     /// The time of these counts, since the start of the process.
     pub at: Duration,
@@ -99,8 +96,12 @@ pub struct Counts {
     pub changed: Vec<Counted>,
     /// The prefixes with the most reads.
     pub read: Vec<Counted>,
-    /// The sizes by prefix. `None` if there are none, or if they are too old.
-    pub sizes: Option<Sizes>,
+    /// The users with the most calls.
+    pub users: Vec<Counted>,
+    /// The IP addresses with the most calls, as text.
+    pub addresses: Vec<Counted>,
+    /// The last sizes for this split: see [`Node::sizes`].
+    pub sizes: Latest<Sizes>,
 }
 
 impl Insight {
@@ -115,6 +116,8 @@ impl Insight {
             removed_with_other_entries: Mutex::default(),
             database_file_obstacle: Mutex::default(),
             following: Mutex::default(),
+            client_certificates: certificates::ClientCertificates::default(),
+            is_starting: AtomicBool::new(false),
             snapshot_sent: AtomicU64::new(0),
         }
     }
@@ -122,6 +125,16 @@ impl Insight {
     /// The time since the process began.
     pub fn running(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// Returns true until the member serves clients.
+    pub fn is_starting(&self) -> bool {
+        self.is_starting.load(Ordering::Relaxed)
+    }
+
+    /// Records the beginning or the end of the member's start.
+    pub fn set_starting(&self, is_starting: bool) {
+        self.is_starting.store(is_starting, Ordering::Relaxed);
     }
 
     /// Records that a client has received a whole snapshot.
@@ -136,7 +149,7 @@ impl Insight {
 
     /// Counts changes that were applied.
     pub fn changed(&self, blocks: &[Block]) {
-        if self.wanted.load(Ordering::Relaxed) {
+        if self.is_counting() {
             self.count_changes(blocks);
         }
     }
@@ -155,18 +168,33 @@ impl Insight {
 
     /// Counts a read that starts at this key.
     pub fn read(&self, key: &[u8]) {
-        if self.wanted.load(Ordering::Relaxed) {
+        if self.is_counting() {
             self.count_read(key);
         }
     }
 
     #[cold]
     fn count_read(&self, key: &[u8]) {
-        let times = UNCOUNTED.get() + 1;
-        let Some(mut viewers) = self.viewers.try_lock() else { return UNCOUNTED.set(times) };
-        UNCOUNTED.set(0);
+        for viewer in self.viewers.lock().iter_mut() {
+            viewer.read.add(viewer.split.prefix(key), 1, 0);
+        }
+    }
+
+    /// Returns true while a client asks for the counts.
+    pub fn is_counting(&self) -> bool {
+        self.wanted.load(Ordering::Relaxed)
+    }
+
+    /// Counts a call. `address` is `None` for a Unix socket.
+    pub fn called(&self, user: Option<&str>, address: Option<IpAddr>) {
+        let address = address.map_or_else(|| "unix".to_owned(), |address| address.to_string());
+        let mut viewers = self.viewers.lock();
+        self.forget(&mut viewers, Instant::now());
         for viewer in viewers.iter_mut() {
-            viewer.read.add(viewer.split.prefix(key), times, 0);
+            viewer.addresses.add(address.as_bytes(), 1, 0);
+            if let Some(user) = user {
+                viewer.users.add(user.as_bytes(), 1, 0);
+            }
         }
     }
 
@@ -176,7 +204,7 @@ impl Insight {
         let now = Instant::now();
         if max == 0 {
             let at = now.duration_since(self.began);
-            return Some(Counts { at, since: at, changed: Vec::new(), read: Vec::new(), sizes: None });
+            return Some(Counts { at, since: at, ..Counts::default() });
         }
         let mut viewers = self.viewers.lock();
         self.forget(&mut viewers, now);
@@ -185,15 +213,15 @@ impl Insight {
             Some(at) => at,
             None if viewers.len() == VIEWERS_MAX => return None,
             None => {
-                let changed = Sketch::new(PREFIXES_MAX);
-                let read = Sketch::new(PREFIXES_MAX);
                 viewers.push(Viewer {
                     split: split.clone(),
                     since: now,
                     asked: now,
-                    changed,
-                    read,
-                    sizes: None,
+                    changed: Sketch::new(PREFIXES_MAX),
+                    read: Sketch::new(PREFIXES_MAX),
+                    users: Sketch::new(PREFIXES_MAX),
+                    addresses: Sketch::new(PREFIXES_MAX),
+                    sizes: Latest::default(),
                 });
                 self.wanted.store(true, Ordering::Relaxed);
                 viewers.len() - 1
@@ -201,31 +229,15 @@ impl Insight {
         };
         let viewer = &mut viewers[at];
         viewer.asked = now;
-        let at = now.duration_since(self.began);
-        let sizes = viewer.sizes.clone().filter(|sizes| at.saturating_sub(sizes.at) < SIZES_AGE_MAX);
         Some(Counts {
-            at,
+            at: now.duration_since(self.began),
             since: viewer.since.duration_since(self.began),
             changed: viewer.changed.top(max),
             read: viewer.read.top(max),
-            sizes,
+            users: viewer.users.top(max),
+            addresses: viewer.addresses.top(max),
+            sizes: viewer.sizes.clone(),
         })
-    }
-
-    /// Measures the sizes by prefix. Remembers them if the split is counted.
-    ///
-    /// # Errors
-    /// When the disk refuses.
-    pub fn measure(&self, view: &View, split: &Split) -> Result<Sizes, Fault> {
-        let sizes = Sizes { at: self.began.elapsed(), largest: survey(view, split, PREFIXES_MAX)? };
-        let mut viewers = self.viewers.lock();
-        // If the client has disconnected, the survey ended early and is incomplete.
-        if is_wanted()
-            && let Some(viewer) = viewers.iter_mut().find(|viewer| viewer.split == *split)
-        {
-            viewer.sizes = Some(sizes.clone());
-        }
-        Ok(sizes)
     }
 
     /// Removes the splits that no client has asked for lately.
@@ -233,6 +245,25 @@ impl Insight {
         viewers.retain(|viewer| now.saturating_duration_since(viewer.asked) < IDLE_MAX);
         self.wanted.store(!viewers.is_empty(), Ordering::Relaxed);
     }
+}
+
+impl Node {
+    /// The sizes by prefix, from `last` or from a new survey. `None`: the first survey still runs, or the last one has failed.
+    pub async fn sizes(&self, last: &Latest<Sizes>, split: Split) -> Option<Arc<Sizes>> {
+        let view = self.serializable_view();
+        let measure = move || {
+            let at_nanos = nanos(INSIGHT.running());
+            let sizes = view.scales()?.map(|mut scales| survey::survey(&mut scales, &split)).transpose()?;
+            Ok(sizes.map(|sizes| Sizes { at_nanos, ..sizes }))
+        };
+        let work = async { blocking(measure).await.map_err(read_failure).ok().flatten() };
+        last.get(SIZES_AGE_MAX, SIZES_PATIENCE, work).await
+    }
+}
+
+/// A time as the messages of `quorate.Insight` have it.
+pub fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -289,15 +320,16 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_cannot_be_counted_is_carried_over() {
+    fn calls_are_counted_by_user_and_by_address() {
         let insight = Insight::new();
         let split = Split::new(b"/", 1).expect("within bounds");
         assert!(insight.counts(&split, 9).is_some());
-        let held = insight.viewers.lock();
-        insight.read(b"/a/1");
-        insight.read(b"/a/1");
-        drop(held);
-        insight.read(b"/b/1");
-        assert_eq!(of(&insight.counts(&split, 9).expect("the same split").read), [("/b/", 3, 0)]);
+        let address = Some([10, 0, 0, 7].into());
+        insight.called(Some("alice"), address);
+        insight.called(None, address);
+        insight.called(Some("alice"), None);
+        let counts = insight.counts(&split, 9).expect("the same split");
+        assert_eq!(of(&counts.users), [("alice", 2, 0)]);
+        assert_eq!(of(&counts.addresses), [("10.0.0.7", 2, 0), ("unix", 1, 0)]);
     }
 }

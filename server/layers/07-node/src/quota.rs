@@ -4,6 +4,7 @@
 //! the limit with the size as of the last commit. Concurrent requests do not
 //! count, so together they can exceed the quota.
 
+mod keys;
 pub(super) mod prefix_limits;
 pub(super) mod prefixes;
 pub mod size;

@@ -40,6 +40,8 @@ impl Host {
                 file: path,
                 begin_unix_seconds,
                 end_unix_seconds,
+                is_authority: file.is_authority,
+                address: String::new(),
             })
         };
         Condition {

@@ -31,6 +31,7 @@ use futures::future::Either;
 use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
 use node::admission::Connection;
+use node::insight::INSIGHT;
 use node::{Credentials, Failure, Invalid, Node};
 use observe::spans;
 use observe::stages::{self, Stage};
@@ -177,6 +178,15 @@ impl Service {
         Messages::new(&parts.headers, body, self.message_bytes_max(), connection)
     }
 
+    /// Counts a call for `etcdctl top`, unless it is of a kind that this command makes itself.
+    #[cold]
+    fn count_caller(&self, method: Method, parts: &http::request::Parts) {
+        if !matches!(method, Method::Sample | Method::Status | Method::MemberList) {
+            let user = self.node.apparent_user(&credentials(parts));
+            INSIGHT.called(user.as_deref(), self.connection().address.get().map(SocketAddr::ip));
+        }
+    }
+
     async fn dispatch(
         &self,
         method: Method,
@@ -184,6 +194,9 @@ impl Service {
         deadline: Deadline,
     ) -> Result<Response<Body>, Failure> {
         let (parts, body) = request.into_parts();
+        if INSIGHT.is_counting() {
+            self.count_caller(method, &parts);
+        }
         let is_long = method.is_stream() || matches!(method, Method::Lock | Method::Campaign);
         if is_long && !matches!(method, Method::RangeStream | Method::Snapshot) {
             self.connection().admit_endless()?;

@@ -6,10 +6,13 @@
 //!                                                                  └► others: http::handle
 //! ```
 //!
+//! Until the member has started, a connection waits without an answer, as with etcd. Only the doctor gets the member's report.
+//!
 //! One thread serves a connection with all its streams. This needs less CPU per
 //! request than work stealing, because requests do not move between cores.
 
 mod connection;
+mod report;
 mod stalling;
 mod worker;
 
@@ -24,11 +27,12 @@ use net::descriptors::Caller;
 use net::http::HttpContext;
 use net::listen::{self, AsyncListener};
 use net::tls;
-use node::Node;
+pub(crate) use report::knows_users;
 use tokio::sync::watch;
 use tracing::error;
 
 use crate::api;
+use crate::examination::Examiner;
 
 /// A bound socket and its settings.
 pub struct Listener {
@@ -111,29 +115,37 @@ impl Default for Transport {
     }
 }
 
-/// Serves until `stop` is true, and then until open requests are answered or [`Transport::grace`] has passed.
+/// Serves from the moment at which `started` is true until `stop` is true, and then until open requests are answered or [`Transport::grace`] has passed.
 ///
 /// # Errors
 /// When a socket cannot be registered with the runtime, or a thread cannot be started.
 pub fn run(
     listeners: Vec<Listener>,
     transport: Transport,
-    node: Node,
+    examiner: Examiner,
+    started: watch::Receiver<bool>,
     stop: watch::Receiver<bool>,
 ) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
         let transport = Arc::new(transport);
         let workers = (0..transport.threads.max(1))
             .map(|number| {
-                let service = api::Service::new(node.for_thread());
+                let service = api::Service::new(examiner.node().for_thread());
                 worker::Worker::start(number, service, Arc::clone(&transport), stop.clone())
             })
             .collect::<io::Result<Vec<_>>>()?;
         let workers = Arc::new(workers);
+        let reporter = Arc::new(report::Reporter::new(examiner));
         let mut accepting = Vec::new();
         for listener in listeners {
             let Listener { socket, tls, http, grpc } = listener;
-            let port = connection::Port { tls, http, grpc };
+            let port = connection::Port {
+                tls,
+                http,
+                grpc,
+                reporter: Arc::clone(&reporter),
+                started: started.clone(),
+            };
             let socket = AsyncListener::new(socket, Caller::Client)?;
             accepting.push(tokio::spawn(accept(socket, Arc::new(port), Arc::clone(&workers), stop.clone())));
         }

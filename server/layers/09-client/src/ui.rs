@@ -5,15 +5,17 @@
 //! `/ui/data`. Nothing on it changes the cluster.
 //!
 //! ```text
-//!   access    checks logins
-//!   data      asks all members over the peer connections, and makes JSON
-//!   events    records elections, changes of the members, and alarms
+//!   access    says who may log in
+//!   data      makes JSON from an examination of the cluster
+//!   plots     the last ten minutes of a member
+//!   events    records elections, changes of the members, their silence, and alarms
 //!   page.html the page, with its style and its script
 //! ```
 
 mod access;
 mod data;
 mod events;
+mod plots;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -25,17 +27,22 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use config::Config;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderName, HeaderValue, WWW_AUTHENTICATE};
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use http_body_util::Full;
 use net::http::{Page, PageRequest, plain_error, respond};
 use node::{Credentials, Node};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
-use self::access::{ClientPort, Logins, Refused};
+use self::access::ClientPort;
 use self::data::Collector;
+use crate::examination::Examiner;
+use crate::logins::{Logins, Refused};
 
 const PAGE: &str = include_str!("ui/page.html");
+/// The script sends this header once it has had a response. A refusal then opens no dialog of the browser, which would hold the
+/// request, and make the member look silent. The page asks for a new login itself.
+const NO_DIALOG: &str = "x-no-login-dialog";
 
 /// Allows only the script and the style of the page, which are identified by their hashes, and requests to this member.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
@@ -57,7 +64,7 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 
 /// The page of a member.
 pub struct Ui {
-    node: OnceLock<Node>,
+    examiner: OnceLock<Examiner>,
     logins: Logins,
     collector: Collector,
     client_port: ClientPort,
@@ -67,16 +74,16 @@ impl Ui {
     /// The page of a member that has not started yet.
     pub fn new(config: &Config) -> Self {
         Self {
-            node: OnceLock::new(),
-            logins: Logins::new(),
+            examiner: OnceLock::new(),
+            logins: Logins::new("/ui"),
             collector: Collector::default(),
             client_port: ClientPort::of(config),
         }
     }
 
-    /// Sets the node, once it exists.
-    pub fn set(&self, node: Node) {
-        self.node.get_or_init(|| node);
+    /// Sets the examiner, once the node exists.
+    pub fn set(&self, examiner: Examiner) {
+        self.examiner.get_or_init(|| examiner);
     }
 
     /// Records the events of the member until `stop` is true.
@@ -92,38 +99,34 @@ impl Ui {
         let is_admitted = self.client_port.admits(visitor, headers);
         let credentials = Credentials { address: visitor.address, ..Credentials::default() };
         // An empty state that stands in for a damaged one knows no users, and would let everybody in.
-        let has_state = |node: &&Node| !node.raft().fence().is_stuck() || !node.reader().members().is_empty();
-        let node = self.node.get().filter(has_state).map(|node| node.for_client(credentials));
+        let has_state = |node: &Node| !node.raft().fence().is_stuck() || !node.reader().members().is_empty();
+        let examiner = self.examiner.get().filter(|examiner| has_state(examiner.node()));
+        let node = examiner.map(|examiner| examiner.node().for_client(credentials));
         // Otherwise this port would test passwords for a client that the client port never asks for one.
         if !is_admitted && node.as_ref().is_some_and(Node::auth_enabled) {
-            return refusal(Refused::NotAdmitted);
+            return refusal(Refused::NotAdmitted, headers);
         }
         if let Some(node) = &node
             && let Err(refused) =
                 self.logins.check(node, visitor.common_name.as_deref(), headers.get(AUTHORIZATION)).await
         {
-            return refusal(refused);
+            return refusal(refused, headers);
         }
-        match (path, &node) {
+        match (path, examiner) {
             ("/ui", _) => respond(StatusCode::OK, "text/html; charset=utf-8", PAGE),
-            ("/ui/data", None) => respond(StatusCode::OK, "application/json", r#"{"starting":true}"#),
-            ("/ui/data", Some(node)) => {
+            ("/ui/data", None) => respond(StatusCode::OK, "application/json", data::STARTING),
+            ("/ui/data", Some(examiner)) => {
                 let shows_keys = is_admitted && visitor.may_see_names(headers);
-                respond(StatusCode::OK, "application/json", self.collector.json(node, shows_keys).await)
+                respond(StatusCode::OK, "application/json", self.collector.json(examiner, shows_keys).await)
             }
             _ => plain_error(StatusCode::NOT_FOUND, "404 page not found"),
         }
     }
 }
 
-fn refusal(refused: Refused) -> Response<Full<Bytes>> {
-    let status = match refused {
-        Refused::NoRoot => StatusCode::UNAUTHORIZED,
-        Refused::NotAdmitted => StatusCode::FORBIDDEN,
-        Refused::Busy => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    let mut response = plain_error(status, &refused.to_string());
-    if refused == Refused::NoRoot {
+fn refusal(refused: Refused, request: &HeaderMap) -> Response<Full<Bytes>> {
+    let mut response = plain_error(refused.status(), &refused.to_string());
+    if refused == Refused::NoRoot && !request.contains_key(NO_DIALOG) {
         let basic = HeaderValue::from_static("Basic realm=\"etcd\", charset=\"UTF-8\"");
         response.headers_mut().insert(WWW_AUTHENTICATE, basic);
     }

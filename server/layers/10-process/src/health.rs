@@ -8,6 +8,7 @@ use config::version::Version;
 use datadir::Cause;
 use net::http::{Checked, Health};
 use node::Node;
+use node::insight::INSIGHT;
 use observe::metrics::METRICS;
 use proto::etcdserverpb as pb;
 use tokio::time::timeout;
@@ -156,6 +157,8 @@ fn update_own(node: &Node) {
     own.data_differs
         .set(i64::from(cause == Some(Cause::Outvoted) || node.raft().divergence().borrow().is_some()));
     own.data_damaged.set(i64::from(cause.is_some_and(Cause::is_damage)));
+    own.snapshot_sent.set(signed(INSIGHT.snapshot_sent()));
+    client::examination::update_certificates();
     own.fenced.set(i64::from(status.is_fenced));
     let repairs = node.raft().repairs().and_then(|repairs| Some(repairs.done().last()?.number));
     own.repairs.inc_by(repairs.unwrap_or(0).saturating_sub(own.repairs.get()));

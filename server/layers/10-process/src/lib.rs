@@ -39,6 +39,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, ensure};
 use auto_membership::{growth, rivals, scheme, survivor};
 use base::{shutdown, threads};
+use client::examination::Examiner;
 use client::ui::Ui;
 use config::Config;
 use config::gates::Gate;
@@ -53,13 +54,14 @@ use net::descriptors;
 use net::dial::Dialer;
 use net::timed::Limits;
 use node::Node;
+use node::insight::INSIGHT;
 use observe::logging;
 use observe::metrics::METRICS;
 use observe::profile;
 use observe::spans;
 use peer_view::PeerView;
 use ports::Sockets;
-use raft::transport::http::PeerHttp;
+use raft::transport::http::{Cluster as _, PeerHttp};
 use signals::Signals;
 pub use signals::exit_on_early_signals;
 use start::{Run, Survival};
@@ -146,6 +148,7 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     let mut sockets = Sockets::bind(&config)?;
     let auth = parts::auth(&config)?;
     spans::start(&config.flags)?;
+    INSIGHT.set_starting(true);
     let health = Arc::new(health::MemberHealth::default());
     let ui = config.flags.enable_ui.then(|| Arc::new(Ui::new(&config)));
     ports::serve_metrics(&config, &sockets, &health, ui.clone())?;
@@ -170,16 +173,20 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
     let cluster = PeerView::new(&node, founding);
     peers.answer_for(&node, config.flags.replication_threads > 0);
     peers.http.set(cluster.clone());
-    let tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
+    let mut tasks = Tasks::start(&config, &node, &dialer, cluster.clone(), archive, reserves)?;
     if !dir.format().has_format_7() {
         tasks.raise_format(&dir);
     }
     let database_file = database_file.map(|file| database_file::Running::start(node.clone(), file));
     let database_file = database_file.transpose().context("start a thread")?;
+    let roster = cluster.clone();
+    let examiner = Examiner::new(node.for_thread(), Arc::new(move || roster.members()));
+    tasks.export_findings(examiner.clone());
     if let Some(ui) = ui {
-        ui.set(node.for_thread());
+        ui.set(examiner.clone());
         tasks.record_events(ui);
     }
+    let client_urls = ports::ClientUrls::of(&sockets);
 
     let is_fenced = node.raft().is_fenced(node.member_id());
     if is_restart && !is_fenced && config.feature(Gate::InitialCorruptCheck) {
@@ -192,6 +199,11 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
         }
     }
     tasks.start_checks(&config, &dir);
+    tasks.accept_clients(
+        ports::client_listeners(&config, sockets, &health),
+        ports::transport(&config),
+        examiner,
+    );
 
     let http = peers.http.clone();
     let promotion = tasks.promotion();
@@ -223,8 +235,9 @@ async fn run_member(config: Config, upkeep: Option<&Handle>) -> anyhow::Result<E
         fence.keep_closed(node.reader().members().len() != 1 || lacks_password);
     }
     health.set_serving();
-    let serving =
-        member.tasks.serve(ports::client_listeners(&config, sockets, &health), ports::transport(&config));
+    INSIGHT.set_starting(false);
+    client_urls.log();
+    let serving = member.tasks.serve();
     // Start scripts wait for these texts of etcd.
     info!("ready to serve client requests");
     info!(service = "", status = "SERVING", "grpc service status changed");

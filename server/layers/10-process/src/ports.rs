@@ -101,6 +101,36 @@ pub(super) fn serve_metrics(
     listener::serve(listeners)
 }
 
+/// The client URLs, each with the kind of its traffic.
+pub(super) struct ClientUrls(Vec<(Url, &'static str)>);
+
+impl ClientUrls {
+    pub(super) fn of(sockets: &Sockets) -> Self {
+        let mut all = Vec::new();
+        for Bound { urls, http, grpc, .. } in &sockets.clients {
+            let traffic = match (grpc, http) {
+                (true, true) => "grpc+http",
+                (true, false) => "grpc",
+                _ => "http",
+            };
+            all.extend(urls.iter().map(|url| (url.clone(), traffic)));
+        }
+        Self(all)
+    }
+
+    /// Logs that the member now serves them. Start scripts wait for these texts of etcd.
+    pub(super) fn log(self) {
+        for (url, traffic) in self.0 {
+            match url.is_tls() {
+                true => info!(traffic, address = %url, "serving client traffic securely"),
+                false => {
+                    info!(traffic, address = %url, "serving client traffic insecurely; this is strongly discouraged!");
+                }
+            }
+        }
+    }
+}
+
 pub(super) fn client_listeners(
     config: &Config,
     sockets: Sockets,
@@ -109,19 +139,6 @@ pub(super) fn client_listeners(
     let tls = sockets.tls.clone();
     let mut listeners = Vec::new();
     for Bound { listener, urls, http, grpc } in sockets.clients {
-        let traffic = match (grpc, http) {
-            (true, true) => "grpc+http",
-            (true, false) => "grpc",
-            _ => "http",
-        };
-        for url in &urls {
-            match url.is_tls() {
-                true => info!(traffic, address = %url, "serving client traffic securely"),
-                false => {
-                    info!(traffic, address = %url, "serving client traffic insecurely; this is strongly discouraged!");
-                }
-            }
-        }
         let tls = match &tls {
             Some(tls) if urls.iter().all(Url::is_tls) => Some(tls.clone()),
             Some(tls) if urls.iter().any(Url::is_tls) => Some(tls.optional()),

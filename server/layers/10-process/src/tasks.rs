@@ -8,7 +8,7 @@
 //! | [`dispute`], [`corruption`], [`data_check`] | logs it; only different data fences a member, or raises an alarm | ends; the data check continues after a start |
 //! | [`etcd_check`], in a mixed cluster instead of the first and the last | tries again; only different data ends the member | ends |
 //! | [`leader::end_streams`] | has none | ends all streams of clients |
-//! | [`leader::log_changes`], `missing`, [`Ui::record_events`] | has none | ends |
+//! | [`leader::log_changes`], `missing`, [`Ui::record_events`], [`Examiner::export`] | has none | ends |
 //! | [`host`] | keeps the last known condition | ends |
 //! | [`full_disk`] | tries again in the next round | ends |
 //! | [`archiver`] | reports it, and tries again; the log keeps the entries | a leader first uploads its last entries |
@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use client::examination::Examiner;
 use client::serve::{self, Listener, Transport};
 use client::ui::Ui;
 use config::Config;
@@ -50,7 +51,9 @@ pub(super) struct Tasks {
     stop: watch::Sender<bool>,
     /// The archiver, and the signal for its last upload. `None`: there is no archive.
     archiver: Option<(JoinHandle<()>, oneshot::Sender<()>)>,
-    /// The task that serves the client ports, once they are open.
+    /// True when the client ports may answer.
+    started: watch::Sender<bool>,
+    /// The task that serves the client ports, once they accept connections.
     serving: Option<JoinHandle<io::Result<()>>>,
 }
 
@@ -86,7 +89,12 @@ impl Tasks {
         tokio::spawn(missing::follow(cluster, dialer.connection_errors().clone(), stopping.clone()));
         let downgrade_interval = unless_zero(config.flags.downgrade_check_time);
         tokio::spawn(cluster_version::run(node.clone(), dialer.clone(), downgrade_interval, stopping));
-        Ok(Self { node: node.clone(), stop, archiver, serving: None })
+        Ok(Self { node: node.clone(), stop, archiver, started: watch::Sender::new(false), serving: None })
+    }
+
+    /// Starts to examine the cluster regularly, for the metrics.
+    pub(super) fn export_findings(&self, examiner: Examiner) {
+        tokio::spawn(examiner.export(self.stop.subscribe()));
     }
 
     /// Starts to record the events for the page.
@@ -131,14 +139,22 @@ impl Tasks {
         move || drop(tokio::spawn(promotion))
     }
 
-    /// Opens the client ports. The task ends before [`Tasks::stop`] only at an error.
-    pub(super) fn serve(
+    /// Accepts the connections of clients. Until [`Tasks::serve`], they get no answer.
+    pub(super) fn accept_clients(
         &mut self,
         listeners: Vec<Listener>,
         transport: Transport,
-    ) -> &mut JoinHandle<io::Result<()>> {
-        let serving = serve::run(listeners, transport, self.node.clone(), self.stop.subscribe());
-        self.serving.insert(tokio::spawn(serving))
+        examiner: Examiner,
+    ) {
+        let serving =
+            serve::run(listeners, transport, examiner, self.started.subscribe(), self.stop.subscribe());
+        self.serving = Some(tokio::spawn(serving));
+    }
+
+    /// Lets the client ports answer. The task ends before [`Tasks::stop`] only at an error.
+    pub(super) fn serve(&mut self) -> &mut JoinHandle<io::Result<()>> {
+        self.started.send_replace(true);
+        self.serving.as_mut().expect("the ports accept connections before they answer")
     }
 
     /// Lets a leader upload its last entries. This must precede the transfer of its leadership.

@@ -15,7 +15,7 @@ type Reported<'a> = (&'a Member, &'a Archive);
 
 /// Checks the archive. Finds nothing if the cluster has none.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
-    let all = cluster.members.iter().filter_map(|member| Some((member, member.archive.as_ref()?)));
+    let all = cluster.members.iter().filter_map(|member| Some((member, member.archive()?)));
     let (with, without): (Vec<Reported<'_>>, Vec<_>) = all.partition(|(_, archive)| !archive.url.is_empty());
     let mut findings: Vec<Finding> = cluster.members.iter().filter_map(failure).collect();
     if with.is_empty() {
@@ -25,27 +25,27 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(
         without
             .iter()
-            .filter(|(member, _)| member.following.is_none())
+            .filter(|(member, _)| member.following().is_none())
             .map(|(member, _)| without_flag(member, with[0])),
     );
     findings.extend(with.iter().flat_map(|it| it.1.overdue.iter().map(|duty| overdue(*it, duty))));
-    findings.extend(behind(&with).filter(|_| cluster.members.iter().any(leads)));
+    findings.extend(behind(&with).filter(|_| cluster.members.iter().any(Member::leads)));
     findings.extend(with.iter().filter_map(|other| other_url(with[0], *other)));
     findings.extend(with.iter().filter_map(|own| with.iter().find_map(|other| other_keys(*own, *other))));
     findings.extend(with.iter().filter_map(|(_, archive)| suspect(cluster, archive)));
     findings
 }
 
-fn leads(member: &Member) -> bool {
-    member.status.as_ref().is_ok_and(|status| status.leader != 0 && status.leader == member.id)
+fn is_failing(member: &Member) -> bool {
+    member.health.value().is_some_and(|health| health.archive_failing)
 }
 
 fn failure(member: &Member) -> Option<Finding> {
     let name = member.label();
-    let error = member.archive.as_ref().map(|archive| &archive.error[..]).filter(|error| !error.is_empty());
+    let error = member.archive().map(|archive| &archive.error[..]).filter(|error| !error.is_empty());
     let is_reported =
-        |error| member.archive.iter().flat_map(|it| &it.overdue).any(|duty| duty.error == error);
-    let (fact, advice) = match (member.archive_failing, error) {
+        |error| member.archive().into_iter().flat_map(|it| &it.overdue).any(|duty| duty.error == error);
+    let (fact, advice) = match (is_failing(member), error) {
         (true, Some(error)) if is_reported(error) => return None,
         (true, error) => (
             format!("{name} cannot write to the archive: {}", error.unwrap_or("its log has the reason")),
@@ -76,7 +76,7 @@ fn overdue((member, archive): Reported<'_>, duty: &OverdueDuty) -> Finding {
         "" => "the store is slow, or does not answer",
         error => error,
     };
-    let fact = match member.archive_failing && archive.error == duty.error {
+    let fact = match is_failing(member) && archive.error == duty.error {
         true => format!("{name} cannot write to the archive: {work} is overdue ({since}): {reason}"),
         false => format!("{work} is overdue in the archive of {name} ({since}): {reason}"),
     };
@@ -95,7 +95,7 @@ fn turned_off(cluster: &Cluster, without: &[Reported<'_>]) -> Option<Finding> {
 fn without_flag(member: &Member, (other, archive): Reported<'_>) -> Finding {
     let name = member.label();
     let advice = format!("Restart it with --archive={}, as {} has it.", archive.url, other.label());
-    let finding = match leads(member) {
+    let finding = match member.leads() {
         true => Finding::fault(
             "archive",
             format!("{name} leads and has no --archive: nothing is archived"),
@@ -186,9 +186,10 @@ fn suspect(cluster: &Cluster, archive: &Archive) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use proto::etcdserverpb as pb;
-    use proto::insight::{ArchiveKey, SuspectBranch};
+    use proto::insight::{ArchiveKey, Health, SuspectBranch};
 
     use super::*;
+    use crate::Fact;
     use crate::Severity::{self, Fault, Note, Warning};
 
     /// The findings for three members after a change of their reports. The first member leads.
@@ -205,7 +206,8 @@ mod tests {
         let member = |(id, archive)| {
             let listed = pb::Member { id, name: format!("n{id}"), ..Default::default() };
             let status = pb::StatusResponse { leader: 1, ..Default::default() };
-            Member { archive: Some(archive), ..Member::new(&listed, Ok(status)) }
+            let health = Fact::known(Health { archive: Some(archive), ..Health::default() }, 0.0);
+            Member { health, ..Member::new(&listed, Fact::known(status, 0.0)) }
         };
         check(&Cluster {
             members: (1..).zip(reports).map(member).collect(),

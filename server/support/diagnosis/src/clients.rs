@@ -14,7 +14,9 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
 }
 
 fn waiting(member: &Member) -> Option<Finding> {
-    let (requests, seconds) = member.waiting_requests.filter(|(_, seconds)| *seconds >= WAIT_LONG)?;
+    let health = member.health.value()?;
+    let requests = health.requests_waiting;
+    let seconds = Some(health.longest_wait_nanos as f64 / 1e9).filter(|seconds| *seconds >= WAIT_LONG)?;
     let fact = format!(
         "Requests wait for memory at {}: {requests}, the oldest one for {}",
         member.label(),
@@ -44,8 +46,9 @@ fn peer_ports(cluster: &Cluster) -> impl Iterator<Item = Finding> {
         ),
     ];
     weaknesses.into_iter().filter_map(|(port, weakness, mend)| {
-        let open: Vec<_> =
-            cluster.members.iter().filter(|member| member.peer_port == port).map(Member::label).collect();
+        let is_open =
+            |member: &&Member| member.health.value().is_some_and(|health| health.peer_port() == port);
+        let open: Vec<_> = cluster.members.iter().filter(is_open).map(Member::label).collect();
         let fact = format!("Authentication is on, but the peer port of {} {weakness}", open.join(", "));
         let advice = format!(
             "The peer port knows no users: a client that reaches it can read and change everything. {mend}"

@@ -3,18 +3,18 @@
 use proto::insight::Following;
 
 use crate::text::time;
-use crate::{Cluster, Finding, Member};
+use crate::{Cluster, Finding, Member, State};
 
 const GUIDE: &str = "server/docs/migrate.md#try-quorate-as-a-learner";
 const MOVING: &str = "server/docs/migrate.md#move-one-member-at-a-time";
 
 /// The stage of a move, and the results of the comparisons with etcd.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
-    let has_etcd = cluster.members.iter().any(|member| member.following.is_none() && member.status.is_ok());
+    let has_etcd =
+        cluster.members.iter().any(|member| member.following().is_none() && member.status.value().is_some());
     let finding = |member: &Member| {
         let following = member
-            .following
-            .as_ref()
+            .following()
             .filter(|following| has_etcd || member.is_learner || !following.difference.is_empty())?;
         Some(describe(member, following, cluster.unix_seconds).of(member).see(GUIDE))
     };
@@ -26,11 +26,11 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
 fn stage(cluster: &Cluster) -> Option<Finding> {
     const FINISH: &str = "etcdctl finish-adoption";
     let (moved, others): (Vec<&Member>, Vec<&Member>) =
-        cluster.members.iter().partition(|member| member.following.is_some());
+        cluster.members.iter().partition(|member| member.following().is_some());
     if moved.iter().all(|member| member.is_learner) {
         return None;
     }
-    let reports = || moved.iter().filter_map(|member| member.following.as_ref());
+    let reports = || moved.iter().filter_map(|member| member.following());
     if reports().any(|following| following.is_sealed) {
         let fact = "The last step of the move from etcd was interrupted".to_owned();
         return Some(
@@ -51,7 +51,7 @@ fn stage(cluster: &Cluster) -> Option<Finding> {
             Finding::note("adoption", fact, &format!("{back} Or finish the move, which closes this way."))
                 .run([FINISH])
         }
-        Some(_) if others.iter().any(|member| member.status.is_err() || member.unchecked.is_some()) => {
+        Some(_) if others.iter().any(|member| member.state() != State::Running) => {
             Finding::note("adoption", fact, "Replace no further member until all answer, and are checked.")
                 .run(["etcdctl endpoint health --cluster"])
         }
@@ -81,7 +81,8 @@ fn describe(member: &Member, following: &Following, now: i64) -> Finding {
     let (data, when) = match same_revision {
         0 => (
             "it has not compared its data yet".to_owned(),
-            "A large database waits for two compactions, or a pause of the writes.".to_owned(),
+            "A large database waits for two compactions, or a pause of the writes. Ask again later."
+                .to_owned(),
         ),
         revision => {
             let age = time(now.saturating_sub(same_unix_seconds.cast_signed()).max(0) as f64);
@@ -89,6 +90,9 @@ fn describe(member: &Member, following: &Following, now: i64) -> Finding {
         }
     };
     let advice = match following.outdated.as_str() {
+        "" if member.is_learner && *same_revision != 0 => {
+            format!("{when} When you trust it, move the members to Quorate, one at a time.")
+        }
         "" => when,
         outdated => format!("{when} Do not promote it, because {outdated}."),
     };

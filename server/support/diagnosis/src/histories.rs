@@ -17,10 +17,9 @@ pub fn has_closed_a_member(cluster: &Cluster) -> bool {
 
 fn has_met_another(member: &Member) -> Option<Finding> {
     let refusal = if member.gives_way() { ", and refuses clients" } else { "" };
-    let others = member.other_histories.join("; ");
+    let others = member.health.value()?.other_histories.join("; ");
     let fact = format!("{} has met another history{refusal}: {others}", member.label());
     let advice = "Some members have started on a restore or on an empty disk, and others have kept their data. Keep every \
                   data directory, and decide which data counts.";
-    (!member.other_histories.is_empty())
-        .then(|| Finding::fault("history", fact, advice).of(member).see(OTHER_HISTORY))
+    (!others.is_empty()).then(|| Finding::fault("history", fact, advice).of(member).see(OTHER_HISTORY))
 }

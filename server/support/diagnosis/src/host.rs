@@ -1,9 +1,7 @@
-//! The hosts of the members: clocks, disks, certificates.
-
-use gotext::shell_word;
+//! The hosts of the members: clocks and disks.
 
 use crate::text::{size, time};
-use crate::{Certificate, Cluster, Disk, Finding, Member, Severity};
+use crate::{Cluster, Disk, Finding, Member};
 
 /// Clocks may differ by this many seconds. etcd warns above the same limit.
 const CLOCK_DIFFERENCE_MAX: f64 = 1.0;
@@ -16,16 +14,9 @@ pub const MEASURED_SECONDS_MIN: f64 = 60.0;
 const FREE_PERCENT_MIN: u64 = 10;
 const FREE_BYTES_MIN: u64 = 5 << 30;
 
-const DAY: i64 = 86_400;
-/// A certificate ends soon if it ends within this time, or within a fifth of its whole validity if that is shorter.
-const CERTIFICATE_ENDS_SOON: i64 = 30 * DAY;
-/// A certificate that ends within this time, or within a fiftieth of its whole validity, is a fault.
-const CERTIFICATE_ENDS_NOW: i64 = 2 * DAY;
-
 const NO_SPACE: &str = "server/docs/runbooks.md#a-disk-is-full";
 /// The runbook for a member without a copy of its data in etcd's format, below [`GUIDES`](crate::GUIDES).
 pub const NO_DATABASE_FILE: &str = "server/docs/runbooks.md#the-database-file-has-no-data";
-const CERTIFICATES: &str = "server/docs/security.md#renew-the-certificates";
 
 /// Checks the hosts.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
@@ -33,27 +24,12 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(cluster.members.iter().filter_map(space));
     findings.extend(cluster.members.iter().filter_map(database_file));
     findings.extend(clocks(cluster));
-    let certificates = cluster.members.iter().flat_map(|member| {
-        member
-            .certificates
-            .iter()
-            .filter_map(|certificate| ends(Some(member), certificate, cluster.unix_seconds))
-    });
-    findings.extend(certificates);
-    let own = cluster.certificates.iter().filter(|certificate| certificate.end >= cluster.unix_seconds);
-    findings.extend(own.filter_map(|certificate| ends(None, certificate, cluster.unix_seconds)));
     findings
-}
-
-/// Reports the observer's certificate if it has ended. That explains why members do not answer, so it comes first.
-pub fn ended_own_certificate(cluster: &Cluster) -> Vec<Finding> {
-    let ended = cluster.certificates.iter().filter(|certificate| certificate.end < cluster.unix_seconds);
-    ended.filter_map(|certificate| ends(None, certificate, cluster.unix_seconds)).collect()
 }
 
 fn disk(member: &Member) -> Option<Finding> {
     let label = member.label();
-    let Disk { log_sync, state_commit, hangs, seconds } = member.disk?;
+    let Disk { log_sync, state_commit, hangs, seconds } = *member.disk.value()?;
     let run = ["journalctl -k -n 50 --no-pager"];
     if hangs {
         let fact = format!("The disk of {label} hangs: a write to the log has taken more than 2 s so far");
@@ -79,7 +55,7 @@ fn disk(member: &Member) -> Option<Finding> {
 }
 
 fn space(member: &Member) -> Option<Finding> {
-    let space = member.space?;
+    let space = member.space()?;
     let label = member.label();
     let [free, total] = [space.free, space.total].map(|bytes| size(i64::try_from(bytes).unwrap_or(i64::MAX)));
     let advice = "Enlarge the disk, or move other files off it. Leave the files of the member as they are.";
@@ -96,7 +72,7 @@ fn space(member: &Member) -> Option<Finding> {
 }
 
 fn database_file(member: &Member) -> Option<Finding> {
-    let obstacle = Some(&member.database_file_obstacle).filter(|text| !text.is_empty())?;
+    let obstacle = Some(&member.health.value()?.database_file_obstacle).filter(|text| !text.is_empty())?;
     let fact = format!("On {}, {obstacle}", member.label());
     let advice = "Clients are not affected. Scripts that copy that file fail, and so does `kubeadm upgrade`.";
     Some(Finding::warning("database-file", fact, advice).of(member).see(NO_DATABASE_FILE))
@@ -105,7 +81,7 @@ fn database_file(member: &Member) -> Option<Finding> {
 /// Compares the clocks that differ most.
 fn clocks(cluster: &Cluster) -> Option<Finding> {
     let mut clocks: Vec<_> =
-        cluster.members.iter().filter_map(|member| Some((member.clock?, member))).collect();
+        cluster.members.iter().filter_map(|member| Some((*member.clock.value()?, member))).collect();
     clocks.sort_by(|(a, _), (b, _)| a.ahead.total_cmp(&b.ahead));
     let (slow, behind) = *clocks.first()?;
     let (fast, ahead) = *clocks.last()?;
@@ -126,38 +102,4 @@ fn clocks(cluster: &Cluster) -> Option<Finding> {
     let wrong = if fast.ahead - middle > middle - slow.ahead { ahead } else { behind };
     let finding = Finding::warning("clock", fact, advice).run(["timedatectl"]);
     Some(if clocks.len() > 2 { finding.of(wrong) } else { finding })
-}
-
-/// A certificate that ends soon, or has ended. `member`: the member that uses it; `None`: the observer.
-fn ends(member: Option<&Member>, certificate: &Certificate, now: i64) -> Option<Finding> {
-    let Certificate { used_for, file, begin, end } = certificate;
-    let left = end - now;
-    let validity = end.saturating_sub(*begin);
-    if left > CERTIFICATE_ENDS_SOON.min(validity / 5) {
-        return None;
-    }
-    let shown = if file.is_empty() { String::new() } else { format!(" ({file})") };
-    let whose = match member {
-        Some(member) => format!("The certificate of {} for the {used_for}", member.label()),
-        None => "The certificate of this client".to_owned(),
-    };
-    let when = match left {
-        ..0 => format!("ended {} ago", time(-left as f64)),
-        _ => format!("ends in {}", time(left as f64)),
-    };
-    let advice = match member {
-        Some(_) => "Copy new certificates to its host. The member reads them without a restart.",
-        None => "Make a new certificate for this client.",
-    };
-    let ends_now = left <= CERTIFICATE_ENDS_NOW.min(validity / 50);
-    let severity = if ends_now { Severity::Fault } else { Severity::Warning };
-    let fact = format!("{whose}{shown} {when}");
-    let mut finding = Finding::new(severity, "certificate", fact, advice).see(CERTIFICATES);
-    if !file.is_empty() {
-        finding.commands.push(format!("openssl x509 -noout -subject -dates -in {}", shell_word(file)));
-    }
-    Some(match member {
-        Some(member) => finding.of(member),
-        None => finding,
-    })
 }

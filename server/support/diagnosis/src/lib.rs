@@ -4,31 +4,44 @@
 //! with fixed limits. It does no I/O, so both show the same findings for the same facts.
 //!
 //! ```text
-//!   facts    the known facts about the members
-//!   state    the state of a member: running, without a leader, not running, not reachable, not checked
-//!   answers  the majority, and members that do not answer
+//!   fact     known with its time, or unknown with the reason
+//!   cluster, member, measures  the facts
+//!   state    the state of a member: running, without a leader, not running, silent, not checked
+//!   outage   a cluster in which no member knows a leader
+//!   answers  members that do not answer, or do not serve
+//!   evidence the facts that "healthy" needs, and members that were not checked
 //!   histories  members that were restored or emptied beside others
 //!   members  votes, changes of the leader, versions, lag
 //!   following  a learner of an etcd cluster
 //!   storage  alarms, the quota, different data, backups
 //!   archive  its progress, the settings of the members, a suspect branch
-//!   host     clocks, disks, certificates
+//!   host     clocks and disks
+//!   certificates  those of members, CAs and clients
 //!   place    the commands for a pod of kubeadm or of the chart
 //!   timing   the heartbeat interval and the election timeout
 //! ```
+//!
+//! A check whose facts are unknown finds nothing. A cluster without a fault and without a warning is healthy: `evidence` warns
+//! if a fact for that is missing.
 //!
 //! Each command in a finding works as it is printed: it has no placeholder, and no flag that an `ETCDCTL_` variable
 //! can set, because both together are an error.
 
 mod answers;
 mod archive;
+mod certificates;
 mod clients;
-mod facts;
+mod cluster;
+mod evidence;
+mod fact;
 mod following;
 pub mod histogram;
 mod histories;
 mod host;
+mod measures;
+mod member;
 mod members;
+mod outage;
 mod place;
 mod state;
 mod storage;
@@ -41,16 +54,52 @@ use serde::Serialize;
 
 pub use answers::GONE_SECONDS;
 pub use answers::describe_repair;
-pub use facts::{
-    Certificate, Clock, Cluster, Disk, Flags, Hash, INTERVAL_SECONDS, LeaderChanges, Member, Space,
-};
+pub use cluster::{Cluster, Observer};
+pub use fact::Fact;
 pub use histories::OTHER_HISTORY;
 pub use host::NO_DATABASE_FILE;
+pub use measures::{Certificate, Clock, Disk, Flags, Hash, INTERVAL_SECONDS, LeaderChanges, Program, Space};
+pub use member::Member;
+pub use members::LAG_MIN;
+pub use outage::newest_log;
 pub use state::{State, Unchecked};
 pub use timing::Timing;
 
 /// The folder in which the packages and the image have the guides, at their paths in the repository.
 pub const GUIDES: &str = "/usr/share/quorate";
+
+/// The names of all checks.
+pub const CHECKS: [&str; 29] = [
+    "adoption",
+    "alarm",
+    "answer",
+    "archive",
+    "backup",
+    "certificate",
+    "client-certificate",
+    "clock",
+    "data",
+    "database-file",
+    "disk",
+    "disk-space",
+    "following",
+    "history",
+    "lag",
+    "leader",
+    "leader-changes",
+    "not-checked",
+    "peer",
+    "peer-port",
+    "quota",
+    "request-memory",
+    "settings",
+    "size",
+    "stranger",
+    "timing",
+    "unused-space",
+    "version",
+    "vote",
+];
 
 /// The urgency of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -60,7 +109,7 @@ pub enum Severity {
     Fault,
     /// Everything works, but something will fail, or can fail.
     Warning,
-    /// Good to know. Nobody has to act.
+    /// A step that is useful, but not urgent.
     Note,
 }
 
@@ -85,6 +134,7 @@ pub struct Finding {
 
 impl Finding {
     fn new(severity: Severity, check: &'static str, fact: String, advice: &str) -> Self {
+        debug_assert!(CHECKS.contains(&check), "the metrics know each check");
         let member = String::new();
         let commands = Vec::new();
         let guide = String::new();
@@ -125,7 +175,7 @@ impl Finding {
 
 /// All findings about a cluster. The most urgent ones come first.
 pub fn diagnose(cluster: &Cluster) -> Vec<Finding> {
-    let mut findings = host::ended_own_certificate(cluster);
+    let mut findings = certificates::ended_own(cluster);
     findings.extend(histories::check(cluster));
     if histories::has_closed_a_member(cluster) {
         return findings;
@@ -136,8 +186,10 @@ pub fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(storage::check(cluster));
     findings.extend(archive::check(cluster));
     findings.extend(host::check(cluster));
+    findings.extend(certificates::check(cluster));
     findings.extend(clients::check(cluster));
     findings.extend(timing::check(cluster));
+    findings.extend(evidence::check(cluster, &findings));
     findings.iter_mut().for_each(|finding| place::adapt(cluster, finding));
     findings.sort_by_key(|finding| finding.severity);
     findings

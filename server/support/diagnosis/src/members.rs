@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::answers::{LOG, NEW_MEMBER};
 use crate::text::{count, list, time};
-use crate::{Cluster, Finding, Member};
+use crate::{Cluster, Finding, Member, Program, State};
 
 /// A member lags if it lacks more than this number of the entries that were committed a second ago.
-const LAG_MIN: u64 = 100;
+pub const LAG_MIN: u64 = 100;
 /// More changes of the leader than this are reported, if the average time between them is below [`LEADER_TIME_MIN`].
 const LEADER_CHANGES_MAX: u64 = 3;
 /// In seconds.
@@ -18,8 +18,12 @@ const UPGRADE: &str = "server/docs/operate.md#upgrade";
 
 /// Checks the members.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
-    let mut findings: Vec<Finding> =
-        cluster.members.iter().filter(|member| member.following.is_none()).filter_map(without_vote).collect();
+    let mut findings: Vec<Finding> = cluster
+        .members
+        .iter()
+        .filter(|member| member.following().is_none())
+        .filter_map(without_vote)
+        .collect();
     findings.extend(cluster.members.iter().filter_map(lag));
     findings.extend(cluster.members.iter().filter_map(lacks_writes));
     findings.extend(voters(cluster));
@@ -31,37 +35,37 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
 /// A member that answers, but has no vote.
 fn without_vote(member: &Member) -> Option<Finding> {
     // A vote is given by the leader.
-    let status = member.status.as_ref().ok().filter(|status| status.leader != 0 && member.is_listed)?;
+    let status = member.status.value().filter(|_| member.state() == State::Running && member.is_listed)?;
     let label = member.label();
-    let missing = match member.lag {
+    let lag = *member.lag.value()?;
+    let missing = match lag {
         0 => String::new(),
         lag => format!(", and still lacks {}", count(lag, "log entry", "log entries")),
     };
-    if member.is_learner || status.is_learner {
-        if member.serves_as_learner {
-            let advice = "It serves clients, and does not count for the majority.";
-            return Some(Finding::note("vote", format!("{label} is a replica{missing}"), advice).of(member));
-        }
-        let fact = format!("{label} has no vote, because it was added as a learner{missing}");
-        return Some(match member.lag > LAG_MIN {
-            true => {
-                Finding::note("vote", fact, "Wait until it has caught up, and then promote it.").of(member)
-            }
-            false => {
-                let promote = format!("etcdctl member promote {:x}", member.id);
-                let advice = "It is up to date. Give it a vote, unless you want to keep it as a learner. With --serve-as-learner, it becomes a replica.";
-                Finding::warning("vote", fact, advice).of(member).run([&promote]).see(NEW_MEMBER)
-            }
-        });
+    if !member.is_learner && !status.is_learner {
+        let fact = format!("{label} is new and has no vote yet{missing}");
+        let advice = "It gets its vote by itself when it has caught up. Until then, stop no other member.";
+        return (!member.health.value()?.has_vote).then(|| Finding::note("vote", fact, advice).of(member));
     }
-    let waits = member.has_vote == Some(false);
-    let fact = format!("{label} is new and has no vote yet{missing}");
-    waits.then(|| Finding::note("vote", fact, "It gets its vote by itself when it has caught up.").of(member))
+    if member.is_replica() {
+        return None;
+    }
+    let fact = format!("{label} has no vote, because it was added as a learner{missing}");
+    if lag > LAG_MIN {
+        return Some(
+            Finding::note("vote", fact, "Wait until it has caught up, and then promote it.").of(member),
+        );
+    }
+    let promote = format!("etcdctl member promote {:x}", member.id);
+    let advice = "It is up to date. Give it a vote, unless you want to keep it as a learner. With --serve-as-learner, it becomes \
+                  a replica.";
+    Some(Finding::warning("vote", fact, advice).of(member).run([&promote]).see(NEW_MEMBER))
 }
 
 /// A member that has removed others, although they had later writes.
 fn lacks_writes(member: &Member) -> Option<Finding> {
-    let ids: Vec<String> = member.removed_with_other_entries.iter().map(|id| format!("{id:x}")).collect();
+    let ids: Vec<String> =
+        member.health.value()?.removed_with_other_entries.iter().map(|id| format!("{id:x}")).collect();
     let removed = if ids.len() == 1 { "member" } else { "members" };
     let fact = format!("{} lacks writes of the removed {removed} {}", member.label(), ids.join(", "));
     let advice = "It has probably started with --force-new-cluster on old data. Keep the data directories of the removed \
@@ -70,16 +74,16 @@ fn lacks_writes(member: &Member) -> Option<Finding> {
 }
 
 fn lag(member: &Member) -> Option<Finding> {
-    let learner = member.following.is_none()
-        && !member.serves_as_learner
-        && (member.is_learner || member.has_vote == Some(false));
+    let lag = *member.lag.value().filter(|_| member.state() == State::Running)?;
+    let lacks_vote = member.is_learner || member.health.value().is_some_and(|health| !health.has_vote);
+    let catches_up = lacks_vote && member.following().is_none() && !member.is_replica();
     let fact = format!(
         "{} lags behind: it has not applied {} that others had a second ago",
         member.label(),
-        count(member.lag, "log entry", "log entries")
+        count(lag, "log entry", "log entries")
     );
     let advice = "Its disk, its CPU or its network is slower than those of the others. Compare them.";
-    (member.lag > LAG_MIN && !learner)
+    (lag > LAG_MIN && !catches_up)
         .then(|| Finding::warning("lag", fact, advice).of(member).run(["etcdctl top --cluster --once"]))
 }
 
@@ -114,7 +118,7 @@ fn voters(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn leader_changes(cluster: &Cluster) -> Option<Finding> {
-    let seen = cluster.members.iter().filter_map(|member| member.leader_changes);
+    let seen = cluster.members.iter().filter_map(|member| member.leader_changes.value());
     let most = seen.filter(|changes| changes.seconds / (changes.times.max(1) as f64) < LEADER_TIME_MIN);
     let most =
         most.max_by_key(|changes| changes.times).filter(|changes| changes.times > LEADER_CHANGES_MAX)?;
@@ -126,13 +130,11 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
 
 fn versions(cluster: &Cluster) -> Option<Finding> {
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let is_mixed = cluster.members.iter().any(|member| member.following.is_some());
-    let may_follow = |member: &Member| member.following.is_some() || (is_mixed && member.unchecked.is_some());
-    for member in cluster.members.iter().filter(|member| !may_follow(member)) {
-        let Ok(status) = &member.status else { continue };
-        let version = match member.build.as_str() {
-            "" => status.version.clone(),
-            build => format!("{} (Quorate {build})", status.version),
+    for member in cluster.members.iter().filter(|member| member.following().is_none()) {
+        let Some((status, program)) = member.status.value().zip(member.program.value()) else { continue };
+        let version = match program {
+            Program::Etcd => status.version.clone(),
+            Program::Quorate(build) => format!("{} (Quorate {build})", status.version),
         };
         versions.entry(version).or_default().push(member.label());
     }

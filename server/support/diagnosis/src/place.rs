@@ -9,8 +9,12 @@ const KUBEADM_CERTIFICATES: &str = "/etc/kubernetes/pki/etcd/";
 /// Replaces the commands and the guide of a finding, if its member runs in a pod.
 pub fn adapt(cluster: &Cluster, finding: &mut Finding) {
     let member = cluster.members.iter().find(|member| member.label() == finding.member);
-    let mut certificates =
-        cluster.members.iter().flat_map(|member| &member.certificates).chain(&cluster.certificates);
+    let mut certificates = cluster
+        .members
+        .iter()
+        .filter_map(|member| member.certificates.value())
+        .flatten()
+        .chain(&cluster.certificates);
     let (log, start, guides) = match member.or(cluster.members.first()).and_then(pod_of_chart) {
         Some((pod, namespace)) => (
             format!("kubectl -n {namespace} logs {pod} --tail=50"),
@@ -62,7 +66,7 @@ fn pod_of_chart(member: &Member) -> Option<(&str, &str)> {
 mod tests {
     use proto::etcdserverpb as pb;
 
-    use crate::{Certificate, Cluster, Finding, Member, diagnose};
+    use crate::{Certificate, Cluster, Fact, Finding, Member, State, diagnose};
 
     /// The finding about the second of three members, which is down.
     fn finding(host: &str, certificate: &str) -> Finding {
@@ -70,9 +74,13 @@ mod tests {
             let peer_ur_ls = vec![format!("https://{}:2380", host.replace('N', &id.to_string()))];
             let listed = pb::Member { id, name: format!("n{id}"), peer_ur_ls, ..Default::default() };
             let status = pb::StatusResponse { leader: 1, ..Default::default() };
-            Member::new(&listed, if id == 2 { Err("connection refused".into()) } else { Ok(status) })
+            let mut member = Member::new(&listed, Fact::known(status, 0.0));
+            if id == 2 {
+                member.lose_status(State::NotRunning, "connection refused");
+            }
+            member
         };
-        let own = Certificate { used_for: "--cert".into(), file: certificate.into(), begin: 0, end: 1 << 40 };
+        let own = Certificate { file: certificate.into(), end: 1 << 40, ..Certificate::default() };
         let members = [1, 2, 3].map(member).into();
         diagnose(&Cluster { members, certificates: vec![own], ..Cluster::default() }).remove(0)
     }

@@ -5,19 +5,24 @@
 use serde::Serialize;
 
 /// The state of a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
     /// It runs and knows a leader.
     Running,
     /// It runs and answers, but knows no leader.
     NoLeader,
-    /// Its port accepts connections, but it answers no request. A member that starts waits like this for a majority.
+    /// It knows a leader, but a linearizable read fails there.
+    NotServing,
+    /// Its port accepts connections, but it answers no request of a client. It starts, or it hangs.
     Waiting,
     /// It runs, but refuses all requests because of wrong data.
     Corrupt,
-    /// Nothing accepts connections at its address.
+    /// Its host refuses connections to its port.
     NotRunning,
+    /// Nothing answers at its address. That proves nothing: the observer may be cut off.
+    #[default]
+    Silent,
     /// It may run, but the observer's certificates, addresses or network do not reach it.
     NotReachable,
     /// The observer could not run its checks: see [`Unchecked`].

@@ -6,7 +6,7 @@ use proto::etcdserverpb::{AlarmMember, AlarmType, StatusResponse};
 
 use crate::answers::CORRUPTION;
 use crate::text::{at_endpoint, list, size, time};
-use crate::{Cluster, Finding, Hash, Member};
+use crate::{Cluster, Finding, Hash, Member, Program, Severity};
 
 /// From this percentage of the quota on, a database is nearly full.
 const QUOTA_PERCENT: i64 = 80;
@@ -16,12 +16,17 @@ const UNUSED_BYTES_MIN: i64 = 512 << 20;
 const BACKUP_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 
 const BACKUPS: &str = "server/docs/backups.md#save-a-snapshot-every-day";
+/// Deletes the history before the revision of the moment at which it runs. So it also frees keys that were deleted just before.
+const COMPACTION: &str = r#"etcdctl compaction --physical "$(ETCDCTL_WRITE_OUT=fields etcdctl get health | sed -n 's/^.Revision. : //p')""#;
+const LARGEST: &str = "etcdctl top --once";
+const DISARM: &str = "etcdctl alarm disarm";
+
 const FULL_QUOTA: &str = "server/docs/runbooks.md#the-quota-is-full";
 
 /// Checks the data of the members.
 pub fn check(cluster: &Cluster) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = full(cluster).into_iter().chain(alarms(cluster)).collect();
-    findings.extend(nearly_full(cluster));
+    let mut findings = full(cluster).or_else(|| nearly_full(cluster)).unwrap_or_default();
+    findings.extend(alarms(cluster));
     findings.extend(lower_quota(cluster));
     findings.extend(cluster.members.iter().filter_map(unused));
     findings.extend(different_data(cluster));
@@ -30,65 +35,70 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
 }
 
 /// The bytes that count for the quota of a member.
-fn used(member: &Member, status: &StatusResponse) -> i64 {
+fn used(member: &Member) -> Option<i64> {
+    let status = member.status.value()?;
     // etcd compares the size of its file with the quota, Quorate the size of the data.
-    if member.needs_defrag { status.db_size } else { status.db_size_in_use }
+    Some(match member.program.value()? {
+        Program::Etcd => status.db_size,
+        Program::Quorate(_) => status.db_size_in_use,
+    })
 }
 
 /// The quota of a member in bytes. `None`: unknown, or no quota of the member can stop the cluster.
 fn quota(member: &Member) -> Option<i64> {
-    Some(member.status.as_ref().ok()?.db_size_quota).filter(|bytes| *bytes > 0 && member.following.is_none())
+    Some(member.status.value()?.db_size_quota).filter(|bytes| *bytes > 0 && member.following().is_none())
 }
 
 /// The percentage of its [`quota`] that a member uses.
 fn percent(member: &Member) -> Option<i64> {
-    Some(used(member, member.status.as_ref().ok()?).saturating_mul(100) / quota(member)?)
+    Some(used(member)?.saturating_mul(100) / quota(member)?)
 }
 
 fn statuses(cluster: &Cluster) -> impl Iterator<Item = &StatusResponse> {
-    cluster.members.iter().filter_map(|member| member.status.as_ref().ok())
+    cluster.members.iter().filter_map(|member| member.status.value())
 }
 
 /// The command that doubles the quota. `None`: a member cannot change its quota, or its disk lacks the space.
 fn raise_quota(cluster: &Cluster) -> Option<String> {
     let largest = statuses(cluster).map(|status| status.db_size_quota.max(status.db_size_in_use)).max()?;
     let bytes = u64::try_from(largest).ok().filter(|bytes| *bytes > 0)?;
-    let can =
-        |member: &Member| !member.needs_defrag && member.space.is_none_or(|space| space.free > 2 * bytes);
-    cluster.members.iter().all(can).then(|| match (2 * bytes).div_ceil(1 << 20) {
-        mebibytes if mebibytes % 1024 == 0 => format!("etcdctl quota set {}GiB", mebibytes / 1024),
-        mebibytes => format!("etcdctl quota set {mebibytes}MiB"),
+    let has_space = |member: &Member| member.space().is_some_and(|space| space.free > 2 * bytes);
+    // Only Quorate reports its space.
+    cluster.members.iter().filter(|member| member.answers()).all(has_space).then(|| {
+        match (2 * bytes).div_ceil(1 << 20) {
+            mebibytes if mebibytes % 1024 == 0 => format!("etcdctl quota set {}GiB", mebibytes / 1024),
+            mebibytes => format!("etcdctl quota set {mebibytes}MiB"),
+        }
     })
 }
 
-/// The command that deletes the history before the current revision. `None`: it would fail, because there is none.
-fn compaction(cluster: &Cluster) -> Option<String> {
-    let revision =
-        statuses(cluster).filter_map(|status| status.header).map(|header| header.revision).max()?;
-    let is_compacted = cluster.members.iter().any(|member| member.is_compacted);
-    (!is_compacted).then(|| format!("etcdctl compaction --physical {revision}"))
-}
-
-/// The advice and the commands that make room. A higher quota comes first, because it loses nothing.
-fn make_room(cluster: &Cluster) -> (String, Vec<String>) {
-    let keys = "keys that are not needed (`etcdctl top --once` shows the largest prefixes)";
-    if let Some(raise) = raise_quota(cluster) {
-        let history = compaction(cluster).map(|command| format!(" `{command}` deletes the old revisions."));
-        let advice = format!(
-            "Raise the quota. Or free space: delete {keys}, and then old revisions.{}",
-            history.unwrap_or_default()
-        );
-        return (advice, vec![raise]);
-    }
-    let is_etcd = cluster.members.iter().any(|member| member.needs_defrag);
-    let raise = match is_etcd {
-        true => "raise --quota-backend-bytes of the members",
-        false => "enlarge the disks and use `etcdctl quota set`",
-    };
-    let advice = format!("Delete {keys}, and then old revisions. Or {raise}.");
+/// Adds the ways to make room to a finding. A higher quota comes first, because it loses nothing. The other way then is a note.
+fn make_room(cluster: &Cluster, mut finding: Finding) -> Vec<Finding> {
+    let has_alarm = finding.severity == Severity::Fault;
+    let last_step = if has_alarm { " Then disarm the alarm." } else { "" };
+    let disarm = has_alarm.then(|| DISARM.to_owned());
+    let has_etcd = cluster.members.iter().any(Member::runs_etcd);
+    let mut freeing = vec![LARGEST.to_owned(), COMPACTION.to_owned()];
     // After a timeout, the next member would stop serving while the first one still does not serve.
-    let defragment = is_etcd.then(|| "ETCDCTL_COMMAND_TIMEOUT=10m etcdctl defrag --cluster".to_owned());
-    (advice, compaction(cluster).into_iter().chain(defragment).collect())
+    freeing.extend(has_etcd.then(|| "ETCDCTL_COMMAND_TIMEOUT=10m etcdctl defrag --cluster".to_owned()));
+    freeing.extend(disarm.clone());
+    let free = "Look for the largest prefixes, and delete the keys that are not needed. The compaction then frees their space, and \
+                deletes all old revisions.";
+    let Some(raise) = raise_quota(cluster) else {
+        let raise = match has_etcd {
+            true => "raise --quota-backend-bytes of the members",
+            false => "enlarge the disks and use `etcdctl quota set`",
+        };
+        finding.advice = format!("{free} Or {raise}.{last_step}");
+        finding.commands = freeing;
+        return vec![finding];
+    };
+    finding.advice = format!("Raise the quota.{last_step}");
+    finding.commands = [raise].into_iter().chain(disarm).collect();
+    let mut other_way =
+        Finding::note("quota", "Instead of raising the quota, you can free space".to_owned(), free);
+    other_way.commands = freeing;
+    vec![finding, other_way.see(FULL_QUOTA)]
 }
 
 /// The name of a member, or its ID if it is not in the list of members.
@@ -109,45 +119,36 @@ fn reached(share: &str, mut labels: Vec<String>, fullest: Option<&Member>) -> Op
         }
     };
     let sizes = fullest.and_then(|member| {
-        let status = member.status.as_ref().ok()?;
-        Some(format!(": {} of {}", size(used(member, status)), size(status.db_size_quota)))
+        Some(format!(": {} of {}", size(used(member)?), size(member.status.value()?.db_size_quota)))
     });
     Some((databases + &sizes.unwrap_or_default(), member))
 }
 
 /// Databases that have reached their quota.
-fn full(cluster: &Cluster) -> Option<Finding> {
+fn full(cluster: &Cluster) -> Option<Vec<Finding>> {
     let alarms = cluster.alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Nospace);
     let ids: Vec<u64> = alarms.map(|alarm| alarm.member_id).collect();
     let labels = ids.iter().map(|id| label(cluster, *id)).collect();
-    let answering = cluster.members.iter().find(|member| member.status.is_ok() && ids.contains(&member.id));
+    let answering =
+        cluster.members.iter().find(|member| member.status.value().is_some() && ids.contains(&member.id));
     let (fact, member) = reached("", labels, answering)?;
-    let has_room = cluster.members.iter().filter_map(percent).all(|percent| percent < QUOTA_PERCENT);
-    let (fact, advice, commands) = match statuses(cluster).max_by_key(|status| status.db_size_in_use) {
-        Some(status) if has_room && status.db_size_quota != 0 => {
-            let fact =
-                format!("The alarm NOSPACE is on, although only {} are in use", size(status.db_size_in_use));
-            let advice = "Disarm the alarm. If it comes back, a single write needs more than the free space: raise \
-                          the quota with `etcdctl quota set` (members of etcd: with --quota-backend-bytes).";
-            (fact, advice.to_owned(), Vec::new())
-        }
-        _ => {
-            let (advice, commands) = make_room(cluster);
-            (fact, advice + " Then disarm the alarm.", commands)
-        }
+    let has_room = cluster.members.iter().filter_map(percent).max().is_some_and(|most| most < QUOTA_PERCENT);
+    let refusal = |fact: String, advice: &str| {
+        let finding = Finding::fault("quota", fact + ". All members refuse writes", advice).see(FULL_QUOTA);
+        Finding { member, ..finding }
     };
-    let mut finding = Finding::fault("quota", fact + ". All members refuse writes", &advice).see(FULL_QUOTA);
-    finding.commands = commands;
-    finding.commands.push("etcdctl alarm disarm".to_owned());
-    finding.member = member;
-    Some(finding)
+    let Some(in_use) = statuses(cluster).map(|status| status.db_size_in_use).max().filter(|_| has_room)
+    else {
+        return Some(make_room(cluster, refusal(fact, "")));
+    };
+    let fact = format!("The alarm NOSPACE is on, although only {} are in use", size(in_use));
+    let advice = "Disarm the alarm. If it comes back, a single write needs more than the free space: raise the quota with \
+                  `etcdctl quota set` (members of etcd: with --quota-backend-bytes).";
+    Some(vec![refusal(fact, advice).run([DISARM])])
 }
 
 /// Databases that will soon reach their quota.
-fn nearly_full(cluster: &Cluster) -> Option<Finding> {
-    if cluster.alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Nospace) {
-        return None;
-    }
+fn nearly_full(cluster: &Cluster) -> Option<Vec<Finding>> {
     let members = cluster.members.iter().filter_map(|member| Some((percent(member)?, member)));
     let members: Vec<(i64, &Member)> = members.filter(|(percent, _)| *percent >= QUOTA_PERCENT).collect();
     let (most, fullest) = *members.iter().max_by_key(|(percent, _)| percent)?;
@@ -155,12 +156,9 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
     let share = format!("{}{most} % of ", if is_equal { "" } else { "up to " });
     let labels = members.iter().map(|(_, member)| member.label()).collect();
     let (fact, member) = reached(&share, labels, Some(fullest))?;
-    let (advice, commands) = make_room(cluster);
-    let fact = fact + ". At 100 %, the cluster refuses writes";
-    let mut finding = Finding::warning("quota", fact, &advice).see(FULL_QUOTA);
-    finding.commands = commands;
-    finding.member = member;
-    Some(finding)
+    let finding =
+        Finding::warning("quota", fact + ". At 100 %, the cluster refuses writes", "").see(FULL_QUOTA);
+    Some(make_room(cluster, Finding { member, ..finding }))
 }
 
 /// Members with a lower quota than others. Even a replica raises the alarm for the whole cluster.
@@ -168,8 +166,8 @@ fn lower_quota(cluster: &Cluster) -> Option<Finding> {
     let lowest = cluster.members.iter().filter_map(quota).min()?;
     // 0: the member does not report its quota. Negative: it has none.
     let has_more = |member: &Member| {
-        member.following.is_none()
-            && member.status.as_ref().is_ok_and(|status| !(0..=lowest).contains(&status.db_size_quota))
+        member.following().is_none()
+            && member.status.value().is_some_and(|status| !(0..=lowest).contains(&status.db_size_quota))
     };
     if !cluster.members.iter().any(has_more) {
         return None;
@@ -202,9 +200,7 @@ fn alarms(cluster: &Cluster) -> Vec<Finding> {
                 let fact = format!(
                     "The removed member {label} has left the alarm CORRUPT. All members refuse writes"
                 );
-                Finding::fault("data", fact, "Disarm the alarm.")
-                    .run(["etcdctl alarm disarm"])
-                    .see(CORRUPTION)
+                Finding::fault("data", fact, "Disarm the alarm.").run([DISARM]).see(CORRUPTION)
             }
             AlarmType::Corrupt => {
                 let fact = format!("{label} has the alarm CORRUPT. All members refuse writes");
@@ -223,7 +219,7 @@ fn alarms(cluster: &Cluster) -> Vec<Finding> {
 }
 
 fn unused(member: &Member) -> Option<Finding> {
-    let status = member.status.as_ref().ok()?;
+    let status = member.status.value()?;
     let unused = status.db_size - status.db_size_in_use;
     if unused < UNUSED_BYTES_MIN || unused < status.db_size_in_use {
         return None;
@@ -231,9 +227,11 @@ fn unused(member: &Member) -> Option<Finding> {
     let label = member.label();
     let all = size(status.db_size);
     let fact = format!("{} of the {all} that the database of {label} takes on disk are unused", size(unused));
-    let advice = match member.needs_defrag {
-        true => "Defragment this member. It serves no requests meanwhile.",
-        false => "Defragment this member, if the disk needs the space. It serves requests meanwhile.",
+    let advice = match member.program.value()? {
+        Program::Etcd => "Defragment this member. It serves no requests meanwhile.",
+        Program::Quorate(_) => {
+            "Defragment this member, if the disk needs the space. It serves requests meanwhile."
+        }
     };
     let defragment = at_endpoint(&member.endpoint, "defrag");
     Some(Finding::note("unused-space", fact, advice).of(member).run([&defragment]))
@@ -243,7 +241,7 @@ fn unused(member: &Member) -> Option<Finding> {
 fn different_data(cluster: &Cluster) -> Vec<Finding> {
     let mut comparable: BTreeMap<(i64, i64), BTreeMap<u32, Vec<&Member>>> = BTreeMap::new();
     for member in &cluster.members {
-        if let Some(Hash { value, revision, compacted }) = member.hash {
+        if let Some(&Hash { value, revision, compacted }) = member.hash.value() {
             let same = comparable.entry((revision, compacted)).or_default();
             same.entry(value).or_default().push(member);
         }
@@ -283,7 +281,7 @@ fn different_data(cluster: &Cluster) -> Vec<Finding> {
 /// Only known if all members answered, and count the snapshots that they send.
 fn backup(cluster: &Cluster) -> Option<Finding> {
     let times: Option<Vec<f64>> =
-        cluster.members.iter().map(|member| member.seconds_without_snapshot).collect();
+        cluster.members.iter().map(|member| member.seconds_without_snapshot.value().copied()).collect();
     let shortest = times?.into_iter().min_by(f64::total_cmp)?;
     if shortest < BACKUP_SECONDS_MAX {
         return None;

@@ -2,9 +2,11 @@ use std::fs;
 use std::path::Path;
 
 use proto::etcdserverpb::{self as pb, AlarmMember, AlarmType};
-use proto::insight::{Health, Interval};
+use proto::insight::{Health, Interval, SilentPeer, Standing};
 
 use super::*;
+
+mod outages;
 
 /// A change that makes a healthy cluster sick.
 type Trouble = fn(&mut Cluster);
@@ -24,45 +26,85 @@ fn healthy() -> Cluster {
             db_size_quota: 2 << 30,
             ..Default::default()
         };
-        let listed = pb::Member { id, name: format!("n{id}"), ..Default::default() };
-        let mut member = Member::new(&listed, Ok(status));
-        member.has_vote = Some(true);
-        member.round_trip = Some(0.25);
-        member.flags = Some(Flags { heartbeat_ms: 100, election_ms: 1_000 });
-        member.clock = Some(Clock { ahead: 0.9, error: 0.01 });
-        member.disk = Some(Disk { log_sync: Some(0.004), state_commit: None, hangs: false, seconds: 600.0 });
-        member.space = Some(Space { free: 40 << 30, total: 100 << 30, refuses_writes: false });
-        member.leader_changes = Some(LeaderChanges { times: 1, seconds: 600.0 });
+        let health = Health {
+            has_vote: true,
+            round_trip_nanos: 250_000_000,
+            heartbeat_interval_ms: 100,
+            election_timeout_ms: 1_000,
+            disk_free_bytes: 40 << 30,
+            disk_bytes: 100 << 30,
+            standing: Some(Standing { history: Some(7), log_term: 2, log_index: 50, ..Standing::default() }),
+            ..Health::default()
+        };
         let certificate = |used_for: &str, days| Certificate {
             used_for: used_for.into(),
             file: "/etc/etcd/server.crt".into(),
             begin: NOW - 200 * DAY,
             end: NOW + days * DAY,
+            is_authority: false,
         };
-        member.certificates = vec![certificate("client port", 165), certificate("peer port", 31)];
-        member.hash = Some(Hash { value: 7, revision: 41, compacted: 3 });
-        member.seconds_without_snapshot = Some(3600.0);
-        member
+        let client_ur_ls = vec![format!("http://n{id}:2379")];
+        Member {
+            serving: known(Ok(())),
+            program: known(Program::Quorate("1.0".into())),
+            health: known(health),
+            lag: known(0),
+            clock: known(Clock { ahead: 0.9, error: 0.01 }),
+            disk: known(Disk { log_sync: Some(0.004), state_commit: None, hangs: false, seconds: 600.0 }),
+            leader_changes: known(LeaderChanges { times: 1, seconds: 600.0 }),
+            certificates: known(vec![certificate("client port", 165), certificate("peer port", 31)]),
+            hash: known(Hash { value: 7, revision: 41, compacted: 3 }),
+            seconds_without_snapshot: known(3600.0),
+            ..Member::new(
+                &pb::Member { id, name: format!("n{id}"), client_ur_ls, ..Default::default() },
+                known(status),
+            )
+        }
     };
     Cluster { members: [1, 2, 3].map(member).into(), unix_seconds: NOW, ..Cluster::default() }
 }
 
+fn known<T>(value: T) -> Fact<T> {
+    Fact::known(value, NOW as f64)
+}
+
+fn edit<T>(fact: &mut Fact<T>) -> &mut T {
+    match fact {
+        Fact::Known { value, .. } => value,
+        Fact::Unknown(reason) => panic!("unknown: {reason}"),
+    }
+}
+
 fn status(cluster: &mut Cluster, at: usize) -> &mut pb::StatusResponse {
-    cluster.members[at].status.as_mut().expect("it answers")
+    edit(&mut cluster.members[at].status)
+}
+
+fn health(cluster: &mut Cluster, at: usize) -> &mut Health {
+    edit(&mut cluster.members[at].health)
+}
+
+fn silent_for(seconds: u64, ids: &[u64]) -> Vec<SilentPeer> {
+    ids.iter().map(|id| SilentPeer { member_id: *id, seconds }).collect()
+}
+
+/// Makes all facts about a member unknown.
+fn lose(member: &mut Member, state: State) {
+    let client_ur_ls = vec![member.endpoint.clone()];
+    let listed = pb::Member { id: member.id, name: member.name.clone(), client_ur_ls, ..Default::default() };
+    *member = Member::new(&listed, Fact::default());
+    member.lose_status(state, "no luck");
 }
 
 fn silence(member: &mut Member) {
-    member.status = Err("connection refused".into());
-    member.seconds_without_snapshot = None;
+    lose(member, State::NotRunning);
 }
 
 /// Regression: the doctor advised to replace the only member that still had the old data.
 #[test]
 fn a_member_beside_another_history_is_not_taken_for_a_damaged_one() {
     let mut cluster = healthy();
-    let other_histories = vec!["member 2 has another history".to_owned()];
-    cluster.members[0].other_histories = other_histories;
-    cluster.members[0].status = Err(proto::refusal::CORRUPT.to_owned());
+    health(&mut cluster, 0).other_histories = vec!["member 2 has another history".to_owned()];
+    cluster.members[0].lose_status(State::Corrupt, proto::refusal::CORRUPT);
     let findings = diagnose(&cluster);
     assert_eq!(Vec::from_iter(findings.iter().map(|it| (it.check, it.commands.len()))), [("history", 0)]);
     assert!(findings[0].fact.ends_with("member 2 has another history"), "{findings:?}");
@@ -90,7 +132,7 @@ fn the_flags_follow_the_slowest_link_or_disk() {
 fn an_ended_certificate_of_the_client_comes_before_its_consequences() {
     let mut cluster = healthy();
     cluster.members.iter_mut().for_each(silence);
-    let own = Certificate { used_for: "--cert".into(), file: String::new(), begin: 0, end: NOW - DAY };
+    let own = Certificate { end: NOW - DAY, ..Certificate::default() };
     cluster.certificates = vec![own];
     let findings = diagnose(&cluster);
     let place = findings.iter().rposition(|it| it.fact.starts_with("The certificate of this client"));
@@ -132,7 +174,7 @@ fn each_trouble_has_its_finding() {
             Fault,
             "answer",
             "n2",
-            "n2 runs, but serves no clients",
+            "n2 at http://n2:2379 runs, but serves no clients",
         ),
         (
             |c| c.members.iter_mut().for_each(|m| m.unchecked = Some(Unchecked::Rights)),
@@ -141,16 +183,16 @@ fn each_trouble_has_its_finding() {
             "",
             "The checks of n1, n2 and n3 are incomplete: this user lacks the role root",
         ),
-        (|c| c.members[2].round_trip = Some(0.31), Warning, "timing", "", "take up to 310 ms"),
+        (|c| health(c, 2).round_trip_nanos = 310_000_000, Warning, "timing", "", "take up to 310 ms"),
         (
-            |c| c.members[2].flags = Some(Flags { heartbeat_ms: 1_000, election_ms: 10_000 }),
+            |c| (health(c, 2).heartbeat_interval_ms, health(c, 2).election_timeout_ms) = (1_000, 10_000),
             Warning,
             "timing",
             "",
             "n3 --heartbeat-interval=1000",
         ),
         (
-            |c| c.members[0].undialable_peers = vec![(2, "connection refused".to_owned())],
+            |c| health(c, 0).undialable_peers = [(2, "connection refused".to_owned())].into(),
             Warning,
             "peer",
             "n2",
@@ -159,8 +201,8 @@ fn each_trouble_has_its_finding() {
         (
             |c| {
                 silence(&mut c.members[1]);
-                c.members[0].silent_peers = vec![(2, 60.0)];
-                c.members[2].silent_peers = vec![(2, 10_800.0)];
+                health(c, 0).silent_peers = silent_for(60, &[2]);
+                health(c, 2).silent_peers = silent_for(10_800, &[2]);
             },
             Fault,
             "answer",
@@ -179,13 +221,13 @@ fn each_trouble_has_its_finding() {
         ),
         (|c| (0..3).for_each(|at| status(c, at).leader = 0), Fault, "leader", "", "although enough members"),
         (
-            |c| c.members[0].database_file_obstacle = "db has no data".into(),
+            |c| health(c, 0).database_file_obstacle = "db has no data".into(),
             Warning,
             "database-file",
             "n1",
             "On n1, db has no",
         ),
-        (|c| c.members[0].archive_failing = true, Warning, "archive", "n1", "n1 cannot write to the archive"),
+        (|c| health(c, 0).archive_failing = true, Warning, "archive", "n1", "n1 cannot write to the archive"),
         (|c| status(c, 1).leader = 0, Fault, "leader", "n2", "n2 knows no leader"),
         (
             |c| {
@@ -198,36 +240,70 @@ fn each_trouble_has_its_finding() {
             "n4 has no vote, because it was added as a learner",
         ),
         (
-            |c| {
-                let learner = Member { is_learner: true, id: 4, name: "n4".into(), ..c.members[2].clone() };
-                c.members.push(Member { serves_as_learner: true, ..learner });
-            },
-            Note,
-            "vote",
-            "n4",
-            "n4 is a replica",
+            |c| c.members[2].serving = known(Err("too slow".into())),
+            Fault,
+            "answer",
+            "n3",
+            "does not serve: too slow",
+        ),
+        (
+            |c| c.members[2].serving = Fact::unknown("no time"),
+            Warning,
+            "not-checked",
+            "",
+            "reads work at n3: no time",
+        ),
+        (
+            |c| c.members[2].is_listed = false,
+            Warning,
+            "not-checked",
+            "",
+            "members of the cluster are unknown",
         ),
         (
             |c| {
-                c.members[2].has_vote = Some(false);
-                c.members[2].lag = 1;
+                let (begin_unix_seconds, end_unix_seconds) = (NOW - 300 * DAY, NOW + DAY);
+                let app = proto::insight::Certificate {
+                    begin_unix_seconds,
+                    end_unix_seconds,
+                    ..Default::default()
+                };
+                let app =
+                    proto::insight::Certificate { r#use: "app".into(), address: "10.0.0.7".into(), ..app };
+                (0..3).for_each(|at| health(c, at).client_certificates = vec![app.clone()]);
+            },
+            Warning,
+            "client-certificate",
+            "",
+            "The client app has connected from 10.0.0.7 with a certificate that ends in 24 hours",
+        ),
+        (
+            |c| {
+                health(c, 2).has_vote = false;
+                c.members[2].lag = known(1);
             },
             Note,
             "vote",
             "n3",
             "n3 is new and has no vote yet, and still lacks 1 log entry",
         ),
-        (|c| c.members[1].lag = 5000, Warning, "lag", "n2", "has not applied 5000 log entries"),
+        (|c| c.members[1].lag = known(5000), Warning, "lag", "n2", "has not applied 5000 log entries"),
         (|c| drop(c.members.split_off(2)), Warning, "size", "", "two voting members"),
         (|c| drop(c.members.split_off(1)), Note, "size", "", "only one voting member"),
         (
-            |c| c.members[0].leader_changes = Some(LeaderChanges { times: 4, seconds: 600.0 }),
+            |c| c.members[0].leader_changes = known(LeaderChanges { times: 4, seconds: 600.0 }),
             Warning,
             "leader-changes",
             "",
             "changed 4 times in the last 10 minutes",
         ),
-        (|c| status(c, 2).version = "3.6.5".into(), Warning, "version", "", "n3 3.6.5; n1 and n2 3.7.3"),
+        (
+            |c| status(c, 2).version = "3.6.5".into(),
+            Warning,
+            "version",
+            "",
+            "n3 3.6.5 (Quorate 1.0); n1 and n2 3.7.3",
+        ),
         (
             |c| c.alarms.push(AlarmMember { member_id: 2, alarm: AlarmType::Nospace.into() }),
             Fault,
@@ -265,59 +341,35 @@ fn each_trouble_has_its_finding() {
         (|c| c.strangers.push("n4:2379".into()), Warning, "stranger", "", "at n4:2379 is no member"),
         (|c| status(c, 0).db_size = 1200 << 20, Note, "unused-space", "n1", "734 MB of the 1.3 GB"),
         (
-            |c| c.members[1].hash.as_mut().unwrap().value = 8,
+            |c| edit(&mut c.members[1].hash).value = 8,
             Fault,
             "data",
             "n2",
             "data of n2 differs from that of the majority (n1 and n3)",
         ),
+        (|c| lose(&mut c.members[1], State::Corrupt), Fault, "data", "n2", "refuses all"),
+        (|c| health(c, 1).damage = "a bad block".into(), Fault, "data", "n2", "has damaged data"),
         (
-            |c| c.members[1].status = Err("etcdserver: corrupt cluster".into()),
-            Fault,
-            "data",
-            "n2",
-            "refuses all",
-        ),
-        (|c| c.members[1].damage = "a bad block".into(), Fault, "data", "n2", "has damaged data"),
-        (
-            |c| c.members.iter_mut().for_each(|m| m.seconds_without_snapshot = Some(8.0 * 86_400.0)),
+            |c| c.members.iter_mut().for_each(|m| m.seconds_without_snapshot = known(8.0 * 86_400.0)),
             Warning,
             "backup",
             "",
             "in the last 8 days",
         ),
-        (|c| c.members[1].clock.as_mut().unwrap().ahead = -2.0, Warning, "clock", "n2", "2.9 s ahead"),
+        (|c| edit(&mut c.members[1].clock).ahead = -2.0, Warning, "clock", "n2", "2.9 s ahead"),
+        (|c| edit(&mut c.members[1].disk).log_sync = Some(0.16), Warning, "disk", "n2", "up to 160 ms"),
+        (|c| edit(&mut c.members[1].disk).hangs = true, Fault, "disk", "n2", "The disk of n2 hangs"),
+        (|c| health(c, 1).disk_free_bytes = 1 << 30, Warning, "disk-space", "n2", "1.1 GB of 107 GB"),
+        (|c| health(c, 1).disk_full = true, Fault, "disk-space", "n2", "refuses writes"),
         (
-            |c| c.members[1].disk.as_mut().unwrap().log_sync = Some(0.16),
-            Warning,
-            "disk",
-            "n2",
-            "up to 160 ms",
-        ),
-        (|c| c.members[1].disk.as_mut().unwrap().hangs = true, Fault, "disk", "n2", "The disk of n2 hangs"),
-        (
-            |c| c.members[1].space.as_mut().unwrap().free = 1 << 30,
-            Warning,
-            "disk-space",
-            "n2",
-            "1.1 GB of 107 GB",
-        ),
-        (
-            |c| c.members[1].space.as_mut().unwrap().refuses_writes = true,
-            Fault,
-            "disk-space",
-            "n2",
-            "refuses writes",
-        ),
-        (
-            |c| c.members[1].certificates[1].end = NOW + 12 * DAY,
+            |c| edit(&mut c.members[1].certificates)[1].end = NOW + 12 * DAY,
             Warning,
             "certificate",
             "n2",
             "ends in 12 days",
         ),
         (
-            |c| c.members[1].certificates[1].end = NOW - 3 * DAY,
+            |c| edit(&mut c.members[1].certificates)[1].end = NOW - 3 * DAY,
             Fault,
             "certificate",
             "n2",
@@ -327,11 +379,12 @@ fn each_trouble_has_its_finding() {
     for (trouble, severity, check, member, text) in troubles {
         let mut cluster = healthy();
         trouble(&mut cluster);
-        let findings = diagnose(&cluster);
+        let mut findings = diagnose(&cluster);
+        findings.iter().for_each(check_advice);
+        findings.retain(|finding| !finding.fact.starts_with("Instead of raising the quota"));
         let [finding] = &findings[..] else { panic!("{text}: {findings:#?}") };
         assert_eq!((finding.severity, finding.check, finding.member.as_str()), (*severity, *check, *member));
         assert!(finding.fact.contains(text), "{text}: {}", finding.fact);
-        check_advice(finding);
     }
 }
 
@@ -350,49 +403,6 @@ fn check_advice(finding: &Finding) {
     }
 }
 
-/// Regression: without a majority, the findings led to the chapter that replaces a member.
-#[test]
-fn without_a_leader_the_majority_comes_first_and_no_member_is_replaced() {
-    use State::{NoLeader, NotReachable, NotRunning, Waiting};
-    let all = [NoLeader, Waiting, NotRunning, NotReachable];
-    let combinations = (0..64).map(|number| [0, 2, 4].map(|shift| all[(number >> shift) & 3]));
-    for (states, is_listed) in combinations.flat_map(|states| [(states, true), (states, false)]) {
-        let mut cluster = healthy();
-        for (member, state) in cluster.members.iter_mut().zip(states) {
-            silence(member);
-            member.state_without_status = state;
-            member.is_listed = is_listed;
-            member.silent_peers = vec![(1, 1e5), (2, 1e5), (3, 1e5)];
-        }
-        let findings = diagnose(&cluster);
-        findings.iter().for_each(check_advice);
-        let runs = |state: &State| [NoLeader, Waiting].contains(state);
-        if states.iter().any(runs) {
-            let is_enough = is_listed && states.iter().filter(|state| **state == NoLeader).count() > 1;
-            assert_eq!(findings[0].check, "leader", "{states:?}");
-            assert_eq!(findings[0].guide.ends_with("#the-majority-is-lost"), !is_enough, "{states:?}");
-            assert!(!format!("{findings:?}").contains("replace"), "{findings:#?}");
-        }
-        for (member, _) in cluster.members.iter().zip(states).filter(|(_, state)| *state != NotRunning) {
-            let about: Vec<_> = findings.iter().filter(|finding| finding.member == member.name).collect();
-            let text = format!("{about:?}");
-            assert!(!text.contains("does not answer") && !text.contains("systemctl start"), "{text}");
-        }
-    }
-}
-
-#[test]
-fn without_a_majority_the_finding_counts_the_missing_members() {
-    let mut cluster = healthy();
-    silence(&mut cluster.members[0]);
-    silence(&mut cluster.members[1]);
-    status(&mut cluster, 2).leader = 0;
-    let findings = diagnose(&cluster);
-    let facts: Vec<_> = findings.iter().map(|finding| finding.fact.as_str()).collect();
-    assert!(facts[0].ends_with("1 of 3 voting members answer, and 2 are needed"), "{facts:?}");
-    assert_eq!(facts[3..], ["n3 runs without a leader"]);
-}
-
 #[test]
 fn the_commands_for_a_full_quota_fit_the_members() {
     let commands = |change: fn(&mut Member)| {
@@ -401,25 +411,57 @@ fn the_commands_for_a_full_quota_fit_the_members() {
         status(&mut cluster, 0).db_size_in_use = 2 << 30;
         status(&mut cluster, 0).db_size = 2 << 30;
         cluster.members.iter_mut().for_each(change);
-        diagnose(&cluster)[0]
-            .commands
-            .join("; ")
-            .replace("ETCDCTL_COMMAND_TIMEOUT=10m ", "")
-            .replace("etcdctl ", "")
+        let verb = |command: &String| {
+            command.split("etcdctl ").nth(1).unwrap().split(" -").next().unwrap().to_owned()
+        };
+        let verbs = |finding: Finding| finding.commands.iter().map(verb).collect::<Vec<_>>().join("; ");
+        diagnose(&cluster)
+            .into_iter()
+            .filter(|finding| finding.check == "quota")
+            .map(verbs)
+            .collect::<Vec<_>>()
     };
-    assert_eq!(commands(|_| {}), "quota set 4GiB; alarm disarm");
+    assert_eq!(commands(|_| {}), ["quota set 4GiB; alarm disarm", "top; compaction; alarm disarm"]);
     assert_eq!(
-        commands(|m| m.space.as_mut().unwrap().free = 1 << 30),
-        "compaction --physical 41; alarm disarm"
+        commands(|m| edit(&mut m.health).disk_free_bytes = 1 << 30),
+        ["top; compaction; alarm disarm"]
     );
-    assert_eq!(
-        commands(|m| m.needs_defrag = true),
-        "compaction --physical 41; defrag --cluster; alarm disarm"
-    );
-    assert_eq!(
-        commands(|m| (m.needs_defrag, m.is_compacted) = (true, true)),
-        "defrag --cluster; alarm disarm"
-    );
+    let as_etcd = |member: &mut Member| {
+        member.program = known(Program::Etcd);
+        member.health = Fact::default();
+    };
+    assert_eq!(commands(as_etcd), ["top; compaction; defrag; alarm disarm"]);
+}
+
+/// Regression: the advice for a CA led to steps that keep it.
+#[test]
+fn a_ca_that_ends_must_be_replaced() {
+    let mut cluster = healthy();
+    let certificate = &mut edit(&mut cluster.members[0].certificates)[0];
+    certificate.end = NOW + 5 * DAY;
+    certificate.is_authority = true;
+    let findings = diagnose(&cluster);
+    assert!(findings[0].guide.ends_with("#replace-the-cas"), "{findings:#?}");
+    check_advice(&findings[0]);
+}
+
+/// Regression: a member that had not reported its program counted as another version.
+#[test]
+fn unknown_facts_cause_no_finding() {
+    let mut cluster = healthy();
+    let Member { status, serving, .. } = cluster.members[1].clone();
+    lose(&mut cluster.members[1], State::Silent);
+    cluster.members[1].status = status;
+    cluster.members[1].serving = serving;
+    assert_eq!(diagnose(&cluster), []);
+}
+
+#[test]
+fn a_replica_needs_no_step() {
+    let mut cluster = healthy();
+    cluster.members.push(Member { is_learner: true, id: 4, name: "n4".into(), ..cluster.members[2].clone() });
+    health(&mut cluster, 3).serves_as_learner = true;
+    assert_eq!(diagnose(&cluster), []);
 }
 
 /// Regression: names went raw to the terminal, and unquoted into commands.
@@ -431,7 +473,7 @@ fn names_are_printable_and_reach_a_command_as_one_word() {
         silence(&mut cluster.members[1]);
         cluster.members[1].name = name.to_owned();
         cluster.members[1].peer_urls = vec!["http://[::1]:2380".to_owned()];
-        cluster.members[0].silent_peers = vec![(2, 1e5)];
+        [0, 2].into_iter().for_each(|at| health(&mut cluster, at).silent_peers = silent_for(100_000, &[2]));
         let Finding { fact, member, commands, .. } = &diagnose(&cluster)[0];
         let shown = format!("{fact}{member}{}", commands.concat());
         assert!(!shown.contains(|c: char| c.is_control() || c == '\u{202e}'), "{shown:?}");
@@ -449,7 +491,7 @@ fn names_are_printable_and_reach_a_command_as_one_word() {
 fn short_lived_certificates_end_soon_in_their_last_fifth() {
     let hours = |left: i64| {
         let mut cluster = healthy();
-        let certificate = &mut cluster.members[0].certificates[0];
+        let certificate = &mut edit(&mut cluster.members[0].certificates)[0];
         certificate.begin = NOW + (left - 24) * 3600;
         certificate.end = NOW + left * 3600;
         diagnose(&cluster).iter().map(|finding| finding.severity).collect::<Vec<_>>()
@@ -474,18 +516,25 @@ fn reported_health_becomes_facts() {
         ..Default::default()
     };
     let mut member = healthy().members.remove(0);
-    member.add_health(&health, 100.0, 101.0);
-    assert_eq!(member.clock, Some(Clock { ahead: 2.5, error: 0.5 }));
+    member.add_health(health, 100.0, 101.0);
+    assert_eq!(member.clock.value(), Some(&Clock { ahead: 2.5, error: 0.5 }));
     // One slow sync is no slow disk.
-    assert_eq!(member.disk.unwrap().log_sync, Some(0.01));
-    assert_eq!(member.leader_changes, Some(LeaderChanges { times: 2, seconds: 100.0 }));
-    assert_eq!(member.seconds_without_snapshot, Some(50.0));
+    assert_eq!(member.disk.value().unwrap().log_sync, Some(0.01));
+    assert_eq!(member.leader_changes.value(), Some(&LeaderChanges { times: 2, seconds: 100.0 }));
+    assert_eq!(member.seconds_without_snapshot, Fact::known(50.0, 101.0));
 }
 
 #[test]
 fn times_have_one_unit() {
     let times = [0.0042, 0.16, 3.21, 42.0, 600.0, 7200.0, 86_400.0 * 12.0].map(text::time);
     assert_eq!(times, ["4.2 ms", "160 ms", "3.2 s", "42 s", "10 minutes", "2 hours", "12 days"]);
+}
+
+#[test]
+fn keys_are_one_line_of_text() {
+    assert_eq!(text::key("/größe/".as_bytes()), "/größe/");
+    assert_eq!(text::key(b"/a\n\xff/"), "/a\\n\\xff/");
+    assert_eq!(text::key("/a\u{202e}b".as_bytes()), "/a\\u202eb");
 }
 
 #[test]
@@ -502,7 +551,7 @@ fn quantiles_are_interpolated() {
 fn a_vote_beside_an_outdated_etcd_is_a_fault() {
     let mut cluster = healthy();
     let outdated = "etcd 3.6.9 skips some permission checks in transactions".to_owned();
-    cluster.members[0].following = Some(proto::insight::Following { outdated, ..Default::default() });
+    health(&mut cluster, 0).following = Some(proto::insight::Following { outdated, ..Default::default() });
     for is_learner in [false, true] {
         cluster.members[0].is_learner = is_learner;
         let findings = format!("{:?}", crate::following::check(&cluster));
@@ -516,8 +565,9 @@ fn a_vote_beside_an_outdated_etcd_is_a_fault() {
 fn an_unchecked_member_is_not_taken_for_etcd() {
     let mut cluster = healthy();
     cluster.members[0].unchecked = Some(Unchecked::Rights);
+    cluster.members[0].program = Fact::default();
     status(&mut cluster, 1).version = "3.7.5".into();
-    cluster.members[2].following = Some(Default::default());
+    health(&mut cluster, 2).following = Some(Default::default());
     let findings = format!("{:?}", diagnose(&cluster));
     assert!(findings.contains("Replace no further member"), "{findings}");
     assert!(!findings.contains("different versions"), "{findings}");

@@ -43,6 +43,11 @@ pub fn printable(text: &str) -> String {
     text.chars().map(|c| escaped(c).unwrap_or_else(|| c.to_string())).collect()
 }
 
+/// A key or a prefix as one line of printable text.
+pub fn key(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), printable)
+}
+
 /// The command that adds a member. A name that needs quotes, or looks like a flag, comes last, after `--`.
 pub fn member_add(name: &str, peer_urls: &[String], is_learner: bool) -> String {
     let learner = if is_learner { " --learner" } else { "" };

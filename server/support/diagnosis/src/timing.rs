@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::host::MEASURED_SECONDS_MIN;
 use crate::text::{list, time};
-use crate::{Cluster, Finding, Flags};
+use crate::{Cluster, Finding, Flags, Member};
 
 /// The flags fit if the election timeout is at least this many times as long as each round trip and each sync.
 const FACTOR_MIN: f64 = 4.0;
@@ -35,11 +35,11 @@ impl Timing {
     /// `None`: no member reports a round trip.
     pub fn of(cluster: &Cluster) -> Option<Self> {
         let members = cluster.members.iter();
-        let round_trip = members.clone().filter_map(|member| member.round_trip).reduce(f64::max)?;
-        let disks = members.clone().filter_map(|member| member.disk);
+        let round_trip = members.clone().filter_map(Member::round_trip).reduce(f64::max)?;
+        let disks = members.clone().filter_map(|member| member.disk.value());
         let syncs =
             disks.filter(|disk| disk.seconds >= MEASURED_SECONDS_MIN).filter_map(|disk| disk.log_sync);
-        let flags = members.filter_map(|member| member.flags).min_by_key(|flags| flags.election_ms)?;
+        let flags = members.filter_map(Member::flags).min_by_key(|flags| flags.election_ms)?;
         Some(Self { round_trip, sync: syncs.reduce(f64::max), flags })
     }
 
@@ -91,7 +91,7 @@ fn too_short(timing: Timing) -> Option<Finding> {
 fn different(cluster: &Cluster, timing: Timing) -> Option<Finding> {
     let mut members: BTreeMap<Flags, Vec<String>> = BTreeMap::new();
     for member in &cluster.members {
-        if let Some(flags) = member.flags {
+        if let Some(flags) = member.flags() {
             members.entry(flags).or_default().push(member.label());
         }
     }

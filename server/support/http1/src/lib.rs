@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use http::header::HOST;
+use http::header::{AUTHORIZATION, HOST};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
@@ -20,9 +20,14 @@ pub async fn get(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     host: &str,
     path: &str,
+    authorization: Option<&str>,
     body_bytes_max: usize,
 ) -> Result<Response<Bytes>, Error> {
-    let request = Request::get(path).header(HOST, host).body(Empty::<Bytes>::new())?;
+    let mut request = Request::get(path).header(HOST, host);
+    if let Some(authorization) = authorization {
+        request = request.header(AUTHORIZATION, authorization);
+    }
+    let request = request.body(Empty::<Bytes>::new())?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let mut response = pin!(async {
         let (head, body) = sender.send_request(request).await?.into_parts();
@@ -49,7 +54,7 @@ mod tests {
             far.read_u8().await.expect("a request");
             far.write_all(response.as_bytes()).await.expect("there is room");
         });
-        Ok(get(near, "host", "/", body_bytes_max).await?.into_body())
+        Ok(get(near, "host", "/", None, body_bytes_max).await?.into_body())
     }
 
     /// Regression: `etcdctl` reported the end of the connection instead of the response before it.

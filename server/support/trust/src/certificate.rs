@@ -281,6 +281,11 @@ impl Certificate {
         &self.issuer
     }
 
+    /// Whether this certificate names the other one as its issuer. It checks no signature, so it must decide no access.
+    pub fn names_as_issuer(&self, issuer: &Certificate) -> bool {
+        self.issuer == issuer.subject && (self.key_ids.1.is_empty() || self.points_to(issuer))
+    }
+
     /// Whether the key identifiers match this issuer. This is only a hint: anybody can copy an identifier.
     pub(crate) fn points_to(&self, issuer: &Certificate) -> bool {
         self.key_ids.1 == issuer.key_ids.0

@@ -25,6 +25,11 @@ metrics! {
         archive_error: gauges "quorate_archive_error" ["Duty", "Error"] "1 for an overdue task of the archive, with the code of the store's last error.";
         archive_gaps: counter "quorate_archive_gaps_total" "Gaps in the archive, because the object store was away for too long, or has lost entries.";
         database_file_missing: gauge "quorate_database_file_missing" "Whether this member has given up its copy of the data at member/snap/db: 1 yes, 0 no.";
+        findings: gauges "quorate_findings" ["Check", "Severity"] "The number of this member's findings about the cluster, as etcdctl doctor would report them.";
+        examined: gauge "quorate_findings_time_seconds" "Unix time of the examination that quorate_findings reports. 0: there was none.";
+        certificate_end: gauges "quorate_certificate_end_seconds" ["Use"] "Unix time at which a certificate of this member ends.";
+        client_certificate_end: gauges "quorate_client_certificate_end_seconds" ["Client"] "Unix time at which a certificate of a client ends, for the 16 that end first. The label is a stand-in for its name.";
+        snapshot_sent: gauge "quorate_snapshot_complete_seconds" "Unix time at which this process last sent a whole snapshot to a client. 0: never.";
         log_bytes: gauge "quorate_log_size_in_bytes" "Size of the Raft log's files.";
         missing_entries: gauges "quorate_peer_missing_entries" ["To"] "Entries of the Raft log that a peer has not stored yet. Only the leader knows this.";
         prefix_bytes: gauges "quorate_prefix_size_in_bytes" ["Prefix"] "Size of the newest values under a prefix of --prefix-quotas, with their keys.";

@@ -35,12 +35,22 @@ struct Obstacle {
     answer: Option<String>,
     /// True if another server than the member has answered the last probe.
     is_stranger: bool,
+    /// True if the host has refused the last connection.
+    is_refused: bool,
 }
 
 impl ConnectionErrors {
     /// Stores the reason why the connection to this URL failed.
-    pub fn set_connection_error(&self, url: &str, reason: String) {
-        self.0.lock().entry(url.to_owned()).or_default().connection = Some((Instant::now(), reason));
+    pub fn set_connection_error(&self, url: &str, reason: String, is_refused: bool) {
+        let mut connection_errors = self.0.lock();
+        let obstacle = connection_errors.entry(url.to_owned()).or_default();
+        obstacle.connection = Some((Instant::now(), reason));
+        obstacle.is_refused = is_refused;
+    }
+
+    /// Returns true if the host has refused the last connection to this URL.
+    pub fn is_refused(&self, url: &str) -> bool {
+        self.0.lock().get(url).is_some_and(|obstacle| obstacle.connection.is_some() && obstacle.is_refused)
     }
 
     /// The reason of the last failed connection, if it is not older than `age`.
@@ -82,7 +92,7 @@ impl ConnectionErrors {
                 return true;
             }
         };
-        self.set_connection_error(url, reason);
+        self.set_connection_error(url, reason, false);
         false
     }
 

@@ -5,17 +5,19 @@
 //! reserved for others ([`Caller::may_keep`]). Connections that wait for their
 //! first request are limited in number ([`super::waiting`]).
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use observe::repeats::Repeats;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 use tracing::warn;
@@ -157,12 +159,14 @@ pub fn set_tcp_options(stream: &impl AsFd) -> io::Result<()> {
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 22;
+/// [`Stream::until_sent`] looks at about this many bytes. The first message of a TLS handshake is shorter.
+const PEEKED_MAX: usize = 8 << 10;
 
 /// A connection to a TCP or Unix socket.
 pub struct Stream {
     socket: Either<tokio::net::TcpStream, tokio::net::UnixStream>,
-    /// The first byte, while only [`Stream::begins_with_tls`] has read it.
-    peeked: Option<u8>,
+    /// The first bytes, while only [`Stream::begins_with_tls`] or [`Stream::until_sent`] has read them.
+    peeked: BytesMut,
     first_request: FirstRequest,
     /// `None` after the first request.
     waiting: Option<Waiting>,
@@ -183,7 +187,7 @@ impl Stream {
             NewSocket::Unix(stream) => Either::Right(tokio::net::UnixStream::from_std(stream)?),
         };
         let first_request = FirstRequest::default();
-        Ok((Self { socket, peeked: None, first_request, waiting: Some(waiting) }, remote))
+        Ok((Self { socket, peeked: BytesMut::new(), first_request, waiting: Some(waiting) }, remote))
     }
 
     /// Lets the kernel keep few bytes that it has not sent yet. Otherwise a write can block for many seconds while a client
@@ -213,9 +217,38 @@ impl Stream {
     /// # Errors
     /// When the client sends nothing in time, or disconnects.
     pub async fn begins_with_tls(&mut self) -> io::Result<bool> {
-        let first = timeout(OPENING_MAX, self.read_u8()).await??;
-        self.peeked = Some(first);
-        Ok(first == HANDSHAKE)
+        if self.peeked.is_empty() {
+            timeout(OPENING_MAX, poll_fn(|context| self.poll_peek(context))).await??;
+        }
+        Ok(self.peeked[0] == HANDSHAKE)
+    }
+
+    /// Returns if the first bytes of the client contain `mark`, and otherwise waits without a limit. The next reads still return
+    /// all bytes, also if the future is dropped.
+    ///
+    /// # Errors
+    /// When the client disconnects, or the connection is displaced.
+    pub async fn until_sent(&mut self, mark: &[u8]) -> io::Result<()> {
+        while !self.peeked.windows(mark.len()).any(|window| window == mark) {
+            poll_fn(|context| self.poll_peek(context)).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads more bytes into `peeked`, unless that is full.
+    fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_displaced(context)?;
+        if self.peeked.len() >= PEEKED_MAX {
+            return Poll::Pending;
+        }
+        let mut bytes = [0; 1024];
+        let mut buffer = ReadBuf::new(&mut bytes);
+        ready!(Pin::new(&mut self.socket).poll_read(context, &mut buffer))?;
+        if buffer.filled().is_empty() {
+            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+        }
+        self.peeked.extend_from_slice(buffer.filled());
+        Poll::Ready(Ok(()))
     }
 
     /// Returns an error if the connection is displaced before its first request.
@@ -242,8 +275,8 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check_displaced(context)?;
-        if let Some(byte) = self.peeked.take() {
-            buffer.put_slice(&[byte]);
+        if !self.peeked.is_empty() {
+            super::replay(&mut self.peeked, buffer);
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.socket).poll_read(context, buffer)

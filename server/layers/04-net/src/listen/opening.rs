@@ -99,12 +99,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for OpeningTimeout<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if !self.peeked.is_empty() {
-            let len = self.peeked.len().min(buffer.remaining());
-            buffer.put_slice(&self.peeked.split_to(len));
-            if self.peeked.is_empty() {
-                // Also frees the memory.
-                self.peeked = BytesMut::new();
-            }
+            super::replay(&mut self.peeked, buffer);
             return Poll::Ready(Ok(()));
         }
         let before = buffer.filled().len();

@@ -52,6 +52,13 @@ impl Raft {
         silent.map(|(id, probed)| (id, probed.answered.elapsed())).collect()
     }
 
+    /// Returns true if the host of a member has refused the last connection to its peer port.
+    pub fn is_refused_by(&self, member: u64) -> bool {
+        let peers = &self.consensus().peers;
+        let errors = peers.dialer().connection_errors();
+        peers.link(member).is_ok_and(|link| errors.is_refused(&link.connections.url()))
+    }
+
     /// The longest usual round trip to a member that answers. Zero: none was measured yet.
     pub fn longest_round_trip(&self) -> Duration {
         let active =

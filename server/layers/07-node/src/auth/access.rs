@@ -50,6 +50,11 @@ pub enum Needs {
     Keys,
 }
 
+fn token_text(token: &HeaderValue) -> Result<&str, Invalid> {
+    let token = std::str::from_utf8(token.as_bytes()).map_err(|_| Invalid::Token)?;
+    Ok(token.strip_prefix("Bearer ").unwrap_or(token))
+}
+
 impl Node {
     /// The same member, for a client with these credentials.
     pub fn for_client(&self, credentials: Credentials) -> Self {
@@ -89,6 +94,17 @@ impl Node {
         // etcd treats an empty common name as a user with this name. Here it identifies nobody.
         let name = self.credentials.common_name.as_deref().filter(|name| !name.is_empty());
         Ok(name.map(|name| identified(name.to_owned(), users.revision())).unwrap_or_default())
+    }
+
+    /// The name of the client, for statistics: the user of its token, or else the name in its certificate. It does not wait, so it
+    /// may miss a new token, and must decide no access.
+    pub fn apparent_user(&self, credentials: &Credentials) -> Option<String> {
+        let token = credentials.token.as_ref().filter(|_| self.auth_enabled());
+        let Some(token) = token else { return credentials.common_name.as_deref().map(str::to_owned) };
+        match self.auth().tokens.user(token_text(token).ok()?, self.newest_token_index()) {
+            User::Known(name, _) => Some(name),
+            User::NotYet | User::Unknown => None,
+        }
     }
 
     /// Proposes a command for the client of this request.
@@ -148,8 +164,7 @@ impl Node {
 
     /// The user of a token, and the auth revision in the token, if it has one.
     async fn user_of(&self, token: &HeaderValue) -> Result<(String, Option<u64>), Failure> {
-        let token = std::str::from_utf8(token.as_bytes()).map_err(|_| Invalid::Token)?;
-        let token = token.strip_prefix("Bearer ").unwrap_or(token);
+        let token = token_text(token)?;
         let tokens = &self.auth().tokens;
         let mut user = tokens.user(token, self.newest_token_index());
         if user == User::NotYet {

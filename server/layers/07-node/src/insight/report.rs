@@ -1,12 +1,19 @@
 //! What a member reports about itself, to clients and to other members.
 
+use std::time::Duration;
+
 use base::clock::unix_time;
 use config::help::{ETCD_VERSION, QUORATE_VERSION};
 use observe::metrics::METRICS;
 use proto::{etcdserverpb as pb, insight};
+use tokio::time::timeout;
 
 use crate::Node;
-use crate::insight::INSIGHT;
+use crate::insight::{INSIGHT, nanos};
+use crate::reads::Until;
+
+/// The shortest time limit of a trial read. It allows three round trips and a sync of 300 ms each, whatever the flags are.
+const TRIAL_READ_MIN: Duration = Duration::from_secs(2);
 
 impl Node {
     /// The response to `Status`. Needs neither leader nor quorum.
@@ -37,7 +44,6 @@ impl Node {
 
     /// The condition of this member and its host. It only reads memory, so it also works while a disk hangs.
     pub fn health(&self) -> insight::Health {
-        let nanos = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let condition = INSIGHT.condition.lock().clone();
         let (waiting, longest_wait) = self.shared.pools.waiting();
         let peer_port = if self.auth_enabled() { condition.peer_port } else { insight::PeerPort::Closed };
@@ -73,6 +79,51 @@ impl Node {
             following: self.following(),
             undialable_peers: self.raft().undialable_peers().into_iter().collect(),
             silent_peers: self.raft().silent_peers().into_iter().map(silent_peer).collect(),
+            trial_read: None,
+            standing: Some(self.standing()),
+            client_certificates: INSIGHT.client_certificates.first_to_end(),
+        }
+    }
+
+    /// [`Node::health`]. If `tries_read` is true, it also has the result of a linearizable read.
+    pub async fn tried_health(&self, tries_read: bool) -> insight::Health {
+        if !tries_read {
+            return self.health();
+        }
+        let failure = self.try_read().await.err().unwrap_or_default();
+        insight::Health { trial_read: Some(insight::TrialRead { failure }), ..self.health() }
+    }
+
+    /// The time limit of the read in [`Node::tried_health`].
+    pub fn trial_read_timeout(&self) -> Duration {
+        TRIAL_READ_MIN.max(2 * self.settings().timeouts.election)
+    }
+
+    /// Does the steps of a linearizable read, but counts for no metric of clients. It also needs the links that a write needs.
+    async fn try_read(&self) -> Result<(), String> {
+        if self.status().leader == 0 {
+            return Err("it knows no leader".to_owned());
+        }
+        let limit = self.trial_read_timeout();
+        let time = diagnosis::text::time(limit.as_secs_f64());
+        let (read, linked) = tokio::join!(
+            timeout(limit, self.reads.wait(self.raft(), Until::Applied)),
+            timeout(limit, self.raft().until_linked())
+        );
+        let read = read.map_err(|_elapsed| format!("a linearizable read has not ended within {time}"))?;
+        read.map_err(|error| format!("a linearizable read has failed: {error}"))?;
+        linked.map_err(|_elapsed| format!("it and the leader could not call each other within {time}"))
+    }
+
+    fn standing(&self) -> insight::Standing {
+        let pedigree = self.raft().ancestry().pedigree();
+        let (term, index) = self.raft().log_end();
+        insight::Standing {
+            is_starting: INSIGHT.is_starting(),
+            history: pedigree.id().map(|id| id.0),
+            history_text: pedigree.describe(unix_time().as_secs()),
+            log_term: term.get(),
+            log_index: index.get(),
         }
     }
 }
@@ -81,7 +132,7 @@ fn repair(datadir::Repair { unix_seconds, has_new_id, reason, .. }: datadir::Rep
     insight::Repair { unix_seconds, has_new_id, reason }
 }
 
-fn silent_peer((member_id, silence): (u64, std::time::Duration)) -> insight::SilentPeer {
+fn silent_peer((member_id, silence): (u64, Duration)) -> insight::SilentPeer {
     insight::SilentPeer { member_id, seconds: silence.as_secs() }
 }
 

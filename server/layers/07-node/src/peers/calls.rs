@@ -19,6 +19,7 @@ use observe::metrics::METRICS;
 use prost::Message;
 use proto::data_check::{self, request::Task};
 use proto::etcdserverpb as pb;
+use proto::insight::HealthRequest;
 use proto::peer::Method;
 use proto::refusal::NOT_LEADER;
 use tokio::time::{sleep, timeout};
@@ -68,7 +69,10 @@ pub async fn serve_forwarded(node: &Node, method: Method, body: Bytes) -> Result
                 let node = node.clone();
                 encoded(&blocking(move || node.reported_status()).await)
             }
-            Method::Health => encoded(&node.health()),
+            Method::Health => {
+                let HealthRequest { tries_read } = decoded(body)?;
+                encoded(&node.tried_health(tries_read).await)
+            }
             Method::DataCheck => encoded(&data_check(node, decoded(body)?).await?),
             Method::Fingerprints => encoded(&node.raft().fingerprints()),
             Method::FinishAdoption => encoded(&adoption::finish_here(node, decoded(body)?).await?),

@@ -22,7 +22,7 @@ use proto::command::PrefixLimit;
 use state::mvcc::View;
 use state::{Block, Fault, Reader};
 
-use crate::insight::{end_of, keys_from};
+use crate::quota::keys::{end_of, keys_from};
 
 /// The number of prefixes that are measured at most. Each one has its own series in the metrics.
 const PREFIXES_MAX: usize = 1000;

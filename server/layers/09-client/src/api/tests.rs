@@ -38,7 +38,8 @@ impl Member {
         let listener =
             Listener { socket: net::listen::Listener::Tcp(listener), tls: None, http: None, grpc: true };
         let transport = Transport { threads: 1, ..Transport::default() };
-        tokio::spawn(serve::run(vec![listener], transport, node.clone(), stopping));
+        let examiner = crate::examination::Examiner::new(node.clone(), std::sync::Arc::new(Vec::new));
+        tokio::spawn(serve::run(vec![listener], transport, examiner, watch::channel(true).1, stopping));
         let channel = Channel::from_shared(format!("http://{address}")).expect("a URL");
         let channel = channel.connect().await.expect("a connection");
         Self { channel, node, stop, alone }

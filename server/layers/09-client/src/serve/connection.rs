@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +20,16 @@ use net::http::Visitor;
 use net::http::{self, HttpContext};
 use net::listen::{Accepted, FirstRequest, HEAD_BYTES_MAX, OpeningTimeout, Stream};
 use net::tls;
+use node::insight::INSIGHT;
 use observe::spans;
+use proto::insight::{REPORT_MARK, REPORT_PATH};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tonic::Status;
 use tracing::{debug, warn};
 
 use super::Transport;
+use super::report::Reporter;
 use super::stalling::Stalling;
 use crate::api::{self, Body, Client, Dialect, RequestBody, Wire};
 use crate::json;
@@ -38,6 +42,9 @@ pub(super) struct Port {
     pub(super) tls: Option<tls::Acceptor>,
     pub(super) http: Option<HttpContext>,
     pub(super) grpc: bool,
+    pub(super) reporter: Arc<Reporter>,
+    /// True when the member serves clients.
+    pub(super) started: watch::Receiver<bool>,
 }
 
 /// Serves a connection until either side ends it, or the member's fence closes. etcd's clients spread their requests over all
@@ -49,8 +56,17 @@ pub(super) async fn serve(
     transport: Arc<Transport>,
     stop: watch::Receiver<bool>,
 ) {
+    let (mut stream, remote) = match Stream::new(accepted) {
+        Ok(opened) => opened,
+        Err(error) => return debug!(%error, "a connection was closed before it was served"),
+    };
+    if !*port.started.borrow()
+        && Box::pin(unless_stopped(&stop, may_begin(&mut stream, &port))).await != Some(true)
+    {
+        return debug!("a connection ended before the member had started");
+    }
     let mut fenced = service.fence().closed();
-    let serving = serve_any(accepted, port, service, transport, stop, fenced.clone());
+    let serving = serve_any(stream, remote, port, service, transport, stop, fenced.clone());
     let closes =
         async { fenced.wait_for(|is| !*is).await.is_ok() && fenced.wait_for(|is| *is).await.is_ok() };
     tokio::select! {
@@ -60,8 +76,17 @@ pub(super) async fn serve(
     }
 }
 
+/// Waits until the member has started, or the client turns out to want only the report. Returns false if the client has left.
+async fn may_begin(stream: &mut Stream, port: &Port) -> bool {
+    tokio::select! {
+        started = has_started(port) => started.is_some(),
+        marked = stream.until_sent(REPORT_MARK) => marked.is_ok(),
+    }
+}
+
 async fn serve_any(
-    accepted: Accepted,
+    mut stream: Stream,
+    remote: Option<SocketAddr>,
     port: Arc<Port>,
     service: Arc<api::Service>,
     transport: Arc<Transport>,
@@ -69,10 +94,6 @@ async fn serve_any(
     fenced: watch::Receiver<bool>,
 ) {
     let service = Arc::new(service.for_connection());
-    let (mut stream, remote) = match Stream::new(accepted) {
-        Ok(opened) => opened,
-        Err(error) => return debug!(%error, "a connection was closed before it was served"),
-    };
     stream.limit_unsent();
     if let Some(remote) = remote {
         service.connection().address.get_or_init(|| remote);
@@ -94,7 +115,8 @@ async fn serve_any(
         common_name: None,
     };
     let answers = |visitor: Visitor, client: Client| {
-        let entrance = Arc::new(Entrance { port: Arc::clone(&port), visitor });
+        let entrance =
+            Arc::new(Entrance { port: Arc::clone(&port), visitor, is_early: !*port.started.borrow() });
         let is_known = |client: &Client| {
             client.common_name.is_some() || client.address.is_some() || client.server.is_some()
         };
@@ -129,6 +151,14 @@ async fn serve_any(
             Some(Ok(stream)) => {
                 let visitor = Visitor::with_tls(acceptor, &stream, remote);
                 client.common_name.clone_from(&visitor.common_name);
+                let _in_use = tls::Acceptor::client_certificate(&stream).map(|certificate| {
+                    let name = certificate.common_name().unwrap_or_default();
+                    INSIGHT.client_certificates.presented(
+                        name,
+                        certificate.validity(),
+                        remote.map(|it| it.ip()),
+                    )
+                });
                 // If a port has TLS and serves HTTP, etcd uses Go's HTTP/2 server, which allows any number of pings.
                 let ping_min_time = transport.ping_min_time.filter(|_| port.http.is_none());
                 let transport = Transport { ping_min_time, ..*transport };
@@ -236,6 +266,8 @@ async fn serve_http1<S, F>(
 struct Entrance {
     port: Arc<Port>,
     visitor: Visitor,
+    /// True if the connection has begun before the member had started.
+    is_early: bool,
 }
 
 async fn route(
@@ -243,8 +275,15 @@ async fn route(
     entrance: &Entrance,
     service: &Arc<api::Service>,
 ) -> Response<Body> {
-    let Entrance { port, visitor } = entrance;
+    let Entrance { port, visitor, is_early } = entrance;
     let encrypted = visitor.encrypted;
+    if request.uri().path() == REPORT_PATH && request.method() == Method::GET {
+        return Box::pin(report(request, entrance)).await;
+    }
+    // Any client can send the mark of the report.
+    if *is_early && Box::pin(has_started(port)).await.is_none() {
+        return http::plain_error(StatusCode::SERVICE_UNAVAILABLE, "the member stops").map(Body::whole);
+    }
     if port.grpc && is_grpc(&request) {
         let method = request.method().clone();
         let dialect = if encrypted && port.http.is_some() { Dialect::NetHttp } else { Dialect::GrpcGo };
@@ -275,6 +314,20 @@ async fn route(
             response
         }
     }
+}
+
+async fn report(request: Request<RequestBody>, Entrance { port, visitor, .. }: &Entrance) -> Response<Body> {
+    let request = without_body(request).await;
+    let host = port.http.as_ref().map(|context| http::check_host(&request, context, visitor.encrypted));
+    match host {
+        Some(Err(response)) => response.map(Body::whole),
+        _ => port.reporter.respond(request.headers(), visitor).await,
+    }
+}
+
+/// Waits until the member serves clients. `None`: it never will.
+async fn has_started(port: &Port) -> Option<()> {
+    port.started.clone().wait_for(|is| *is).await.ok().map(drop)
 }
 
 async fn without_body(request: Request<RequestBody>) -> Request<()> {

@@ -1,9 +1,9 @@
-//! The list of events on the page: elections, changes of the members, alarms and repairs.
+//! The list of events on the page: elections, changes of the members, their silence, alarms and repairs.
 //!
 //! The member compares its view of the cluster with that of a second ago. So the list begins at the member's start, and
 //! lacks a change that was undone within the same second.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -39,10 +39,12 @@ enum Kind {
 /// Adds the repairs that the members report to a list of events. They outlast restarts.
 pub fn with_repairs(mut events: Vec<Event>, members: &[diagnosis::Member]) -> Vec<Event> {
     for member in members {
-        events.extend(member.repairs.iter().map(|repair| Event {
-            unix_seconds: repair.unix_seconds,
-            kind: Kind::Repair,
-            text: diagnosis::describe_repair(member, repair),
+        events.extend(member.health.value().into_iter().flat_map(|health| &health.repairs).map(|repair| {
+            Event {
+                unix_seconds: repair.unix_seconds,
+                kind: Kind::Repair,
+                text: diagnosis::describe_repair(member, repair),
+            }
         }));
     }
     events.sort_by_key(|event| std::cmp::Reverse(event.unix_seconds));
@@ -86,13 +88,24 @@ struct Seen {
     term: EtcdTerm,
     members: Vec<pb::Member>,
     alarms: Vec<pb::AlarmMember>,
+    /// The members that do not answer this one.
+    silent: BTreeSet<u64>,
 }
 
 impl Seen {
     fn by(node: &Node) -> Self {
         let status = node.status();
         let reader = node.reader();
-        Self { leader: status.leader, term: status.term, members: reader.members(), alarms: reader.alarms() }
+        // One failed probe is no event.
+        let shortest = 2 * node.settings().timeouts.election.max(PAUSE);
+        let silent = node.raft().silent_peers().into_iter().filter(|(_, silence)| *silence >= shortest);
+        Self {
+            leader: status.leader,
+            term: status.term,
+            members: reader.members(),
+            alarms: reader.alarms(),
+            silent: silent.map(|(id, _)| id).collect(),
+        }
     }
 
     fn changes_since(&self, before: &Self) -> Vec<(Kind, String)> {
@@ -112,6 +125,12 @@ impl Seen {
         }
         for member in before.members.iter().filter(|member| self.member(member.id).is_none()) {
             changes.push((Kind::Member, format!("{} was removed", before.name(member.id))));
+        }
+        for (with, without, change) in [(self, before, "does not answer"), (before, self, "answers again")] {
+            let has_started = |id: &&u64| self.member(**id).is_some_and(|member| !member.name.is_empty());
+            for id in with.silent.difference(&without.silent).filter(has_started) {
+                changes.push((Kind::Member, format!("{} {change}", self.name(*id))));
+            }
         }
         if self.leader != 0 && (self.leader, self.term) != (before.leader, before.term) {
             changes.push((Kind::Election, format!("{} leads in term {}", self.name(self.leader), self.term)));
@@ -138,7 +157,7 @@ impl Seen {
     /// The member's name, or its id until it has started.
     fn name(&self, id: u64) -> String {
         let named = self.member(id).filter(|member| !member.name.is_empty());
-        named.map_or_else(|| format!("{id:x}"), |member| super::data::text(member.name.as_bytes()))
+        named.map_or_else(|| format!("{id:x}"), |member| diagnosis::text::printable(&member.name))
     }
 }
 
@@ -167,6 +186,9 @@ mod tests {
         assert_eq!(step(&|_| {}), "");
         assert_eq!(step(&|seen| seen.members[1].name = "b".into()), "b joined as a learner");
         assert_eq!(step(&|seen| seen.members[1].is_learner = false), "b was promoted to a voter");
+        assert_eq!(step(&|seen| seen.silent = [0xb2].into()), "b does not answer");
+        assert_eq!(step(&|_| {}), "");
+        assert_eq!(step(&|seen| seen.silent.clear()), "b answers again");
         assert_eq!(step(&|seen| seen.alarms.push(alarm)), "The alarm NOSPACE of a was raised");
         assert_eq!(step(&|seen| seen.alarms.clear()), "The alarm NOSPACE of a was disarmed");
         assert_eq!(step(&|seen| seen.term = EtcdTerm::new(3)), "a leads in term 3");

@@ -1,6 +1,5 @@
 use std::collections::BTreeMap;
 
-use http::HeaderMap;
 use http_body_util::BodyExt as _;
 use net::http::Visitor;
 use node::Encoded;
@@ -15,6 +14,11 @@ use super::*;
 fn ui(flags: &[&str]) -> Ui {
     let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
     Ui::new(&config::load(&flags, &BTreeMap::new()).expect("valid flags"))
+}
+
+fn examiner(member: &TestMember) -> Examiner {
+    let reader = member.node.reader().clone();
+    Examiner::new(member.node.clone(), Arc::new(move || reader.members()))
 }
 
 async fn get(ui: &Ui, path: &str, login: Option<&str>) -> (StatusCode, HeaderMap, String) {
@@ -57,7 +61,7 @@ async fn only_the_script_of_the_page_may_run() {
 async fn only_root_sees_the_page_while_authentication_is_enabled() {
     let member = TestMember::leading(|_settings| {}).await;
     let ui = ui(&[]);
-    ui.set(member.node.clone());
+    ui.set(examiner(&member));
     assert_eq!(get(&ui, "/ui", None).await.0, StatusCode::OK);
 
     let root = member.enable_auth().await;
@@ -122,7 +126,7 @@ async fn names_of_keys_need_the_own_host_or_a_certificate() {
         (&["--client-cert-auth"][..], [false, false, false, true]),
     ] {
         let ui = ui(flags);
-        ui.set(member.node.clone());
+        ui.set(examiner(&member));
         for (visitor, shown) in visitors().iter().zip(expected) {
             let (_, _, body) = get_as(visitor, &ui, "/ui/data", None).await;
             let data: Value = serde_json::from_str(&body).expect("JSON");
@@ -148,7 +152,7 @@ async fn only_a_client_of_the_client_port_can_test_a_password() {
         (&["--client-cert-auth"][..], [false, false, false, true]),
     ] {
         let ui = ui(flags);
-        ui.set(member.node.clone());
+        ui.set(examiner(&member));
         for (visitor, is_tested) in visitors().iter().zip(expected) {
             let status = get_as(visitor, &ui, "/ui/data", Some("root:guess")).await.0;
             let expected = if is_tested { StatusCode::UNAUTHORIZED } else { StatusCode::FORBIDDEN };
@@ -163,7 +167,7 @@ async fn only_a_client_of_the_client_port_can_test_a_password() {
 async fn the_certificate_of_root_opens_the_page() {
     let member = TestMember::leading(|_settings| {}).await;
     let ui = ui(&[]);
-    ui.set(member.node.clone());
+    ui.set(examiner(&member));
     member.enable_auth().await;
     for (name, status) in [("root", StatusCode::OK), ("alice", StatusCode::UNAUTHORIZED)] {
         let headers = &HeaderMap::new();

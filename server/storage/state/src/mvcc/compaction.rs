@@ -22,8 +22,8 @@ use super::history;
 use super::index::Change;
 use super::state_row::put_finished;
 use super::view::{Shared, decode_row};
+use super::weight::{Weight, row_cost};
 use crate::options::Observer;
-use crate::revision::KEY_LEN;
 use crate::storage::{Batch, Column};
 use crate::{Fault, Options, Revision};
 
@@ -284,10 +284,16 @@ impl Worker {
         while done < keys.len().min(KEYS_A_STEP) && step.records < RECORDS_A_STEP.min(self.batch_limit) {
             let key = &keys[done];
             let place = core.table.locate(key);
+            let freed_before = step.freed;
             let result = match shared.index.entry(core.table.page(place).slot, key)? {
                 Some(entry) => step.trim(key, entry)?,
                 None => Trimmed::Unchanged,
             };
+            if matches!(result, Trimmed::Removed) {
+                step.freed += key_cost(key);
+            }
+            // A step may free a part of a key's history, and leave its index row as it is. So this is no part of a `Change`.
+            core.table.page(place).slot.add_weight(Weight::of_history(freed_before - step.freed));
             let row = match result {
                 Trimmed::Unfinished => break,
                 Trimmed::Unchanged => None,
@@ -298,7 +304,6 @@ impl Worker {
                     Some(Some(row))
                 }
                 Trimmed::Removed => {
-                    step.freed += key_cost(key);
                     step.batch.delete(Column::Idx, key);
                     Some(None)
                 }
@@ -314,7 +319,7 @@ impl Worker {
                 entry: row.as_deref(),
                 main: 0,
                 new: false,
-                live: 0,
+                weight: Weight::default(),
             })
             .collect();
         core.in_use -= step.freed;
@@ -413,13 +418,4 @@ impl Step<'_> {
         }
         self.records += marks.len();
     }
-}
-
-/// The bytes of a record: its revision key and its row. The row of a delete contains only the key.
-fn row_cost(key: &[u8], mark: &Mark) -> i64 {
-    let row = match mark.tombstone {
-        true => super::entry::kv_len(key.len(), 0, 0, 0, 0, 0),
-        false => mark.row_len as usize,
-    };
-    (KEY_LEN + usize::from(mark.tombstone) + row) as i64
 }

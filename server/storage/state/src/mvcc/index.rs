@@ -14,6 +14,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use super::entry::Entry;
 use super::page::{KEYS_MAX, Page};
 use super::table::{PageRef, Place, Table};
+use super::weight::{PageWeight, Weight};
 use crate::Fault;
 use crate::storage::{Batch, Column, Read, Storage};
 
@@ -42,6 +43,7 @@ struct Content {
     version: u64,
     /// Counts the lookups and long lists that found no page.
     misses: usize,
+    weight: PageWeight,
 }
 
 impl Slot {
@@ -51,6 +53,19 @@ impl Slot {
 
     pub(super) fn keys(&self) -> u32 {
         self.keys.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn weight(&self) -> PageWeight {
+        self.content.lock().weight
+    }
+
+    /// The caller holds the write lock until the rows have changed too.
+    pub(super) fn add_weight(&self, weight: Weight) {
+        self.content.lock().weight.added += weight;
+    }
+
+    pub(super) fn set_first_weight(&self, first: Weight) {
+        self.content.lock().weight.first = Some(first);
     }
 
     /// Makes the clock algorithm keep the page for another round.
@@ -146,8 +161,8 @@ pub(super) struct Change<'a> {
     pub main: i64,
     /// Whether the key was not in the index before.
     pub new: bool,
-    /// 1 if the key was created, −1 if it was deleted, else 0.
-    pub live: i64,
+    /// The change of the key's size. Its `keys` is 1 if the key was created, −1 if it was deleted, else 0.
+    pub weight: Weight,
 }
 
 impl Index {
@@ -171,7 +186,8 @@ impl Index {
         let mut pages = Vec::with_capacity(rows.len());
         for (at, (first, live, keys)) in rows.iter().enumerate() {
             let end = rows.get(at + 1).map(|(end, ..)| end[..].into());
-            let slot = index.slot(first[..].into(), end, *keys, revision, None);
+            let weight = (*keys == 0).then(Weight::default);
+            let slot = index.slot(first[..].into(), end, *keys, revision, None, weight);
             pages.push((slot, *live));
         }
         Ok((index, Table::new(pages)))
@@ -260,14 +276,14 @@ impl Index {
     /// order.
     pub(super) fn put_page_rows(&self, batch: &mut Batch, table: &Table, changes: &[Change<'_>]) {
         let mut pending: Option<(Place, i64, i64)> = None;
-        for change in changes.iter().filter(|change| change.keys() != 0 || change.live != 0) {
+        for change in changes.iter().filter(|change| change.keys() != 0 || change.weight.keys != 0) {
             match &mut pending {
                 Some((at, keys, live)) if *at == change.place => {
                     *keys += change.keys();
-                    *live += change.live;
+                    *live += change.weight.keys;
                 }
                 _ => {
-                    if let Some(page) = pending.replace((change.place, change.keys(), change.live)) {
+                    if let Some(page) = pending.replace((change.place, change.keys(), change.weight.keys)) {
                         put_counts(batch, table, page);
                     }
                 }
@@ -299,6 +315,7 @@ impl Index {
             {
                 let mut content = slot.content.lock();
                 content.version += 1;
+                content.weight.added += change.weight;
                 if let Some(page) = &mut content.page {
                     let page = Arc::make_mut(page);
                     let before = page.bytes();
@@ -319,8 +336,8 @@ impl Index {
             if full && change.new || change.entry.is_none() && slot.keys() == 0 {
                 reshape.push(change.key);
             }
-            if change.live != 0 {
-                table.add_live(change.place, change.live);
+            if change.weight.keys != 0 {
+                table.add_live(change.place, change.weight.keys);
             }
         }
         // Pages are split and removed only after all changes. A split writes the counts of keys into the page rows, so the
@@ -356,7 +373,8 @@ impl Index {
             let live = part.live();
             let keys = part.len() as u32;
             write_counts(next, &first, i64::from(live), i64::from(keys));
-            let slot = self.slot(first, end, keys, slot.newest(), Some(Arc::new(part)));
+            let weight = Weight::of_page(&part)?;
+            let slot = self.slot(first, end, keys, slot.newest(), Some(Arc::new(part)), weight);
             pages.push((slot, live));
         }
         table.replace(place, pages);
@@ -370,7 +388,8 @@ impl Index {
         let PageRef { slot: kept, live } = table.page(before);
         let page = kept.content.lock().page.clone();
         let newest = kept.newest().max(gone.newest());
-        let slot = self.slot(kept.first.clone(), gone.end.clone(), kept.keys(), newest, page);
+        let weight = kept.weight().now();
+        let slot = self.slot(kept.first.clone(), gone.end.clone(), kept.keys(), newest, page, weight);
         table.replace(place, Vec::new());
         table.replace(before, vec![(slot, live)]);
         next.delete(Column::Pages, &gone.first);
@@ -383,6 +402,7 @@ impl Index {
         keys: u32,
         newest: i64,
         page: Option<Arc<Page>>,
+        weight: Option<Weight>,
     ) -> Arc<Slot> {
         let bytes = page.as_ref().map(|page| page.bytes());
         let slot = Arc::new(Slot {
@@ -391,7 +411,7 @@ impl Index {
             newest: AtomicI64::new(newest),
             keys: AtomicU32::new(keys),
             touched: AtomicBool::new(true),
-            content: Mutex::new(Content { page, ..Content::default() }),
+            content: Mutex::new(Content { page, weight: PageWeight::new(weight), ..Content::default() }),
             budget: self.budget.clone(),
         });
         if let Some(bytes) = bytes {
@@ -445,7 +465,14 @@ mod tests {
             let mut batch = storage.batch();
             batch.put(Column::Idx, b"a", entry);
             storage.write(batch)?;
-            let change = Change { key: b"a", place, entry: Some(entry), main: 2, new: true, live: 1 };
+            let change = Change {
+                key: b"a",
+                place,
+                entry: Some(entry),
+                main: 2,
+                new: true,
+                weight: Weight { keys: 1, ..Weight::default() },
+            };
             index.apply_in_memory(&mut storage.batch(), &mut table.borrow_mut(), &[change])
         };
         let load = || {

@@ -87,6 +87,11 @@ impl Table {
         self.page(self.locate(key)).slot
     }
 
+    /// All pages, in key order.
+    pub(super) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
+        self.chunks.iter().flat_map(|chunk| &chunk.slots.list)
+    }
+
     /// The last page.
     pub(super) fn last(&self) -> Place {
         let chunk = self.chunks.len() - 1;

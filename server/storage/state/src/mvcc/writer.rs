@@ -325,23 +325,22 @@ impl Mvcc {
             }
             let place = staged.place;
             let new = staged.committed.is_none();
-            let was_live = staged.was_live();
+            let weight = staged.added_weight(&key);
             let entry = staged.merge(&mut batch, &key)?;
             let from = encoded.len();
             entry.encode(&mut encoded);
             batch.put(Column::Idx, &key, &encoded[from..]);
-            let live = i64::from(!entry.tombstone) - i64::from(was_live);
-            written.push((key, place, from..encoded.len(), entry.modified.main, new, live));
+            written.push((key, place, from..encoded.len(), entry.modified.main, new, weight));
         }
         let changes: Vec<_> = written
             .iter()
-            .map(|(key, place, entry, main, new, live)| Change {
+            .map(|(key, place, entry, main, new, weight)| Change {
                 key,
                 place: *place,
                 entry: Some(&encoded[entry.clone()]),
                 main: *main,
                 new: *new,
-                live: *live,
+                weight: *weight,
             })
             .collect();
         debug_assert!(self.revision >= core.revision, "the revision never falls");

@@ -1,9 +1,8 @@
 //! The load of a member, for monitoring tools: the service `quorate.Insight`. etcd has no such service.
 
 use node::insight::history::latency;
-use node::insight::{Counted, INSIGHT, Size, Sizes, Split};
-use node::reads::long_read::blocking;
-use node::{Failure, Invalid, Node, Usage, read_failure};
+use node::insight::{Counted, INSIGHT, Split, nanos};
+use node::{Failure, Invalid, Node, Usage};
 use observe::metrics::METRICS;
 use proto::insight as pb;
 use state::Refusal;
@@ -21,16 +20,11 @@ pub async fn sample(node: Node, request: pb::SampleRequest) -> Result<pb::Sample
     if max != 0 && node.status().is_fenced {
         return Err(Refusal::Corrupt.into());
     }
+    let health = node.tried_health(request.tries_read).await;
+    let last_sizes = INSIGHT.counts(&split, max).ok_or(Invalid::TooManyViewers)?.sizes;
+    let sizes = if max == 0 { None } else { node.sizes(&last_sizes, split.clone()).await };
+    // All counters are read after the waits, so that they fit the time of the sample.
     let counts = INSIGHT.counts(&split, max).ok_or(Invalid::TooManyViewers)?;
-    let sizes = match counts.sizes {
-        Some(sizes) => Some(sizes),
-        None if max == 0 => None,
-        None => {
-            let view = node.serializable_view();
-            let measure = move || INSIGHT.measure(&view, &split);
-            Some(blocking(measure).await.map_err(read_failure)?)
-        }
-    };
     let watchers = node.hub().counts();
     let storage = &METRICS.storage;
     Ok(pb::SampleResponse {
@@ -53,14 +47,12 @@ pub async fn sample(node: Node, request: pb::SampleRequest) -> Result<pb::Sample
         counting_since_nanos: nanos(counts.since),
         changed: counts.changed.into_iter().map(hot).collect(),
         read: counts.read.into_iter().map(hot).collect(),
-        sizes: sizes.map(|sizes| sizes_of(sizes, max)),
-        health: Some(node.health()),
+        sizes: sizes.map(|sizes| sizes_of(&sizes, max)),
+        health: Some(health),
+        users: counts.users.into_iter().map(hot).collect(),
+        addresses: counts.addresses.into_iter().map(hot).collect(),
         prefixes: node.prefixes().usage().into_iter().map(usage).take(max).collect(),
     })
-}
-
-fn nanos(after: std::time::Duration) -> u64 {
-    u64::try_from(after.as_nanos()).unwrap_or(u64::MAX)
 }
 
 fn method_of((path, series): (&'static str, &observe::metrics::grpc::Method)) -> pb::Method {
@@ -83,19 +75,11 @@ fn usage(usage: Usage) -> pb::PrefixUsage {
     pb::PrefixUsage { prefix: prefix.into(), keys, bytes, limit_bytes: limit, writes }
 }
 
-fn sizes_of(sizes: Sizes, max: usize) -> pb::Sizes {
-    let message = |size: Size| pb::Size {
-        prefix: size.prefix.into(),
-        keys: size.keys,
-        bytes_estimate: size.bytes_estimate,
-        undivided: size.undivided,
-    };
-    let first = |list: Vec<Size>| list.into_iter().take(max).map(message).collect();
-    pb::Sizes {
-        at_nanos: nanos(sizes.at),
-        largest: first(sizes.largest.by_keys),
-        most_bytes: first(sizes.largest.by_bytes),
-    }
+fn sizes_of(sizes: &pb::Sizes, max: usize) -> pb::Sizes {
+    let mut sizes = sizes.clone();
+    sizes.largest.truncate(max);
+    sizes.most_bytes.truncate(max);
+    sizes
 }
 
 /// The latencies of requests and of the disk.

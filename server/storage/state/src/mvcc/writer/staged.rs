@@ -12,6 +12,7 @@ use crate::mvcc::record::Record;
 use crate::mvcc::rows::Hit;
 use crate::mvcc::table::Place;
 use crate::mvcc::view::Shared;
+use crate::mvcc::weight::{Weight, row_cost};
 use crate::revision::KEY_LEN;
 use crate::storage::Batch;
 use crate::{Fault, KeyRange, Revision};
@@ -42,9 +43,13 @@ pub(super) struct StagedEntry {
 }
 
 impl StagedEntry {
-    /// Returns true if the key existed before this group of commands.
-    pub(super) fn was_live(&self) -> bool {
-        self.committed.as_ref().is_some_and(|entry| !entry.tombstone)
+    /// The difference that the group makes to the size of the key.
+    pub(super) fn added_weight(&self, key: &[u8]) -> Weight {
+        let Some(newest) = &self.newest else { return Weight::default() };
+        let replaced = self.committed.as_ref().map(|committed| committed.mark(key.len()));
+        let history = self.superseded.iter().chain(&replaced).map(|mark| row_cost(key, mark)).sum();
+        let before = self.committed.as_ref().map(|committed| Weight::of_newest(key, committed));
+        Weight::of_newest(key, newest) + Weight::of_history(history) - before.unwrap_or_default()
     }
 
     /// The newest record. `None`: the key is not live.
