@@ -51,6 +51,9 @@ enum Command {
         /// The directory for the history and the logs.
         #[arg(long, default_value = "jepsen-mishap")]
         out: PathBuf,
+        /// Judges the doctor and the page after the steps, instead of the cost. Fails at a false claim.
+        #[arg(long)]
+        doctor: bool,
     },
     /// Runs servers with a deliberate bug until the checkers notice it; needs a server that was built with mutants.
     Mutants(MutantsArgs),
@@ -233,7 +236,13 @@ impl Command {
             }
             Command::Matrix(args) => args.run().await,
             Command::Mishaps(args) => args.run().await,
-            Command::Mishap { script, server, out } => {
+            Command::Mishap { script, server, out, doctor: true } => {
+                let judgement =
+                    mishaps::doctor::examine(&Script::read(&script)?, server.program()?, &out).await?;
+                say(serde_json::to_string_pretty(&judgement)?);
+                Ok(judgement.false_claims.is_empty())
+            }
+            Command::Mishap { script, server, out, doctor: false } => {
                 let outcome = mishaps::trial::run(&Script::read(&script)?, server.program()?, &out).await?;
                 say(&outcome);
                 Ok(outcome.costs.is_empty())

@@ -8,10 +8,11 @@
 //!
 //! A [script](script::Script) has the settings of a cluster and a few steps. In a [`trial`], an operator does these
 //! steps while clients work. Then all faults end, and the checkers judge the history. The search runs each trial
-//! in a process of its own, many at a time. All kinds of steps are in `kinds.rs`.
+//! in a process of its own, many at a time. All kinds of steps are in `kinds.rs`. The same scripts also judge the [`doctor`].
 
 pub mod arguments;
 mod clients;
+pub mod doctor;
 mod exceptions;
 mod kinds;
 mod operator;

@@ -88,6 +88,7 @@ func TestMonitoring(t *testing.T) {
 	must(t, err)
 	data.scrape(t, members)
 	expectAlerts(t, data, alerts, "quorateAlarmRaised")
+	awaitAlert(t, ctx, data, members, alerts, "quorateFindingIsFault")
 	for _, alert := range alerts {
 		for _, part := range operands(t, alert.expression) {
 			expectValue(t, data, query{alert.name, part})
@@ -208,10 +209,23 @@ func expectValue(t *testing.T, data *scrapes, checked query) {
 	t.Errorf("%s has no value: %s", checked.name, checked.expression)
 }
 
-// Checks which alerts would fire now, except those that depend on the speed of this machine.
+// Scrapes until an alert would fire. The members examine their cluster only every few seconds.
+func awaitAlert(t *testing.T, ctx context.Context, data *scrapes, members []*member, alerts []query, name string) {
+	t.Helper()
+	alert := alerts[slices.IndexFunc(alerts, func(alert query) bool { return alert.name == name })]
+	for len(data.evaluate(t, alert.expression)) == 0 {
+		if ctx.Err() != nil {
+			t.Fatalf("%s does not fire", name)
+		}
+		time.Sleep(2 * time.Second)
+		data.scrape(t, members)
+	}
+}
+
+// Checks which alerts would fire now, except those that depend on the speed of this machine, or on the time of an examination.
 func expectAlerts(t *testing.T, data *scrapes, alerts []query, expected ...string) {
 	t.Helper()
-	speed := regexp.MustCompile("Changes|Delayed|Durations|Failed|Hangs|Slow")
+	speed := regexp.MustCompile("Changes|Delayed|Durations|Failed|Finding|Hangs|Slow")
 	var firing []string
 	for _, alert := range alerts {
 		if !speed.MatchString(alert.name) && len(data.evaluate(t, alert.expression)) > 0 {

@@ -1,5 +1,8 @@
 //! `etcdctl doctor` finds what is wrong with real members.
 
+mod findings;
+mod outages;
+
 use std::path::Path;
 use std::process::Command;
 

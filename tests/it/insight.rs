@@ -54,7 +54,8 @@ async fn top_shows_what_a_member_does() -> Result<()> {
         |prefix: &str| sizes.iter().find(|size| size["prefix"] == prefix).map(|size| size["keys"].clone());
     assert_eq!(keys("/shop/carts/"), Some(20.into()), "{figures}");
     assert_eq!(keys("/shop/"), Some(1.into()), "{figures}");
-    assert_eq!(figures["most_bytes"][0]["prefix"], "/shop/carts/");
+    assert_eq!(figures["tree"][1]["prefix"], "/shop/");
+    assert_eq!(figures["addresses"][0]["name"], "127.0.0.1");
     let put =
         figures["latencies"].as_array().context("a list")?.iter().find(|latency| latency["what"] == "Put");
     assert!(put.context("puts took time")?["p99_seconds"].as_f64().context("a number")? > 0.0);
@@ -64,6 +65,19 @@ async fn top_shows_what_a_member_does() -> Result<()> {
     for part in ["etcdctl top  cluster ", "leader", "per second: puts ", "CHANGED MOST", "/shop/"] {
         assert!(text.contains(part), "{part} is not in:\n{text}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn top_names_the_busiest_user() -> Result<()> {
+    let member = Member::start_with(tests::Options::new(program()).arg("--bcrypt-cost=4")).await?;
+    let client = member.connect().await?;
+    crate::ui::enable_auth(&client).await?;
+    let writer =
+        tokio::spawn(async move { while crate::ui::put_as_root(&client, Vec::new()).await.is_ok() {} });
+    let figures = tokio::task::block_in_place(|| figures(&member, "--user=root:secret"))?;
+    writer.abort();
+    assert_eq!(figures["users"][0]["name"], "root", "{figures}");
     Ok(())
 }
 

@@ -1,45 +1,34 @@
 //! The page `/ui`, in a real browser.
 
-use std::process::{Command, Stdio};
+mod browser;
+mod outages;
 
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use proto::etcdserverpb::{
-    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, MemberAddRequest,
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, MemberAddRequest, PutRequest,
 };
 use serde_json::Value;
-use tests::{Client, Member, Options, Program, eventually, free_port, http, http_with, skipped};
+use tests::{Client, Member, Options, Program, eventually, free_port, http, http_with};
 
-/// The names of the browser in Debian and in other distributions.
-const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
-
-/// The document as the browser shows it, after its script has read the data.
-fn document(url: &str) -> Result<Option<String>> {
-    let profile = tempfile::tempdir()?;
-    for browser in BROWSERS {
-        let mut command = Command::new(browser);
-        command.args(["--headless", "--no-sandbox", "--disable-gpu", "--no-first-run"]);
-        command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
-        command.arg(format!("--user-data-dir={}", profile.path().display()));
-        // The browser waits for the script's requests, and lets this much time seem to pass.
-        command.args(["--virtual-time-budget=4000", "--dump-dom", url]).stderr(Stdio::null());
-        match command.output() {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            output => return Ok(Some(String::from_utf8(output?.stdout)?)),
-        }
-    }
-    Ok(None)
-}
+use self::browser::Browser;
 
 /// Enables authentication, with the user `root` and the password `secret`.
-async fn enable_auth(client: &Client) -> Result<()> {
+pub async fn enable_auth(client: &Client) -> Result<()> {
     let name = "root".to_owned();
     let password = "secret".to_owned();
     let mut auth = client.auth.clone();
     auth.user_add(AuthUserAddRequest { name: name.clone(), password, ..Default::default() }).await?;
     auth.user_grant_role(AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
     auth.auth_enable(AuthEnableRequest {}).await?;
+    Ok(())
+}
+
+/// Logs in as the user of [`enable_auth`], and puts a value.
+pub async fn put_as_root(client: &Client, value: Vec<u8>) -> Result<()> {
+    let request = PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
+    client.kv.clone().put(client.log_in("root", "secret").await?.request(request)).await?;
     Ok(())
 }
 
@@ -60,11 +49,11 @@ async fn a_browser_shows_what_is_wrong() -> Result<()> {
     ensure!(http(port, "GET", "/ui")?.0 == 401, "without a login");
     ensure!(http(member.client_port(), "GET", "/ui")?.0 == 404, "not on the port for clients");
     let url = format!("http://root:secret@127.0.0.1:{port}/ui");
-    let Some(document) = tokio::task::block_in_place(|| document(&url))? else {
-        skipped("/ui in a browser", "chromium is not installed");
-        return Ok(());
-    };
-    let (_, shown) = document.split_once("</style>").unwrap_or_default();
+    let Some(browser) = Browser::start(None).await? else { return Ok(()) };
+    browser.open(&url).await?;
+    browser.until_shown(&["All members refuse writes", "all keys"]).await?;
+    let document = browser.value("document.body.innerHTML").await?;
+    let shown = document.as_str().unwrap_or_default();
     for text in [
         "<span>1 fault",
         "All members refuse writes",
@@ -72,7 +61,7 @@ async fn a_browser_shows_what_is_wrong() -> Result<()> {
         "<bdi>This member started</bdi>",
         " · etcd API 3.7.",
         "<div class=\"scale\"><span>1K</span><span>0</span></div>",
-        "<bdi>/&lt;img src=x onerror=alert(1)&gt;/</bdi>",
+        ">/&lt;img src=x onerror=alert(1)&gt;/</bdi>",
     ] {
         ensure!(shown.contains(text), "{text} is missing: {shown}");
     }

@@ -29,6 +29,9 @@ use tokio::time::Instant;
 use self::dialler::Dialler;
 use crate::free_port;
 
+/// The payload of a full TCP packet.
+const PACKET_BYTES: usize = 1460;
+
 /// The faults in the direction from one member to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkFaults {
@@ -38,6 +41,8 @@ pub struct LinkFaults {
     pub delay: Duration,
     /// The time for each byte of a connection.
     pub byte_time: Duration,
+    /// As with a wrong MTU: a connection hangs for good at its first message that fills a packet.
+    pub drops_large_packets: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -294,7 +299,10 @@ async fn forward(
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(length @ 1..) = read.read(&mut buffer).await {
             count.fetch_add(length, Ordering::Relaxed);
-            let LinkFaults { delay, byte_time, .. } = way(&settings.borrow(), from, to);
+            let LinkFaults { delay, byte_time, drops_large_packets, .. } = way(&settings.borrow(), from, to);
+            if drops_large_packets && length >= PACKET_BYTES {
+                return std::future::pending().await;
+            }
             if !byte_time.is_zero() {
                 tokio::time::sleep(byte_time * length as u32).await;
             }

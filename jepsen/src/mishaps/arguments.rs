@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tests::Program;
 
+use super::doctor;
 use super::script::Script;
 use super::search::Search;
 use crate::run::{UNKNOWN_VERSION, version};
@@ -21,8 +22,14 @@ pub struct Arguments {
     #[arg(long, value_name = "PATH")]
     program: PathBuf,
     /// The etcd server. Its `etcdutl` must be beside it.
-    #[arg(long, value_name = "PATH")]
-    real_etcd: PathBuf,
+    #[arg(long, value_name = "PATH", required_unless_present = "doctor")]
+    real_etcd: Option<PathBuf>,
+    /// Judges the doctor and the page at the end of each script, instead of comparing with etcd. Needs `etcdctl` beside the server.
+    #[arg(long, conflicts_with_all = ["real_etcd", "lazy"])]
+    doctor: bool,
+    /// Gives each random script several members, and one step that harms one of them.
+    #[arg(long, conflicts_with = "files")]
+    one_fault: bool,
     /// The seed of the first random script; by default it is random itself. Each further script has the next number.
     #[arg(long, conflicts_with = "files")]
     seed: Option<u64>,
@@ -52,28 +59,32 @@ impl Arguments {
     /// # Errors
     /// If a program or a script is wrong, or the tool has failed.
     pub async fn run(self) -> Result<bool> {
-        let search = Search {
-            ours: server(&self.program, true)?,
-            etcd: server(&self.real_etcd, false)?,
-            out: self.out,
-            jobs: self.jobs.into(),
-            is_lazy: self.lazy,
-            shrinks: !self.no_shrink,
-        };
+        let ours = server(&self.program, true)?;
+        let etcd = self.real_etcd.as_deref().map(|path| server(path, false)).transpose()?;
+        let scripts = self.scripts()?;
+        let jobs = self.jobs.into();
+        let Some(etcd) = etcd else { return doctor::search(&ours, scripts, jobs, &self.out).await };
+        let search = Search { ours, etcd, out: self.out, jobs, is_lazy: self.lazy, shrinks: !self.no_shrink };
+        search.run(scripts).await
+    }
+
+    /// The stored or the random scripts, each with a name.
+    fn scripts(&self) -> Result<Box<dyn Iterator<Item = (String, Script)>>> {
         if !self.files.is_empty() {
             let stored = self.files.iter().enumerate().map(|(at, file)| {
                 // The number keeps the evidence of two files with the same name apart.
                 let name = format!("{}-{}", at + 1, file.file_stem().unwrap_or_default().display());
                 Ok((name, Script::read(file)?))
             });
-            return search.run(stored.collect::<Result<Vec<_>>>()?.into_iter()).await;
+            return Ok(Box::new(stored.collect::<Result<Vec<_>>>()?.into_iter()));
         }
         let first = self.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000));
         say(format!("seeds from {first} on"));
         let deadline = Instant::now() + Duration::from_secs(60) * self.minutes;
         let seeds = (first..=u64::MAX).take(self.scripts.unwrap_or(usize::MAX));
-        let seeds = seeds.take_while(|_| Instant::now() < deadline);
-        search.run(seeds.map(|seed| (format!("seed-{seed}"), Script::draw(seed)))).await
+        let seeds = seeds.take_while(move |_| Instant::now() < deadline);
+        let draw = if self.one_fault { Script::draw_one_fault } else { Script::draw };
+        Ok(Box::new(seeds.map(move |seed| (format!("seed-{seed}"), draw(seed)))))
     }
 }
 

@@ -19,6 +19,29 @@ pub struct Kind {
     pub run: for<'a> fn(&'a mut Operator, usize, usize) -> LocalBoxFuture<'a, Result<()>>,
 }
 
+impl Kind {
+    /// Returns true if this step is a fault of the member `{a}` that lasts, and may keep it from serving.
+    pub fn harms_a_member(&self) -> bool {
+        let beginnings = [
+            "kill {a}",
+            "stop {a}",
+            "pause {a}",
+            "cut {a}",
+            "replace {a} by",
+            "let a proxy",
+            "let the certificate",
+            "fill the disk",
+            "lose the disk",
+            "put an old copy",
+            "empty snap",
+            "delete the files *.log of {a}",
+            "start {a} on a copy",
+            "restore an old snapshot on {a}",
+        ];
+        beginnings.iter().any(|beginning| self.words.starts_with(beginning))
+    }
+}
+
 impl PartialEq for Kind {
     fn eq(&self, other: &Self) -> bool {
         self.words == other.words

@@ -3,6 +3,7 @@
 //! The operator treats etcd and Quorate alike. A refusal or a timeout of the cluster is no error here, because the
 //! outcome of the trial shows its cost. An error means that the tool itself has failed.
 
+mod asking;
 mod copies;
 mod founding;
 mod members;
@@ -72,6 +73,8 @@ struct Host {
     new_ports: Vec<u16>,
     /// `--initial-cluster` before the first step.
     old_list: String,
+    /// The port of the member's page, if it has one.
+    page_port: Option<u16>,
 }
 
 /// The operator's knowledge of a host's place in the list of members.

@@ -116,6 +116,21 @@ impl Script {
         Script { settings, steps, expected: None }
     }
 
+    /// The first random script from a seed on that has several voters and a step that harms a member, with only that step.
+    pub fn draw_one_fault(seed: u64) -> Script {
+        let mut rng = StdRng::seed_from_u64(seed);
+        loop {
+            let mut script = Script::draw(rng.random());
+            script
+                .steps
+                .retain(|step| step.kind.harms_a_member() && !step.roles.contains(&Role::Named(NEWCOMER)));
+            script.steps.truncate(1);
+            if script.settings.voters > 1 && !script.steps.is_empty() {
+                return script;
+            }
+        }
+    }
+
     /// Reads a script from a file.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::join;
 use futures::{StreamExt, stream};
+use serde::de::DeserializeOwned;
 use tests::Program;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
@@ -171,28 +172,33 @@ impl Running<'_> {
         Ok(Pair { ours, etcd })
     }
 
-    /// Runs a script in a process of its own, with the evidence beside the script's file.
+    /// Runs a script when a job is free.
     async fn trial(&self, script: &Path, program: &Program) -> Result<Outcome> {
         let _permit = self.trials.acquire().await?;
-        let (side, flag) = if program.is_ours() { ("quorate", "--program") } else { ("etcd", "--real-etcd") };
-        let dir = script.with_file_name(side);
-        fs::create_dir_all(&dir)?;
-        let steps = dir.join("steps.txt");
-        let output = File::create(&steps)?;
-        // The kernel kills the trial when this process ends.
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]).arg(std::env::current_exe()?);
-        command.arg("mishap").arg(script).arg(flag).arg(program.path()).arg("--out").arg(&dir);
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).kill_on_drop(true);
-        let status = timeout(TRIAL_TIME_MAX, command.status()).await;
-        let status = status.with_context(|| format!("the trial hangs; see {}", steps.display()))??;
-        ensure!(
-            matches!(status.code(), Some(0 | 1)),
-            "the trial ended with {status}; see {}",
-            steps.display()
-        );
-        Ok(serde_json::from_slice(&fs::read(dir.join(OUTCOME))?)?)
+        in_own_process(script, program, &[]).await
     }
+}
+
+/// Runs a script in a process of its own, with the evidence beside the script's file. Returns the result that it has written.
+pub(super) async fn in_own_process<T: DeserializeOwned>(
+    script: &Path,
+    program: &Program,
+    flags: &[&str],
+) -> Result<T> {
+    let (side, flag) = if program.is_ours() { ("quorate", "--program") } else { ("etcd", "--real-etcd") };
+    let dir = script.with_file_name(side);
+    fs::create_dir_all(&dir)?;
+    let steps = dir.join("steps.txt");
+    let output = File::create(&steps)?;
+    // The kernel kills the trial when this process ends.
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL"]).arg(std::env::current_exe()?);
+    command.arg("mishap").arg(script).arg(flag).arg(program.path()).arg("--out").arg(&dir).args(flags);
+    command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).kill_on_drop(true);
+    let status = timeout(TRIAL_TIME_MAX, command.status()).await;
+    let status = status.with_context(|| format!("the trial hangs; see {}", steps.display()))??;
+    ensure!(matches!(status.code(), Some(0 | 1)), "the trial ended with {status}; see {}", steps.display());
+    Ok(serde_json::from_slice(&fs::read(dir.join(OUTCOME))?)?)
 }
 
 fn print_counts(judged: &[(Verdict, Pair)]) {

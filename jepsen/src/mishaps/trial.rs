@@ -35,7 +35,7 @@ const LAST_WAIT_MAX: Duration = Duration::from_secs(12);
 pub async fn run(script: &Script, program: Program, dir: &Path) -> Result<Outcome> {
     std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
     let is_ours = program.is_ours();
-    let mut operator = Operator::found(script, program).await.context("the cluster does not start")?;
+    let mut operator = Operator::found(script, program, false).await.context("the cluster does not start")?;
     let played = play(script, &mut operator, is_ours).await;
     operator.keep_logs(&dir.join("logs"))?;
     let (mut outcome, history) = played?;
@@ -51,14 +51,7 @@ async fn play(script: &Script, operator: &mut Operator, is_ours: bool) -> Result
     let clock = operator.clock();
     let mut driver = Driver::start(&clients, LOAD, operator.endpoints(), clock, StdRng::seed_from_u64(0));
     tokio::time::sleep(WARM_UP).await;
-    if script.needs(Needs::Backups) {
-        operator.back_up().await?;
-        tokio::time::sleep(WARM_UP).await;
-    }
-    for step in &script.steps {
-        operator.wait_for_writes(STEP_WAIT_MAX).await;
-        operator.run(step).await.with_context(|| format!("in the step `{step}`"))?;
-    }
+    do_steps(script, operator).await?;
     let mut outcome = Outcome::default();
     // A fault may need a moment to take effect.
     tokio::time::sleep(WARM_UP).await;
@@ -99,6 +92,19 @@ async fn play(script: &Script, operator: &mut Operator, is_ours: bool) -> Result
     let faults =
         vec![Fault { kind: "mishap".to_owned(), what: script.to_string(), began: 0, ended: clock.now() }];
     Ok((outcome, History { run, operations, watches, faults, ..History::default() }))
+}
+
+/// Makes the backups that the steps need, and does the steps.
+pub(super) async fn do_steps(script: &Script, operator: &mut Operator) -> Result<()> {
+    if script.needs(Needs::Backups) {
+        operator.back_up().await?;
+        tokio::time::sleep(WARM_UP).await;
+    }
+    for step in &script.steps {
+        operator.wait_for_writes(STEP_WAIT_MAX).await;
+        operator.run(step).await.with_context(|| format!("in the step `{step}`"))?;
+    }
+    Ok(())
 }
 
 /// Adds the costs that the operator has seen until the end of the recovery.

@@ -425,3 +425,65 @@ groups:
           description: >-
             The member {{ $labels.To }} of {{ $labels.job }} lacks {{ $value }} entries of the Raft log. It is down,
             or its disk or network is too slow.
+
+      - alert: quorateFindingIsFault
+        expr: max by (cluster, namespace, job, Check) (quorate_findings{job=~".*etcd.*", Severity="fault", Check!="certificate"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: A member has found a fault in its cluster.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#before-you-begin
+          description: >-
+            The check {{ $labels.Check }} fails in {{ $labels.job }}. `etcdctl doctor` names the member and the next
+            step.
+
+      # A mixed cluster always has the finding not-checked. The other excluded checks have alerts of their own.
+      - alert: quorateFindingIsWarning
+        expr: |
+          max by (cluster, namespace, job, Check) (
+            quorate_findings{job=~".*etcd.*", Severity="warning", Check!~"not-checked|backup|certificate|client-certificate"}
+          ) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: A member has found something that can fail.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#before-you-begin
+          description: >-
+            The check {{ $labels.Check }} warns in {{ $labels.job }}. `etcdctl doctor` names the member and the next
+            step.
+
+      # The members judge by the validity of each certificate, so a short-lived one does not fire all the time.
+      - alert: quorateCertificateEnds
+        expr: max by (cluster, namespace, job, Check) (quorate_findings{job=~".*etcd.*", Severity="warning", Check=~".*certificate"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations: &certificate
+          summary: A certificate of a member, of a CA or of a client ends soon.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#before-you-begin
+          description: >-
+            A certificate in {{ $labels.job }} ends soon, or has ended. `etcdctl doctor` names its file or its client.
+
+      - alert: quorateCertificateEnds
+        expr: max by (cluster, namespace, job, Check) (quorate_findings{job=~".*etcd.*", Severity="fault", Check="certificate"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations: *certificate
+
+      # A restart resets the time, so this reads a week of samples. The second part spares a cluster that is younger.
+      - alert: quorateNoRecentSnapshot
+        expr: |
+          time() - max by (cluster, namespace, job) (max_over_time(quorate_snapshot_complete_seconds{job=~".*etcd.*"}[7d])) > 7 * 86400
+          and
+          time() - min by (cluster, namespace, job) (min_over_time(process_start_time_seconds{job=~".*etcd.*"}[7d])) > 7 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: No snapshot was saved for a week.
+          runbook: /usr/share/quorate/server/docs/runbooks.md#before-you-begin
+          description: >-
+            No member of {{ $labels.job }} has sent a whole snapshot in the last seven days. Check the backup job.

@@ -9,7 +9,8 @@ use super::load::Load;
 use super::watcher::Watcher;
 use super::{put_eventually, shape, within};
 
-const CUT: LinkFaults = LinkFaults { cut: true, delay: Duration::ZERO, byte_time: Duration::ZERO };
+const CUT: LinkFaults =
+    LinkFaults { cut: true, delay: Duration::ZERO, byte_time: Duration::ZERO, drops_large_packets: false };
 
 /// Three members with a long election timeout, so that a busy machine does not cause an election. For tests that check
 /// if there was an election.

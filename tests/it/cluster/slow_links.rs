@@ -12,7 +12,8 @@ use tonic::{Code, Status};
 use super::metrics::metric;
 use super::{move_leader, put_eventually, refused, shape, within};
 
-const WORKS: LinkFaults = LinkFaults { cut: false, delay: Duration::ZERO, byte_time: Duration::ZERO };
+const WORKS: LinkFaults =
+    LinkFaults { cut: false, delay: Duration::ZERO, byte_time: Duration::ZERO, drops_large_packets: false };
 const CUT: LinkFaults = LinkFaults { cut: true, ..WORKS };
 
 /// Members whose election timeout is long enough for a busy machine.

@@ -69,7 +69,7 @@ fn a_member_that_runs_is_never_called_dead() {
         assert!(report.status == Some(7) && report.commands().is_empty(), "{settings}: {report:#?}");
     }
     let at_learner = "ETCDCTL_ENDPOINTS=https://10.0.0.2:2379 etcdctl doctor";
-    hosts.report(1, at_learner, |report| report.states() == ["not-checked"] && report.status == Some(6));
+    hosts.report(1, at_learner, |report| report.states() == ["running"; 2]);
 
     hosts.run(1, "etcdctl user add root:pw; etcdctl user add alice:pw; etcdctl auth enable");
     hosts.report(1, "etcdctl doctor --user=alice:pw", |report| {
@@ -78,7 +78,7 @@ fn a_member_that_runs_is_never_called_dead() {
     assert_eq!(hosts.attempt(1, "etcdctl doctor --user=root:wrong").status, Some(2));
     hosts.profile += "export ETCDCTL_USER=root:pw\n";
     hosts.report(1, "etcdctl doctor", |report| report.states() == ["running"; 2]);
-    hosts.report(1, at_learner, |report| report.states() == ["not-checked"] && report.status == Some(6));
+    hosts.report(1, at_learner, |report| report.states() == ["running"; 2]);
     hosts.until(1, "etcdctl top --once --cluster", |ran| ran.stdout.contains(" learner "));
 
     // The learner listens elsewhere than it says. Its leader still hears it.

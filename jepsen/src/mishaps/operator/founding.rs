@@ -30,9 +30,9 @@ const AT_ONCE: usize = 100;
 const LEAD_TIME_MAX: Duration = Duration::from_secs(60);
 
 impl Operator {
-    /// Starts a cluster, and waits until A leads it.
-    pub async fn found(script: &Script, program: Program) -> Result<Operator> {
-        let mut operator = Operator::prepare(script, program).await?;
+    /// Starts a cluster, and waits until A leads it. With `has_pages`, members without TLS serve the page `/ui`.
+    pub async fn found(script: &Script, program: Program, has_pages: bool) -> Result<Operator> {
+        let mut operator = Operator::prepare(script, program, has_pages).await?;
         let settings = &script.settings;
         match operator.named(FOUNDER) {
             Some(founder) => operator.grow_old(founder).await?,
@@ -63,7 +63,7 @@ impl Operator {
     }
 
     /// Creates the hosts, and starts no member.
-    async fn prepare(script: &Script, program: Program) -> Result<Operator> {
+    async fn prepare(script: &Script, program: Program, has_pages: bool) -> Result<Operator> {
         let settings = script.settings.clone();
         let mut names = settings.names();
         names.extend(settings.has(Feature::Old).then_some(FOUNDER));
@@ -95,6 +95,10 @@ impl Operator {
             if is_ours && settings.has(Feature::AutoMembership) && !script.has_learner(name) {
                 options.args.push("--auto-membership".to_owned());
             }
+            let page_port = (has_pages && root.is_none()).then(tests::free_port);
+            options
+                .args
+                .extend(page_port.map(|port| format!("--listen-metrics-urls=http://127.0.0.1:{port}")));
             hosts.push(Host {
                 name,
                 client: Client::lazy(&cluster[at].client_url(), root.as_ref())?,
@@ -108,6 +112,7 @@ impl Operator {
                 urls: vec![cluster[at].peer_url()],
                 new_ports: Vec::new(),
                 old_list: String::new(),
+                page_port,
             });
         }
         Ok(Operator {

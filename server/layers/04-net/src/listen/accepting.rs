@@ -297,7 +297,7 @@ impl WriteHooks for Stream {
 mod tests {
     use std::os::unix::net::UnixStream;
 
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::Instant;
 
     use super::*;

@@ -115,6 +115,22 @@ fn the_dates_are_those_of_the_certificate_in_use() {
     assert_eq!(files[0].validity(), Some((old.0, 4_102_444_800)));
 }
 
+/// Regression: a new CA beside the old one ended the warning, although all certificates still depended on the old one.
+#[test]
+fn of_two_authorities_the_issuer_of_the_members_certificate_counts() {
+    let pki = Pki::new();
+    pki.issue("server", &["localhost"]);
+    let config = pki.config(&format!("--trusted-ca-file={}", pki.path("ca.pem"))).unwrap();
+    let files = CertificateFile::all(&config).unwrap();
+    let old = files[1].validity().unwrap();
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "new");
+    params.not_after = rcgen::date_time_ymd(5000, 1, 1);
+    let new = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+    fs::write(&files[1].path, fs::read_to_string(&files[1].path).unwrap() + &new).unwrap();
+    assert_eq!(files[1].validity(), Some(old));
+}
+
 #[tokio::test]
 async fn a_ca_alone_requires_client_certificates() {
     let pki = Pki::new();

@@ -494,7 +494,7 @@ mod tests {
         let options = Options::new(dir.path().join("db"));
         let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
         let (index, _) = Index::open(&storage, 20 * Page::default().bytes() + 1, 1).expect("open");
-        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None));
+        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None, None));
         let (cold, others) = slots.split_first().expect("slots");
         others.iter().for_each(|slot| drop(index.page(slot)));
         for miss in 1..=KEYS_MAX {
@@ -510,7 +510,7 @@ mod tests {
         let options = Options::new(dir.path().join("db"));
         let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
         let (index, _) = Index::open(&storage, 20 * Page::default().bytes(), 1).expect("open");
-        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None));
+        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None, None));
         for pass in 1..=PASSES_MAX {
             slots.iter().for_each(|slot| drop(index.page_in_passing(slot).expect("read")));
             let loaded = slots.each_ref().map(|slot| slot.content.lock().page.is_some());
@@ -531,7 +531,7 @@ mod tests {
         let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
         let (index, mut table) = Index::open(&storage, 1 << 20, 1).expect("open");
         let first = |at: usize| if at == 0 { Box::default() } else { format!("{at:03}").into_bytes().into() };
-        let pages = (0..683).map(|at| (index.slot(first(at), Some(first(at + 1)), 1, 1, None), 1));
+        let pages = (0..683).map(|at| (index.slot(first(at), Some(first(at + 1)), 1, 1, None, None), 1));
         table.replace(table.locate(b""), pages.collect());
         for removed in (1..683).rev() {
             let place = table.locate(&first(removed));
