@@ -44,7 +44,7 @@ use self::error::advice;
 pub use self::error::{CallError, describe, is_connection_error};
 use self::pool::Pool;
 pub use self::reach::{
-    Unreached, client_certificate, dial_timeout, http_get, http_response, reach, self_report,
+    NoReport, Unreached, certificates_in, dial_timeout, http_get, http_response, reach, self_report,
     server_certificate,
 };
 use self::watch::Leader;

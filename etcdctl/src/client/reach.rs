@@ -1,5 +1,6 @@
 //! Asks single endpoints without gRPC: whether they answer, for their certificate, and for a path by HTTP.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,31 +87,42 @@ pub async fn server_certificate(settings: &Settings, endpoint: &str) -> Option<(
     Some(Certificate::read(&certificate).ok()?.validity())
 }
 
-/// This client's own certificate. `None` if it has none.
-pub fn client_certificate(settings: &Settings) -> Option<Certificate> {
-    let chain = trust::pem::certificates(&std::fs::read(settings.cert.as_ref()?).ok()?).ok()?;
-    Certificate::read(chain.first()?).ok()
+/// The certificates in a file of the settings. Empty if there is none, or it cannot be read.
+pub fn certificates_in(file: Option<&Path>) -> Vec<Certificate> {
+    let text = file.and_then(|file| std::fs::read(file).ok()).unwrap_or_default();
+    let chain = trust::pem::certificates(&text).unwrap_or_default();
+    chain.iter().filter_map(|der| Certificate::read(der).ok()).collect()
+}
+
+/// The reason why a member has given no report about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoReport {
+    /// The member has refused the user.
+    Refused,
+    /// The endpoint cannot be reached, or has no such report.
+    Unavailable,
 }
 
 /// Asks a member of Quorate for its report about itself. That needs no leader, and works while the member starts. The caller
 /// limits the time.
 ///
 /// # Errors
-/// If the endpoint cannot be reached, refuses the user, or has no such report.
-pub async fn self_report(settings: &Settings, endpoint: &str) -> Result<SelfReport, String> {
-    let (connector, endpoint) =
-        connector(settings, endpoint).map_err(|failure| failure.message.unwrap_or_default())?;
+/// If the member gives none.
+pub async fn self_report(settings: &Settings, endpoint: &str) -> Result<SelfReport, NoReport> {
+    let (connector, endpoint) = connector(settings, endpoint).map_err(|_| NoReport::Unavailable)?;
     let authorization = match &settings.auth {
         Auth::Password { user, password } => {
             Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))))
         }
         Auth::None | Auth::Token(_) => None,
     };
-    let response = connector.get(&endpoint, REPORT_PATH, authorization.as_deref()).await?;
-    if !response.status().is_success() {
-        return Err(format!("{REPORT_PATH} answers {}", response.status()));
+    let response = connector.get(&endpoint, REPORT_PATH, authorization.as_deref()).await;
+    let response = response.map_err(|_| NoReport::Unavailable)?;
+    match response.status() {
+        http::StatusCode::OK => SelfReport::decode(response.into_body()).map_err(|_| NoReport::Unavailable),
+        http::StatusCode::UNAUTHORIZED => Err(NoReport::Refused),
+        _ => Err(NoReport::Unavailable),
     }
-    SelfReport::decode(response.into_body()).map_err(|error| error.to_string())
 }
 
 /// Sends an HTTP GET request to one endpoint.

@@ -37,7 +37,7 @@ quota and alarms; whether a member lags behind, and whether all members have the
 itself report less than those of Quorate: the last lines name the facts that are unknown. With
 authentication, the user needs the role root. It also works without a leader.
 
-The whole command ends within --command-timeout. By default that is 5s, and five times --dial-timeout: 15s.
+The whole command ends within --command-timeout. Its default here is 5s plus five times --dial-timeout, so 15s.
 
 Exit status: 0 if there is no fault and no warning, 6 for warnings, 7 for faults. Other statuses mean that
 the command itself failed.";

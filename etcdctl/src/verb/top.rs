@@ -124,7 +124,7 @@ async fn print(
                 output::print_line(text)?;
             }
             _ => {
-                let lines = screen::lines(&figures, interval, width_of_text());
+                let lines = screen::lines(&figures, None, width_of_text());
                 let text: String = lines.iter().map(|line| format!("{}\n", line.text.trim_end())).collect();
                 output::write(if once { text } else { text + "\n" }.as_bytes())?;
             }
@@ -132,7 +132,7 @@ async fn print(
         if once {
             return match figures.members.iter().any(|member| member.error.is_none()) {
                 true => Ok(()),
-                false => Err(Failure::general("no endpoint answered")),
+                false => Err(Failure::general("no endpoint answered: `etcdctl doctor` names the cause")),
             };
         }
         before = sample;
@@ -169,7 +169,7 @@ async fn watch(poller: &Poller, interval: Duration) -> Result<(), Failure> {
         }
         if let Some(figures) = &shown {
             let (width, height) = Terminal::size().map_err(Failure::general)?;
-            let lines = screen::fit(screen::lines(figures, interval, width), width, height);
+            let lines = screen::fit(screen::lines(figures, Some(interval), width), width, height);
             terminal.show(&lines).map_err(Failure::general)?;
         }
     }

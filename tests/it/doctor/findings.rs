@@ -23,6 +23,8 @@ async fn the_printed_compaction_frees_keys_that_were_deleted_afterwards() -> Res
     let mut script: Vec<&str> = commands.iter().filter_map(|command| command.as_str()).collect();
     let delete = format!("etcdctl del --prefix /junk/ --endpoints={}", member.client_url());
     script.insert(1, &delete);
+    // A second compaction must not fail.
+    script.push(script[2]);
     let mut shell = Command::new("bash");
     shell
         .arg("-ec")

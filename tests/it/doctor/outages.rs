@@ -1,6 +1,7 @@
 //! The doctor when members fail, with users: a login by password then fails too.
 
 use anyhow::{Result, ensure};
+use proto::etcdserverpb::PutRequest;
 use serde_json::Value;
 use tests::{Cluster, LinkFaults, Shape, eventually, http};
 
@@ -78,7 +79,7 @@ async fn names_the_newest_log_also_of_members_that_wait_for_a_majority() -> Resu
 /// Regression: the doctor found no fault, and reported different versions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_gets_no_entries_does_not_serve() -> Result<()> {
-    let (mut cluster, leader) = with_users(Shape::new(program(), 3).with_network()).await?;
+    let (cluster, leader) = with_users(Shape::new(program(), 3).with_network()).await?;
     let follower = cluster.others(&[leader])[0];
     cluster.network().set(
         leader,
@@ -94,6 +95,27 @@ async fn a_follower_that_gets_no_entries_does_not_serve() -> Result<()> {
         })
         .await?;
     }
+    end(cluster).await
+}
+
+/// Regression: reads passed and nobody lagged, so the cluster was healthy although each write failed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_entries_reach_nobody_is_a_fault() -> Result<()> {
+    let (cluster, leader) = with_users(Shape::new(program(), 3).with_network()).await?;
+    let client = cluster.client(leader);
+    let root = client.log_in("root", "secret").await?;
+    for follower in cluster.others(&[leader]) {
+        cluster.network().set(
+            leader,
+            follower,
+            LinkFaults { drops_large_packets: true, ..LinkFaults::default() },
+        );
+    }
+    let value = (0..50_000).map(|_| rand::random::<u8>()).collect();
+    let put = PutRequest { key: "k".into(), value, ..Default::default() };
+    client.kv.clone().put(root.request(put)).await.expect_err("no follower gets the entry");
+    until_report(&cluster, leader, |_, findings| findings.contains("so the writes of all members fail"))
+        .await?;
     end(cluster).await
 }
 

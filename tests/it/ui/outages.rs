@@ -27,7 +27,8 @@ async fn a_cluster_that_has_not_formed_waits_for_its_members() -> Result<()> {
     cluster[0].spawn()?;
     cluster[0].logs("serving metrics").await?;
     browser.open(&pages[0]).await?;
-    let shown = browser.until_shown(&["has not formed yet", "it waits for m1 and m2", "revision –"]).await?;
+    let shown =
+        browser.until_shown(&["has not formed yet", "waits for m1 (", ") and m2 (", "revision –"]).await?;
     ensure!(!shown.contains("healthy") && !shown.contains("force-new-cluster"), "{shown}");
     for at in 1..3 {
         cluster[at].spawn()?;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::{budget, metrics};
-use crate::client::{self, CallError, Client, Unreached};
+use crate::client::{self, CallError, Client, NoReport, Unreached};
 use crate::failure::{Failure, exit};
 use crate::globals::{Auth, Settings};
 
@@ -132,6 +132,7 @@ impl Contact {
     pub async fn add_own_report(&mut self, settings: &Settings, until: Instant) -> bool {
         let asked = unix_time();
         let report = timeout_at(until, client::self_report(settings, &self.member.endpoint)).await;
+        self.member.has_refused_user = matches!(report, Ok(Err(NoReport::Refused)));
         let Ok(Ok(SelfReport { status: Some(status), health: Some(health), members })) = report else {
             return false;
         };

@@ -56,7 +56,10 @@ impl Times {
             sync_seconds: timing.sync,
             heartbeat_interval_ms: fitting.heartbeat_ms,
             election_timeout_ms: fitting.election_ms,
-            text: format!("{}.\nThese flags fit: {fitting}", timing.measured()),
+            text: match fitting == timing.flags {
+                true => format!("{}.\nThe present flags fit: {fitting}", timing.measured()),
+                false => format!("{}.\nThese flags fit: {fitting}", timing.measured()),
+            },
         }
     }
 }
@@ -201,11 +204,6 @@ fn with_flags(command: &str, flags: &[(&str, String)]) -> String {
         flags.iter().filter(|(name, _)| !has_endpoint || !["endpoints", "discovery-srv"].contains(name));
     let flags: String =
         flags.map(|(name, value)| format!(" --{name}={}", gotext::shell_word(value))).collect();
-    // A compaction gets its revision from `$(etcdctl … | …)`.
-    let command = match command.starts_with("etcdctl compaction ") {
-        true => command.replacen(" | ", &format!("{flags} | "), 1),
-        false => command.to_owned(),
-    };
     let (head, words) = command.split_at(command.find(" -- ").unwrap_or(command.len()));
     format!("{head}{flags}{words}")
 }
@@ -257,11 +255,6 @@ mod tests {
             (
                 "ETCDCTL_ENDPOINTS=b:1 etcdctl defrag",
                 "ETCDCTL_ENDPOINTS=b:1 etcdctl defrag --cacert='my ca.crt'",
-            ),
-            (
-                "etcdctl compaction $(etcdctl get k | cat)",
-                "etcdctl compaction $(etcdctl get k --endpoints=a:1,b:1 --cacert='my ca.crt' | cat) --endpoints=a:1,b:1 \
-                 --cacert='my ca.crt'",
             ),
             ("df -h", "df -h"),
         ] {

@@ -7,12 +7,13 @@ use tokio::time::Instant;
 
 use super::contact::{Contact, health, unix_time};
 use crate::client::{CallError, Client};
+use crate::globals::Settings;
 
 /// Larger databases are not hashed, because this takes long and slows the member down.
 const HASHED_BYTES_MAX: i64 = 1 << 30;
 
 /// Asks for the status again, and compares it with the first one.
-pub async fn measure_lag(contacts: &mut [Contact], until: Instant) {
+pub async fn measure_lag(settings: &Settings, contacts: &mut [Contact], until: Instant) {
     // Only the leader knows how many entries there are.
     let leaders = contacts.iter().filter(|contact| contact.member.leads());
     let committed =
@@ -20,28 +21,36 @@ pub async fn measure_lag(contacts: &mut [Contact], until: Instant) {
     let status = |_: &Member, client: Client| {
         Some(async move { client.status_once(Some(until), pb::StatusRequest {}).await })
     };
+    let mut renewed = Vec::new();
     for (index, status) in call_all(contacts, status).await {
-        let contact = &mut contacts[index];
         match status {
-            Ok(status) => {
-                contact.member.lag = match committed {
-                    Some(committed) => {
-                        Fact::known(committed.saturating_sub(status.raft_applied_index), unix_time())
-                    }
-                    None => Fact::unknown("no leader answers"),
-                };
-                contact.add_status(status);
-            }
-            Err(error) => contact.lose_status(&error),
+            Ok(status) => contacts[index].add_status(status),
+            Err(error) => contacts[index].lose_status(&error),
         }
+        renewed.push(index);
+    }
+    for (index, contact) in contacts.iter_mut().enumerate() {
+        // Such as a learner, which accepts no login.
+        let has_only_report = contact.client.is_none() && contact.member.state() == State::Running;
+        let is_renewed =
+            renewed.contains(&index) || has_only_report && contact.add_own_report(settings, until).await;
+        let member = &mut contact.member;
+        member.lag = match (committed, member.status.value().filter(|_| is_renewed)) {
+            (Some(committed), Some(status)) => {
+                Fact::known(committed.saturating_sub(status.raft_applied_index), unix_time())
+            }
+            (None, _) => Fact::unknown("no leader answers"),
+            (_, None) => Fact::unknown("it has not answered a second time"),
+        };
     }
 }
 
 /// Asks the members of Quorate again if another member is absent, or if their own read has failed. By now they have noticed a
 /// peer that has just ended, and an election is over.
 pub async fn refresh_health(contacts: &mut [Contact], until: Instant) {
-    let is_one_absent =
-        contacts.iter().any(|contact| matches!(contact.member.state(), State::NotRunning | State::Silent));
+    let is_one_absent = contacts
+        .iter()
+        .any(|contact| matches!(contact.member.state(), State::NotRunning | State::Silent | State::Waiting));
     let report = |member: &Member, client: Client| {
         let tries_read = member.state() == State::NotServing;
         let is_asked = member.health.value().is_some() && (tries_read || is_one_absent);
@@ -92,7 +101,12 @@ pub async fn try_reads(contacts: &mut [Contact], patience: std::time::Duration, 
 }
 
 /// Adds the hashes of all voters and replicas up to the same revision. Returns the reason if they cannot be compared.
-pub async fn hash(contacts: &mut [Contact], until: Instant) -> Option<String> {
+pub async fn hash(settings: &Settings, contacts: &mut [Contact], until: Instant) -> Option<String> {
+    for Contact { member, client, unknown, .. } in contacts.iter_mut() {
+        if client.is_none() && member.state() == State::Running && member.gives_hashes() {
+            unknown.push(format!("the data on {}: the login has failed there", member.endpoint));
+        }
+    }
     let asked =
         || contacts.iter().filter(|contact| contact.client.is_some() && contact.member.gives_hashes());
     let statuses: Vec<_> = asked().filter_map(|contact| contact.member.status.value()).collect();
@@ -123,9 +137,10 @@ pub async fn hash(contacts: &mut [Contact], until: Instant) -> Option<String> {
             // A member that reads a damaged block fences itself, and closes its connections. etcd may stop.
             Err(error) if error.is_end_of_member() => {
                 contact.lose_status(&error);
-                contact.member.status = Fact::Unknown(format!(
-                    "it stopped answering while it read its data, which may be damaged: {error}"
-                ));
+                let reason =
+                    format!("it stopped answering while it read its data, which may be damaged: {error}");
+                contact.member.status = Fact::Unknown(reason);
+                contact.add_own_report(settings, until).await;
             }
             Err(error) => contact.miss("the data on", &error),
         }

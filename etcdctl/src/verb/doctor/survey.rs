@@ -55,21 +55,14 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
         contacts = ask_others(settings, contacts, &listed, budget.others(), &mut not_checked).await;
     }
     tokio::time::sleep_until(budget.others().min(Instant::now() + LAG_TIME)).await;
-    rounds::measure_lag(&mut contacts, budget.again()).await;
+    rounds::measure_lag(settings, &mut contacts, budget.again()).await;
     rounds::refresh_health(&mut contacts, budget.again()).await;
     rounds::try_reads(&mut contacts, client::dial_timeout(settings), budget.again()).await;
-    not_checked.extend(rounds::hash(&mut contacts, budget.end()).await);
+    not_checked.extend(rounds::hash(settings, &mut contacts, budget.end()).await);
     not_checked.extend(contacts.iter_mut().flat_map(|contact| contact.unknown.drain(..)));
     let members: Vec<Member> = contacts.into_iter().map(|contact| contact.member).collect();
-    let own = client::client_certificate(settings).map(|certificate| Certificate {
-        used_for: certificate.common_name().unwrap_or_default().to_owned(),
-        file: settings.cert.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
-        begin: certificate.validity().0,
-        end: certificate.validity().1,
-        is_authority: false,
-    });
     let alarms = alarms(&members);
-    let certificates = own.into_iter().collect();
+    let certificates = own_certificates(settings);
     let mut cluster = Cluster {
         members,
         strangers,
@@ -81,6 +74,23 @@ pub async fn survey(settings: &Settings) -> Result<Survey, Failure> {
     };
     cluster.believe_witnesses();
     Ok(Survey { cluster, not_checked })
+}
+
+/// The certificate of this client, and the CA of `--cacert` that ends last.
+fn own_certificates(settings: &Settings) -> Vec<Certificate> {
+    let leaf = client::certificates_in(settings.cert.as_deref()).into_iter().next();
+    let authority =
+        client::certificates_in(settings.cacert.as_deref()).into_iter().max_by_key(|it| it.validity().1);
+    let mut own = Vec::new();
+    for (certificate, file, is_authority) in
+        [(leaf, &settings.cert, false), (authority, &settings.cacert, true)]
+    {
+        let Some((certificate, file)) = certificate.zip(file.as_ref()) else { continue };
+        let (begin, end) = certificate.validity();
+        let used_for = certificate.common_name().unwrap_or_default().to_owned();
+        own.push(Certificate { used_for, file: file.display().to_string(), begin, end, is_authority });
+    }
+    own
 }
 
 /// Asks the given endpoints. Asks once more if one of them knows no leader: an election may be under way.
@@ -218,7 +228,9 @@ async fn ask_others(
         contact.member.peer_urls.clone_from(&member.peer_ur_ls);
         contact.member.is_learner = member.is_learner;
     }
-    for Contact { member, .. } in &contacts {
+    // An endpoint may belong to a member that has published none yet.
+    let knows_all_urls = listed.iter().all(|member| !member.client_ur_ls.is_empty());
+    for Contact { member, .. } in contacts.iter().filter(|_| knows_all_urls) {
         if let Some(reason) = member.status.reason().filter(|_| !has_url(listed, &member.endpoint)) {
             not_checked.push(format!(
                 "the endpoint {}, which is the address of no member: {reason}",

@@ -7,12 +7,15 @@
 use std::collections::{BTreeMap, HashMap};
 
 use diagnosis::histogram::quantile;
-use diagnosis::text::key;
+use diagnosis::text::{key, time};
 use proto::insight;
 use serde::Serialize;
 
 use super::sample::{MemberSample, NoLoad, Sample};
 use super::sizes::Sizes;
+
+/// Older sizes get a remark, in seconds.
+const SIZES_OLD: f64 = 2.0;
 
 /// All figures of one interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -395,8 +398,16 @@ fn left_out(sample: &Sample) -> Vec<String> {
                 "{} runs an earlier release: it has no tree of sizes, and counts no users or addresses",
                 member.endpoint
             )),
-            Ok(_) => {}
+            Ok(load) => {
+                let age = load.sizes.as_ref().map_or(0, |sizes| load.at_nanos.saturating_sub(sizes.at_nanos)) as f64 / 1e9;
+                if age > SIZES_OLD {
+                    reasons.push(format!("{} still measures: its sizes are {} old", member.endpoint, time(age)));
+                }
+            }
         }
+    }
+    if sample.names.len() > sample.members.len() {
+        reasons.push("calls to the other members are not counted: add --cluster".to_owned());
     }
     if sample.waits_for_sizes() {
         reasons.push(
@@ -477,7 +488,7 @@ pub mod tests {
                 users: vec![hot("apiserver", 4 * n, 0)],
                 addresses: vec![hot("10.0.0.7", 4 * n, 0)],
                 sizes: Some(insight::Sizes {
-                    at_nanos: 0,
+                    at_nanos: 7_000_000_000 + later * 2_000_000_000,
                     largest: vec![insight::Size {
                         prefix: "/registry/pods/".into(),
                         keys: 1_000_000,

@@ -125,10 +125,10 @@ impl Poller {
                 let load = client.insight(deadline, request);
                 let names = client.member_list(deadline, pb::MemberListRequest { linearizable: false });
                 let (status, load, names) = tokio::join!(status, load, names);
-                let status = status.map_err(|error| error.to_string());
+                let status = status.map_err(|error| explained(&error));
                 let load = load.map_err(|error| match error {
                     CallError::Status(status) if status.code() == Code::Unimplemented => NoLoad::NotServed,
-                    error => NoLoad::Failed(error.to_string()),
+                    error => NoLoad::Failed(explained(&error)),
                 });
                 let names = names.map(|reply| reply.members).unwrap_or_default();
                 (index, MemberSample { endpoint, status, load }, names)
@@ -139,5 +139,12 @@ impl Poller {
         let names = answers.iter().map(|(_, _, names)| names).max_by_key(|names| names.len());
         let names = names.into_iter().flatten().map(|member| (member.id, member.name.clone())).collect();
         Sample { at, members: answers.into_iter().map(|(_, member, _)| member).collect(), names }
+    }
+}
+
+fn explained(error: &CallError) -> String {
+    match error.is_about_user() {
+        true => format!("{error}; top needs a user with the role root"),
+        false => error.to_string(),
     }
 }

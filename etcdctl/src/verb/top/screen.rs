@@ -35,8 +35,8 @@ fn bold(text: impl Into<String>) -> Line {
     Line { text: text.into(), bold: true }
 }
 
-/// All lines, cut to `width`.
-pub fn lines(figures: &Figures, interval: Duration, width: usize) -> Vec<Line> {
+/// All lines, cut to `width`. `interval` is set for a screen that updates itself.
+pub fn lines(figures: &Figures, interval: Option<Duration>, width: usize) -> Vec<Line> {
     let mut lines = vec![bold(head(figures, interval)), plain("")];
     lines.extend(members(&figures.members, width));
     for member in &figures.members {
@@ -54,7 +54,7 @@ pub fn lines(figures: &Figures, interval: Duration, width: usize) -> Vec<Line> {
         lines.extend(table(&LATENCY, figures.latencies.iter().map(latency).collect(), width));
     }
     let tree = table(&TREE, figures.sizes.tree.iter().map(branch).collect(), width);
-    for block in [tree, callers(figures, width), prefixes(figures, width)] {
+    for block in [callers(figures, width), tree, prefixes(figures, width)] {
         if !block.is_empty() {
             lines.push(plain(""));
             lines.extend(block);
@@ -85,15 +85,14 @@ pub fn fit(mut lines: Vec<Line>, width: usize, height: usize) -> Vec<Line> {
     lines
 }
 
-fn head(figures: &Figures, interval: Duration) -> String {
+fn head(figures: &Figures, interval: Option<Duration>) -> String {
     let growth =
         figures.revisions_per_second.map(|rate| format!(" (+{}/s)", decimal(rate))).unwrap_or_default();
-    format!(
-        "etcdctl top  cluster {}  revision {}{growth}  every {}  q quits",
-        if figures.cluster_id.is_empty() { "?" } else { figures.cluster_id.as_str() },
-        figures.revision,
-        gotext::duration(interval)
-    )
+    let keys = interval.map(|it| format!("  every {}  q quits", gotext::duration(it))).unwrap_or_default();
+    match figures.cluster_id.as_str() {
+        "" => format!("etcdctl top  cluster -  revision -{keys}"),
+        id => format!("etcdctl top  cluster {id}  revision {}{growth}{keys}", figures.revision),
+    }
 }
 
 /// The column headers of a table. Columns whose header begins with a minus sign are left-aligned.
@@ -366,7 +365,7 @@ mod tests {
     fn shown(width: usize) -> String {
         let (before, now) = samples();
         let figures = Figures::between(Some(&before), &now);
-        let lines = lines(&figures, Duration::from_secs(1), width);
+        let lines = lines(&figures, Some(Duration::from_secs(1)), width);
         assert!(lines.iter().all(|line| line.text.chars().count() <= width), "{lines:#?}");
         lines.iter().map(|line| format!("{}\n", line.text.trim_end())).collect()
     }
@@ -388,13 +387,13 @@ now: keys 1234567, leases 3, watchers 20 (1 behind) on 2 streams
 LATENCY  PER SECOND     P50     P99
 Put             100  1.0 ms  3.9 ms
 
+BUSIEST USERS  CALLS PER SECOND    BUSIEST ADDRESSES  CALLS PER SECOND
+apiserver                   200    10.0.0.7                        200
+
 MOST BYTES       BYTES  CURRENT  HISTORY  KEYS
 (all keys)       20 MB   5.0 MB    15 MB  5000
   /registry/     16 MB   4.0 MB    12 MB  4000
   (other keys)  4.0 MB   1.0 MB   3.0 MB  1000
-
-BUSIEST USERS  CALLS PER SECOND    BUSIEST ADDRESSES  CALLS PER SECOND
-apiserver                   200    10.0.0.7                        200
 
 CHANGED MOST       PER SECOND  BYTES            READ MOST       PER SECOND                     MOST KEYS           KEYS    BYTES
 /registry/leases/          50  500 B            /registry/pods/          50                    /registry/pods/…  1000000   3.2 GB
@@ -442,7 +441,7 @@ CONFIGURED PREFIX  KEYS    BYTES    LIMIT  CHANGES PER SECOND
             member.id = "8e9e05c52164694d".to_owned();
             member.name = "m\x1b[31m".to_owned();
             member.errors = vec!["\u{9b}2J".to_owned()];
-            let lines = lines(&figures, Duration::from_secs(1), 80);
+            let lines = lines(&figures, Some(Duration::from_secs(1)), 80);
             let text = lines.iter().map(|line| line.text.as_str()).collect::<Vec<_>>().join("|");
             assert!(lines[3].text.starts_with(&endpoint) && lines[2].text.ends_with("LAG"), "{text}");
             assert!(text.contains(r"m\x1b[31m") && !text.contains(char::is_control), "{text}");

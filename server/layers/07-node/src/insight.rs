@@ -15,6 +15,7 @@ pub(super) mod report;
 mod sketch;
 mod split;
 mod survey;
+mod tree;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -39,8 +40,8 @@ const PREFIXES_MAX: usize = 256;
 const VIEWERS_MAX: usize = 4;
 /// Counting ends when no client has asked for this time.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// How old the sizes by prefix may be, because a survey costs time.
-const SIZES_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long other viewers get the same sizes. An operator who has deleted keys must see that at the next look.
+const SIZES_AGE_MAX: Duration = Duration::from_millis(500);
 /// How long a request waits for a survey. The survey goes on afterwards, and a later request gets its result.
 const SIZES_PATIENCE: Duration = Duration::from_millis(400);
 

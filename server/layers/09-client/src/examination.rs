@@ -21,6 +21,7 @@ use proto::insight::{Health, HealthRequest};
 use proto::peer::Method;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tonic::Code;
 
 pub use self::gauges::update_certificates;
 
@@ -28,6 +29,9 @@ pub use self::gauges::update_certificates;
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// The pause before each examination for the metrics. An alert then sees a fault at its next scrape, or the one after it.
 const PAUSE: Duration = Duration::from_secs(10);
+
+/// The answer of a member, or the state that the failure shows, and its reason.
+type Answer<T> = Result<T, (State, String)>;
 
 /// Lists the members, even before the state has them.
 pub type Roster = Arc<dyn Fn() -> Vec<pb::Member> + Send + Sync>;
@@ -112,10 +116,7 @@ impl Examiner {
         member.asked_at = listed.peer_ur_ls.first().cloned().unwrap_or_default();
         match status {
             Ok(status) => member.status = Fact::known(status, answered),
-            Err(reason) if node.raft().is_refused_by(listed.id) => {
-                member.lose_status(State::NotRunning, reason)
-            }
-            Err(reason) => member.lose_status(State::Silent, reason),
+            Err((state, reason)) => member.lose_status(state, reason),
         }
         if node.needs_defrag(listed.id) {
             member.program = Fact::known(Program::Etcd, answered);
@@ -125,7 +126,7 @@ impl Examiner {
                 member.serving = Fact::unknown("it runs an earlier release");
                 member.add_health(health, asked, answered);
             }
-            Err(reason) => {
+            Err((_, reason)) => {
                 member.serving = Fact::unknown(&reason);
                 member.health = Fact::Unknown(reason);
             }
@@ -133,7 +134,7 @@ impl Examiner {
         member
     }
 
-    async fn status_of(&self, member: u64) -> Result<pb::StatusResponse, String> {
+    async fn status_of(&self, member: u64) -> Answer<pb::StatusResponse> {
         if member != self.node.member_id() {
             return self.call(member, Method::Status, Bytes::new()).await;
         }
@@ -143,29 +144,35 @@ impl Examiner {
         status.map_err(|_elapsed| self.silence())
     }
 
-    async fn health_of(&self, member: u64) -> Result<Health, String> {
+    async fn health_of(&self, member: u64) -> Answer<Health> {
         if member == self.node.member_id() {
             return Ok(self.node.tried_health(true).await);
         }
         self.call(member, Method::Health, HealthRequest { tries_read: true }.encode_to_vec().into()).await
     }
 
-    async fn call<A: Message + Default>(
-        &self,
-        member: u64,
-        method: Method,
-        body: Bytes,
-    ) -> Result<A, String> {
-        match timeout(self.time_limit(), self.node.raft().call(member, method, body)).await {
-            Ok(Ok(answer)) => A::decode(answer).map_err(|error| error.to_string()),
-            Ok(Err(_)) if self.node.raft().is_refused_by(member) => Err("connection refused".to_owned()),
-            Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_elapsed) => Err(self.silence()),
+    async fn call<A: Message + Default>(&self, member: u64, method: Method, body: Bytes) -> Answer<A> {
+        let raft = self.node.raft();
+        let called = timeout(self.time_limit(), raft.call(member, method, body)).await;
+        match called.map_err(|_elapsed| self.silence())? {
+            Ok(answer) => A::decode(answer).map_err(|error| (State::NotReachable, error.to_string())),
+            Err(status) => {
+                let state = match status.code() {
+                    // Its process has answered with a refusal.
+                    Code::FailedPrecondition | Code::PermissionDenied => State::NotReachable,
+                    _ if raft.is_refused_by(member) => State::NotRunning,
+                    _ => State::Silent,
+                };
+                Err((state, raft.failure_of(member).unwrap_or_else(|| status.message().to_owned())))
+            }
         }
     }
 
-    fn silence(&self) -> String {
-        format!("no answer within {}", diagnosis::text::time(self.time_limit().as_secs_f64()))
+    fn silence(&self) -> (State, String) {
+        (
+            State::Silent,
+            format!("no answer within {}", diagnosis::text::time(self.time_limit().as_secs_f64())),
+        )
     }
 }
 

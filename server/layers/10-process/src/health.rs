@@ -166,7 +166,7 @@ fn update_own(node: &Node) {
     own.log_disk_hangs.set(i64::from(node.raft().disk_hangs()));
     own.missing_entries.reset();
     for contact in node.raft().contacts().into_iter().filter(|_| node.is_leader()) {
-        let missing = status.committed.since(contact.matched.unwrap_or_default());
+        let missing = node.raft().log_end().1.since(contact.matched.unwrap_or_default());
         own.missing_entries.with_label_values(&[&format!("{:x}", contact.id)]).set(signed(missing));
     }
     let activity = node.reader().activity().unwrap_or_else(|fault| fatal(&fault));

@@ -62,20 +62,19 @@ fn undialable(cluster: &Cluster, member: &Member) -> Option<Finding> {
 fn stranger(endpoint: &str, is_outage: bool) -> Finding {
     let fact =
         format!("The server at {endpoint} is no member of this cluster, and may serve other or older data");
-    let advice = match is_outage {
-        true => "Check the endpoint, and keep the data directory of that server.",
-        false => {
-            "Check the endpoint. If the server was a member or a replica before a restore, stop it. It can join again only \
-             without its old data directory."
-        }
-    };
+    if is_outage {
+        let advice = "Check the endpoint, and that server's --initial-cluster and --initial-cluster-token. Keep its data directory.";
+        return Finding::warning("stranger", fact, advice);
+    }
+    let advice = "Check the endpoint. If the server was a member or a replica before a restore, stop it. It can join again only \
+                  without its old data directory.";
     Finding::warning("stranger", fact, advice).see(RESTORE)
 }
 
 /// The finding about a member of a cluster in which no member knows a leader.
 fn during_outage(cluster: &Cluster, member: &Member) -> Option<Finding> {
     // The finding about a cluster that has not formed names these members.
-    if member.asked_at.is_empty() && !member.name.is_empty() {
+    if member.is_listed && outage::has_not_formed(cluster) {
         return None;
     }
     let finding = match member.state() {
@@ -88,7 +87,7 @@ fn during_outage(cluster: &Cluster, member: &Member) -> Option<Finding> {
             Finding::fault("answer", fact, "Stop it until the cluster has a leader.")
         }
         State::Waiting if member.is_starting() => return None,
-        State::Waiting => waiting(member),
+        State::Waiting => waiting(cluster, member),
         State::NotRunning if has_never_started(member) => {
             let advice = "Start it with the settings that `etcdctl member add` printed.";
             Finding::warning("answer", never_started(member), advice)
@@ -115,7 +114,7 @@ fn beside_a_leader(cluster: &Cluster, member: &Member) -> Option<Finding> {
             Finding::fault("leader", fact, advice).run([LOG])
         }
         State::NotServing => not_serving(member),
-        State::Waiting => waiting(member),
+        State::Waiting => waiting(cluster, member),
         State::NotRunning | State::Silent => absent(cluster, member),
         State::NotReachable => not_reachable(cluster, member),
         State::Corrupt => fenced(member, true),
@@ -126,13 +125,13 @@ fn beside_a_leader(cluster: &Cluster, member: &Member) -> Option<Finding> {
 fn not_serving(member: &Member) -> Finding {
     let failure = member.serving.value().and_then(|read| read.as_ref().err()).map_or("", String::as_str);
     let fact = format!("{} knows a leader, but does not serve: {failure}", member.label());
-    let advice = "It does not get the leader's entries, or does not apply them. Check its disk, its log, and the network between \
-                  the members. A wrong MTU lets heartbeats pass, and stops the entries.";
+    let advice = "The leader's entries do not arrive, or are not stored and applied. Check the disks, the logs, and the network \
+                  between the members. A wrong MTU lets heartbeats pass, and stops the entries.";
     Finding::fault("answer", fact, advice).run([LOG])
 }
 
 /// A member that runs, and answers no request of a client.
-fn waiting(member: &Member) -> Finding {
+fn waiting(cluster: &Cluster, member: &Member) -> Finding {
     let label = member.label();
     if member.is_starting() || member.asked_at.is_empty() {
         let fact = format!("{label} runs, but serves no clients: it has not finished its start");
@@ -141,8 +140,16 @@ fn waiting(member: &Member) -> Finding {
         return Finding::fault("answer", fact, advice).run([LOG]);
     }
     let fact = format!("{} runs, but serves no clients: {}", with_address(member), reason(member));
-    let advice = "It hangs, or it is starting. Its log shows its last step. If it hangs, look at its disk and its process, and keep \
-                  its data directory.";
+    let advice = if member.has_refused_user {
+        "It has not finished its start, and has refused to tell this user more. Run the doctor as a user with the role root, and \
+         check the password."
+    } else if cluster.is_heard(member) {
+        "It answers the other members. So it is starting, or the network between this host and it drops large packets, as a wrong \
+         MTU does. Its log shows whether it has started."
+    } else {
+        "It hangs, or it is starting. Its log shows its last step. If it hangs, look at its disk and its process, and then \
+         restart it on its data directory."
+    };
     Finding::fault("answer", fact, advice).run([LOG])
 }
 

@@ -27,7 +27,9 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
         let certificates = member.certificates.value().into_iter().flatten();
         findings.extend(certificates.filter_map(|certificate| of_member(member, certificate, now)));
     }
-    let valid = cluster.certificates.iter().filter(|certificate| certificate.end >= now);
+    // While the observer's CA is valid, the members report it.
+    let valid =
+        cluster.certificates.iter().filter(|certificate| certificate.end >= now && !certificate.is_authority);
     findings.extend(valid.filter_map(|certificate| of_observer(certificate, now)));
     findings.extend(of_clients(cluster));
     findings
@@ -54,6 +56,10 @@ fn of_member(member: &Member, certificate: &Certificate, now: i64) -> Option<Fin
 }
 
 fn of_observer(certificate: &Certificate, now: i64) -> Option<Finding> {
+    if certificate.is_authority {
+        let advice = "If the members have a new CA, give it to this client. Otherwise replace the CA.";
+        return Some(ending("The CA of --cacert", certificate, advice, now)?.see(NEW_AUTHORITIES));
+    }
     let advice = "Make a new certificate for this client.";
     Some(ending("The certificate of this client", certificate, advice, now)?.see(RENEWAL))
 }

@@ -1,6 +1,7 @@
 //! A cluster, as one observer sees it.
 
 use proto::etcdserverpb as pb;
+use proto::insight::SilentPeer;
 
 use crate::{Certificate, Fact, Member, State};
 
@@ -41,6 +42,12 @@ impl Cluster {
         !self.members.is_empty() && self.members.iter().all(|member| member.is_listed)
     }
 
+    /// The member that says that it leads, in the latest term.
+    pub fn leader(&self) -> Option<&Member> {
+        let leaders = self.members.iter().filter(|member| member.leads());
+        leaders.max_by_key(|member| member.status.value().map(|status| status.raft_term))
+    }
+
     /// The newest second that the archive can restore, since 1970. `None`: no member knows one.
     pub fn restorable_until(&self) -> Option<u64> {
         let archives = self.members.iter().filter_map(Member::archive);
@@ -48,16 +55,37 @@ impl Cluster {
         times.max().filter(|time| *time != 0)
     }
 
-    /// Corrects the state of each member that runs although the observer does not reach it: the other members still hear it.
+    /// Corrects the states of the members that the observer does not reach, by the reports of the others.
     pub fn believe_witnesses(&mut self) {
+        self.mark_heard();
+        // Only its peers can ask a member that has published no client URL.
+        for at in 0..self.members.len() {
+            let member = &self.members[at];
+            let Some(peer) =
+                self.silence_of(member).filter(|_| member.asked_at.is_empty() && !member.answers())
+            else {
+                continue;
+            };
+            let state =
+                if peer.is_refused || member.name.is_empty() { State::NotRunning } else { State::Silent };
+            let reason = format!("its peers report: {}", peer.reason);
+            self.members[at].lose_status(state, reason);
+        }
+    }
+
+    /// A report, with a reason, that a member does not answer another one.
+    pub(crate) fn silence_of(&self, member: &Member) -> Option<&SilentPeer> {
+        let reports = self.members.iter().filter_map(|other| other.health.value());
+        reports
+            .flat_map(|health| &health.silent_peers)
+            .find(|peer| peer.member_id == member.id && !peer.reason.is_empty())
+    }
+
+    /// A member runs if all witnesses still hear it.
+    fn mark_heard(&mut self) {
         let is_absent = |member: &Member| matches!(member.state(), State::NotRunning | State::Silent);
-        let is_heard = |member: &&Member| {
-            let silences = self.silences(member);
-            is_absent(member)
-                && !member.name.is_empty()
-                && !silences.is_empty()
-                && silences.iter().all(Option::is_none)
-        };
+        let is_heard =
+            |member: &&Member| is_absent(member) && !member.name.is_empty() && self.is_heard(member);
         let heard: Vec<u64> = self.members.iter().filter(is_heard).map(|member| member.id).collect();
         for member in self.members.iter_mut().filter(|member| heard.contains(&member.id)) {
             if member.asked_at.is_empty() {
@@ -68,6 +96,12 @@ impl Cluster {
                 member.state_without_status = State::NotReachable;
             }
         }
+    }
+
+    /// Returns true if there are witnesses, and a member answers all of them.
+    pub(crate) fn is_heard(&self, member: &Member) -> bool {
+        let silences = self.silences(member);
+        !silences.is_empty() && silences.iter().all(Option::is_none)
     }
 
     /// For each witness, the seconds for which a member has not answered it. `None`: it answers. A witness is another member that

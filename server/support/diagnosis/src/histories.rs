@@ -21,5 +21,7 @@ fn has_met_another(member: &Member) -> Option<Finding> {
     let fact = format!("{} has met another history{refusal}: {others}", member.label());
     let advice = "Some members have started on a restore or on an empty disk, and others have kept their data. Keep every \
                   data directory, and decide which data counts.";
-    (!others.is_empty()).then(|| Finding::fault("history", fact, advice).of(member).see(OTHER_HISTORY))
+    let finding = (!others.is_empty()).then(|| Finding::fault("history", fact, advice).see(OTHER_HISTORY))?;
+    // A member that serves is only the witness.
+    Some(if member.serves() == Some(true) { finding } else { finding.of(member) })
 }

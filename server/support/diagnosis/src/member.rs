@@ -1,5 +1,7 @@
 //! The facts about one member.
 
+use std::net::SocketAddr;
+
 use proto::etcdserverpb as pb;
 use proto::insight::{Archive, Following, Health, Standing};
 use proto::refusal::CORRUPT;
@@ -32,6 +34,8 @@ pub struct Member {
     pub state_without_status: State,
     /// True if the connection has failed at the dates of its certificate, or of the observer's.
     pub has_met_expired_certificate: bool,
+    /// True if it has refused its report to the observer's user.
+    pub has_refused_user: bool,
     /// The reason why some or all of its checks did not run.
     pub unchecked: Option<Unchecked>,
     /// Its status.
@@ -172,6 +176,13 @@ impl Member {
     /// True for voters and replicas. Other learners refuse the call, or compare their data with etcd's by themselves.
     pub fn gives_hashes(&self) -> bool {
         !self.is_learner || self.is_replica() && self.following().is_none()
+    }
+
+    /// Returns true if the observer has asked it on the observer's own host. No network lies between the two.
+    pub(crate) fn is_on_own_host(&self) -> bool {
+        let address = self.asked_at.split_once("://").map_or(self.asked_at.as_str(), |(_, address)| address);
+        address.starts_with("localhost:")
+            || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
     }
 
     /// Returns true if it is known to run etcd's own server.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::answers::{LOG, NEW_MEMBER};
-use crate::text::{count, list, time};
+use crate::text::{at_endpoint, count, list, time};
 use crate::{Cluster, Finding, Member, Program, State};
 
 /// A member lags if it lacks more than this number of the entries that were committed a second ago.
@@ -22,7 +22,7 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
         .members
         .iter()
         .filter(|member| member.following().is_none())
-        .filter_map(without_vote)
+        .filter_map(|member| without_vote(cluster, member))
         .collect();
     findings.extend(cluster.members.iter().filter_map(lag));
     findings.extend(cluster.members.iter().filter_map(lacks_writes));
@@ -33,7 +33,7 @@ pub fn check(cluster: &Cluster) -> Vec<Finding> {
 }
 
 /// A member that answers, but has no vote.
-fn without_vote(member: &Member) -> Option<Finding> {
+fn without_vote(cluster: &Cluster, member: &Member) -> Option<Finding> {
     // A vote is given by the leader.
     let status = member.status.value().filter(|_| member.state() == State::Running && member.is_listed)?;
     let label = member.label();
@@ -56,10 +56,12 @@ fn without_vote(member: &Member) -> Option<Finding> {
             Finding::note("vote", fact, "Wait until it has caught up, and then promote it.").of(member),
         );
     }
-    let promote = format!("etcdctl member promote {:x}", member.id);
-    let advice = "It is up to date. Give it a vote, unless you want to keep it as a learner. With --serve-as-learner, it becomes \
-                  a replica.";
-    Some(Finding::warning("vote", fact, advice).of(member).run([&promote]).see(NEW_MEMBER))
+    // A learner refuses the command, and may be the user's endpoint.
+    let promote = at_endpoint(&cluster.leader()?.endpoint, &format!("member promote {:x}", member.id));
+    let replica = if member.runs_etcd() { "" } else { " With --serve-as-learner, it becomes a replica." };
+    let advice =
+        format!("It is up to date. Give it a vote, unless you want to keep it as a learner.{replica}");
+    Some(Finding::warning("vote", fact, &advice).of(member).run([&promote]).see(NEW_MEMBER))
 }
 
 /// A member that has removed others, although they had later writes.

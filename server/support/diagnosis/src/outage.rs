@@ -3,9 +3,10 @@
 //! Invariants
 //!  1. Silence proves no death. While the members that do not answer could be a majority, the finding says that the observer may
 //!     be cut off.
-//!  2. A finding advises a new cluster only if so many hosts refuse connections that no majority can serve.
+//!  2. Nor does a refused connection, because a firewall refuses too. A finding advises a new cluster only if no majority can
+//!     serve: enough members answer without a leader, or are missing on the observer's own host.
 
-use crate::answers::{DAMAGE, LOG, NO_MAJORITY, NO_MEMBER};
+use crate::answers::{DAMAGE, LOG, NO_MAJORITY, NO_MEMBER, SETTINGS};
 use crate::text::{count, list};
 use crate::{Cluster, Finding, Member, Observer, State};
 
@@ -23,8 +24,12 @@ pub fn check(cluster: &Cluster) -> Option<Finding> {
         let is_explained = any(&[State::NotReachable, State::Corrupt]);
         return (!is_explained).then(|| without_answer(any(&[State::Silent])));
     }
-    let answering = || cluster.members.iter().filter(|member| member.answers());
-    if answering().next().is_some() && answering().all(is_newcomer) {
+    if !any(&[State::NotRunning]) && !cluster.members.iter().any(Member::answers) {
+        let fact = "No member serves at the given endpoints, and the other members are unknown".to_owned();
+        let advice = "The others may serve. Ask the doctor with the endpoints of all members.";
+        return Some(Finding::fault("leader", fact, advice).see(SETTINGS));
+    }
+    if has_not_formed(cluster) {
         return Some(not_formed(cluster));
     }
     let is_damaged = |member: &&Member| member.state() == State::Corrupt || member.damage().is_some();
@@ -68,6 +73,12 @@ fn compare_logs(cluster: &Cluster) -> Result<&Member, String> {
     Ok(newest)
 }
 
+/// Returns true if members answer, and none of them has ever seen a commit.
+pub(crate) fn has_not_formed(cluster: &Cluster) -> bool {
+    let mut answering = cluster.members.iter().filter(|member| member.answers()).peekable();
+    answering.peek().is_some() && answering.all(is_newcomer)
+}
+
 /// Returns true if a member has seen no commit since it was founded, emptied or restored.
 pub(crate) fn is_newcomer(member: &Member) -> bool {
     member.standing().is_some_and(|standing| standing.history.is_none())
@@ -89,20 +100,23 @@ fn without_answer(is_silent: bool) -> Finding {
 
 fn not_formed(cluster: &Cluster) -> Finding {
     let newcomers = labels(cluster.members.iter().filter(|member| is_newcomer(member)));
-    let is_missing = |member: &&Member| {
-        let mut reports = cluster.members.iter().filter_map(|other| other.health.value());
-        reports.any(|health| health.silent_peers.iter().any(|peer| peer.member_id == member.id))
-    };
-    let cause = match labels(cluster.members.iter().filter(is_missing)).as_str() {
+    let cause = match unheard(cluster).as_str() {
         "" => "the first election".to_owned(),
         missing => missing.to_owned(),
     };
     let fact = format!("The cluster has not formed yet, as seen by {newcomers}: it waits for {cause}");
     let advice = format!(
-        "Start the other members, and check that all reach each other at their peer URLs. If the cluster has run before, then \
+        "Start the members that do not run, and check that all reach each other at their peer URLs. If the cluster has run before, then \
          {newcomers} began on an empty disk or on a restore: ask the doctor on another host. {KEEP}"
     );
     Finding::fault("leader", fact, &advice).run([LOG])
+}
+
+/// The members that do not answer another one, with the reasons.
+fn unheard(cluster: &Cluster) -> String {
+    let with_reason =
+        |member: &Member| Some(format!("{} ({})", member.label(), cluster.silence_of(member)?.reason));
+    list(&cluster.members.iter().filter_map(with_reason).collect::<Vec<_>>())
 }
 
 fn damaged(member: &Member) -> Finding {
@@ -129,36 +143,46 @@ fn without_list() -> Finding {
 fn by_voters(cluster: &Cluster) -> Finding {
     let voters = || cluster.members.iter().filter(|member| !member.is_learner);
     let quorum = voters().count() / 2 + 1;
-    let answering = voters().filter(|member| member.answers()).count();
-    if voters().filter(|member| member.answers() && !is_newcomer(member)).count() >= quorum {
-        let fact =
+    let answering = voters().filter(|member| member.answers() && !is_newcomer(member)).count();
+    if answering >= quorum {
+        let mut fact =
             "The cluster has no leader and accepts no writes, although enough members answer".to_owned();
+        let unheard = unheard(cluster);
+        if !unheard.is_empty() {
+            fact += &format!(". They do not reach {unheard}");
+        }
         let advice = "Check that the members reach each other (port 2380) and that no disk hangs. Their logs name the cause.";
         return Finding::fault("leader", fact, advice).run([LOG]);
     }
     let all = count(voters().count() as u64, "voting member", "voting members");
-    let numbers = format!("{answering} of {all} answer, and {quorum} are needed");
-    let may_serve = || voters().filter(|member| !member.answers() && member.state() != State::NotRunning);
+    let with_data = if voters().any(is_newcomer) { " with their data" } else { "" };
+    let numbers = format!("{answering} of {all} answer{with_data}, and {quorum} are needed");
+    let missing = || voters().filter(|member| !member.answers());
+    let is_refused = |member: &&Member| member.state() == State::NotRunning;
+    let is_down = |member: &&Member| is_refused(member) && member.is_on_own_host();
     let newest = compare_logs(cluster);
     let logs = match &newest {
         Ok(member) => format!("Of the members that answer, {} has the newest log.", member.label()),
         Err(reason) => reason.clone(),
     };
     // A member's connections to its peers are the very ones that fail if it is cut off.
-    if may_serve().count() >= quorum || cluster.observer != Observer::Client {
+    if missing().filter(|member| !is_down(member)).count() >= quorum || cluster.observer != Observer::Client {
         let fact = format!("No member that answers knows a leader: {numbers}");
+        let cause = match missing().all(|member| is_refused(&member)) {
+            true => {
+                "The other members are stopped, or this host may be cut off by a firewall while they serve."
+            }
+            false => "This host may be cut off while the others serve, or they are down or hang.",
+        };
+        let hosts = missing().map(Member::label).collect::<Vec<_>>().join(" or ");
         let advice = format!(
-            "This host may be cut off while the others serve. Check its network, and ask the doctor on another host: that of {}. \
-             {KEEP} {logs}",
-            labels(voters().filter(|member| !member.answers())).replace(" and ", " or ")
+            "{cause} Ask the doctor on another host: that of {hosts}. The cluster recovers by itself when they are back. {KEEP} {logs}"
         );
         return Finding::fault("leader", fact, &advice).see(NO_MAJORITY);
     }
     let fact = format!("The majority is down, so the cluster has no leader and accepts no writes: {numbers}");
-    let mut advice = format!(
-        "Look on the hosts of the missing members, because a firewall can refuse connections too. Start those members: the \
-         cluster then recovers by itself. {KEEP} {logs}"
-    );
+    let mut advice =
+        format!("Start the members that have their data: the cluster then recovers by itself. {KEEP} {logs}");
     if let Ok(member) = newest {
         advice += &format!(
             " Only if the data of the others is lost for good, make a new cluster from {} with --force-new-cluster.",

@@ -17,7 +17,7 @@ const BACKUP_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 
 const BACKUPS: &str = "server/docs/backups.md#save-a-snapshot-every-day";
 /// Deletes the history before the revision of the moment at which it runs. So it also frees keys that were deleted just before.
-const COMPACTION: &str = r#"etcdctl compaction --physical "$(ETCDCTL_WRITE_OUT=fields etcdctl get health | sed -n 's/^.Revision. : //p')""#;
+const COMPACTION: &str = "etcdctl compaction --physical now";
 const LARGEST: &str = "etcdctl top --once";
 const DISARM: &str = "etcdctl alarm disarm";
 
@@ -82,8 +82,8 @@ fn make_room(cluster: &Cluster, mut finding: Finding) -> Vec<Finding> {
     // After a timeout, the next member would stop serving while the first one still does not serve.
     freeing.extend(has_etcd.then(|| "ETCDCTL_COMMAND_TIMEOUT=10m etcdctl defrag --cluster".to_owned()));
     freeing.extend(disarm.clone());
-    let free = "Look for the largest prefixes, and delete the keys that are not needed. The compaction then frees their space, and \
-                deletes all old revisions.";
+    let free = "See whether the history or the current keys take the space, and delete the keys that are not needed. The compaction \
+                then deletes all revisions before the present one.";
     let Some(raise) = raise_quota(cluster) else {
         let raise = match has_etcd {
             true => "raise --quota-backend-bytes of the members",
@@ -93,7 +93,7 @@ fn make_room(cluster: &Cluster, mut finding: Finding) -> Vec<Finding> {
         finding.commands = freeing;
         return vec![finding];
     };
-    finding.advice = format!("Raise the quota.{last_step}");
+    finding.advice = format!("Raise the quota, or free space as the note on the quota says.{last_step}");
     finding.commands = [raise].into_iter().chain(disarm).collect();
     let mut other_way =
         Finding::note("quota", "Instead of raising the quota, you can free space".to_owned(), free);

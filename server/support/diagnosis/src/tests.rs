@@ -84,7 +84,9 @@ fn health(cluster: &mut Cluster, at: usize) -> &mut Health {
 }
 
 fn silent_for(seconds: u64, ids: &[u64]) -> Vec<SilentPeer> {
-    ids.iter().map(|id| SilentPeer { member_id: *id, seconds }).collect()
+    ids.iter()
+        .map(|id| SilentPeer { member_id: *id, seconds, reason: "off".into(), is_refused: true })
+        .collect()
 }
 
 /// Makes all facts about a member unknown.

@@ -52,6 +52,13 @@ impl Raft {
         silent.map(|(id, probed)| (id, probed.answered.elapsed())).collect()
     }
 
+    /// The reason why the last connection or probe to a member has failed.
+    pub fn failure_of(&self, member: u64) -> Option<String> {
+        let peers = &self.consensus().peers;
+        let urls = [peers.link(member).ok()?.connections.url().to_string()];
+        peers.dialer().connection_errors().of(&urls).map(|(_, reason)| reason)
+    }
+
     /// Returns true if the host of a member has refused the last connection to its peer port.
     pub fn is_refused_by(&self, member: u64) -> bool {
         let peers = &self.consensus().peers;

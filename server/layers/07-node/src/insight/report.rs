@@ -78,7 +78,7 @@ impl Node {
             database_file_obstacle: INSIGHT.database_file_obstacle.lock().clone(),
             following: self.following(),
             undialable_peers: self.raft().undialable_peers().into_iter().collect(),
-            silent_peers: self.raft().silent_peers().into_iter().map(silent_peer).collect(),
+            silent_peers: self.raft().silent_peers().into_iter().map(|peer| self.silent_peer(peer)).collect(),
             trial_read: None,
             standing: Some(self.standing()),
             client_certificates: INSIGHT.client_certificates.first_to_end(),
@@ -99,20 +99,37 @@ impl Node {
         TRIAL_READ_MIN.max(2 * self.settings().timeouts.election)
     }
 
-    /// Does the steps of a linearizable read, but counts for no metric of clients. It also needs the links that a write needs.
+    /// Does the steps of a linearizable read, but counts for no metric of clients. It also needs the links that a write needs, and a leader must complete the writes in its log.
     async fn try_read(&self) -> Result<(), String> {
         if self.status().leader == 0 {
             return Err("it knows no leader".to_owned());
         }
         let limit = self.trial_read_timeout();
         let time = diagnosis::text::time(limit.as_secs_f64());
-        let (read, linked) = tokio::join!(
+        // Reads pass while no follower gets the leader's entries, because nothing is committed then.
+        let pending = if self.is_leader() { self.raft().log_end().1 } else { self.status().applied };
+        let (read, linked, committed) = tokio::join!(
             timeout(limit, self.reads.wait(self.raft(), Until::Applied)),
-            timeout(limit, self.raft().until_linked())
+            timeout(limit, self.raft().until_linked()),
+            timeout(limit, self.raft().wait_applied(pending)),
         );
+        if committed.is_err() {
+            return Err(format!(
+                "it leads, and has not completed its last write within {time}, so the writes of all members fail"
+            ));
+        }
         let read = read.map_err(|_elapsed| format!("a linearizable read has not ended within {time}"))?;
         read.map_err(|error| format!("a linearizable read has failed: {error}"))?;
         linked.map_err(|_elapsed| format!("it and the leader could not call each other within {time}"))
+    }
+
+    fn silent_peer(&self, (member_id, silence): (u64, Duration)) -> insight::SilentPeer {
+        insight::SilentPeer {
+            member_id,
+            seconds: silence.as_secs(),
+            reason: self.raft().failure_of(member_id).unwrap_or_default(),
+            is_refused: self.raft().is_refused_by(member_id),
+        }
     }
 
     fn standing(&self) -> insight::Standing {
@@ -130,10 +147,6 @@ impl Node {
 
 fn repair(datadir::Repair { unix_seconds, has_new_id, reason, .. }: datadir::Repair) -> insight::Repair {
     insight::Repair { unix_seconds, has_new_id, reason }
-}
-
-fn silent_peer((member_id, silence): (u64, Duration)) -> insight::SilentPeer {
-    insight::SilentPeer { member_id, seconds: silence.as_secs() }
 }
 
 /// An alarm as etcd prints it: fields that are zero are left out.

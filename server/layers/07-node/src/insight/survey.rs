@@ -14,11 +14,12 @@ use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use proto::insight::branch::Kind;
-use proto::insight::{Branch, Size, Sizes};
+use proto::insight::{Size, Sizes};
 use state::mvcc::{Scales, Weight};
 use state::{Fault, KeyRange};
 
 use super::split::Split;
+use super::tree::Tree;
 
 /// The number of points for the bytes, and for the keys. It must exceed [`SMALL`].
 const POINTS: i64 = 128;
@@ -32,6 +33,8 @@ const SMALL_ROWS_MAX: usize = 12;
 const PARTS_MAX: usize = 16;
 /// The same for a prefix or a key with more bytes.
 const NAME_BYTES_MAX: usize = 1024;
+/// A *stem* is a prefix that ends with one of these bytes. It names many bytes that the delimiter does not divide.
+const SEPARATORS: &[u8] = b":-_.|#";
 
 /// The sizes by prefix. The caller sets their time.
 ///
@@ -39,15 +42,18 @@ const NAME_BYTES_MAX: usize = 1024;
 /// When the disk refuses.
 pub fn survey(scales: &mut Scales, split: &Split) -> Result<Sizes, Fault> {
     let mut found = Found::new(scales.whole());
-    for key in keys_at_points(scales)? {
-        found.add(&key, scales, split)?;
+    let keys = keys_at_points(scales)?;
+    for key in &keys {
+        found.add(key, scales, split)?;
     }
+    let mut tree = found.tree();
+    add_stems(&mut tree, &keys, scales)?;
     let mut largest = found.list(split);
     let mut most_bytes = largest.clone();
     largest.retain(|size| size.keys > 0);
     largest.sort_by_key(|size| Reverse(size.keys));
     most_bytes.sort_by_key(|size| Reverse(size.bytes_estimate));
-    Ok(Sizes { at_nanos: 0, largest, most_bytes, tree: found.tree() })
+    Ok(Sizes { at_nanos: 0, largest, most_bytes, tree: tree.rows() })
 }
 
 fn keys_at_points(scales: &mut Scales) -> Result<BTreeSet<Bytes>, Fault> {
@@ -60,6 +66,30 @@ fn keys_at_points(scales: &mut Scales) -> Result<BTreeSet<Bytes>, Fault> {
         }
     }
     Ok(keys)
+}
+
+/// Adds each stem that has a large share of the bytes beside the rows that lie in it.
+fn add_stems(tree: &mut Tree, keys: &BTreeSet<Bytes>, scales: &mut Scales) -> Result<(), Fault> {
+    let whole = scales.whole().bytes();
+    let mut stems = Vec::new();
+    for key in keys {
+        let ends = (1..=key.len().min(NAME_BYTES_MAX)).filter(|end| SEPARATORS.contains(&key[end - 1]));
+        for stem in ends.take(PARTS_MAX).map(|end| key.slice(..end)) {
+            let weight = scales.weigh(&KeyRange::with_prefix(&stem))?;
+            if weight.bytes() * LARGE < whole {
+                break;
+            }
+            stems.push((stem, weight));
+        }
+    }
+    // A longer stem says more, and can make a shorter one needless.
+    stems.sort_by_key(|(stem, _)| Reverse(stem.len()));
+    for (stem, weight) in stems {
+        if (weight - tree.weight_within(&stem)).bytes() * LARGE >= whole {
+            tree.insert(Kind::Prefix, stem, weight);
+        }
+    }
+    Ok(())
 }
 
 /// A prefix or a key whose size is known.
@@ -132,8 +162,12 @@ impl Found {
 
     /// The prefixes down to the depth of the split. Each key counts for only one of them.
     fn list(&self, split: &Split) -> Vec<Size> {
-        let is_listed = |it: &&Weighed| it.kind == Kind::Prefix && it.level <= split.depth();
-        let has_seen_each_key = self.all[0].weight.keys <= POINTS;
+        let whole = self.all[0].weight;
+        // A smaller prefix has only met a point by chance.
+        let is_certain = |it: Weight| it.keys * POINTS >= whole.keys || it.bytes() * POINTS >= whole.bytes();
+        let is_listed =
+            |it: &&Weighed| it.kind == Kind::Prefix && it.level <= split.depth() && is_certain(it.weight);
+        let has_seen_each_key = whole.keys <= POINTS;
         let size = |prefix: &Weighed| {
             let parts = prefix.parts.iter().map(|at| &self.all[*at]).filter(is_listed);
             let own = prefix.weight - parts.map(|part| part.weight).sum();
@@ -147,42 +181,18 @@ impl Found {
         self.all.iter().filter(is_listed).map(size).filter(|size| size.bytes_estimate > 0).collect()
     }
 
-    fn tree(&self) -> Vec<Branch> {
+    fn tree(&self) -> Tree {
         let (mut shown, mut small): (Vec<usize>, Vec<usize>) =
             (0..self.all.len()).partition(|at| self.has_share(*at, LARGE));
         small.retain(|at| self.all[*at].kind == Kind::Prefix && self.has_share(*at, SMALL));
         // A prefix comes before its parts, so no part is shown without it.
         small.sort_by_key(|at| (Reverse(self.all[*at].weight.bytes()), self.all[*at].level));
         shown.extend(small.into_iter().take(SMALL_ROWS_MAX));
-        let mut rows = Vec::new();
-        self.add_rows(0, &shown, &mut rows);
-        rows
-    }
-
-    /// Adds the row of a prefix, those of its parts with the largest one first, and one for the rest.
-    fn add_rows(&self, at: usize, shown: &[usize], rows: &mut Vec<Branch>) {
-        let Weighed { kind, name, level, weight, parts } = &self.all[at];
-        rows.push(branch(*kind, name, *level, *weight));
-        let mut parts: Vec<usize> = parts.iter().copied().filter(|part| shown.contains(part)).collect();
-        parts.sort_by_key(|part| Reverse(self.all[*part].weight.bytes()));
-        for part in &parts {
-            self.add_rows(*part, shown, rows);
+        let mut tree = Tree::default();
+        for Weighed { kind, name, weight, .. } in shown.into_iter().map(|at| &self.all[at]) {
+            tree.insert(*kind, name.clone(), *weight);
         }
-        let rest = *weight - parts.iter().map(|part| self.all[*part].weight).sum();
-        if !parts.is_empty() && rest != Weight::default() {
-            rows.push(branch(Kind::Rest, name, level + 1, rest));
-        }
-    }
-}
-
-fn branch(kind: Kind, name: &Bytes, level: usize, weight: Weight) -> Branch {
-    Branch {
-        kind: kind.into(),
-        name: name.clone(),
-        level: level as u32,
-        keys: weight.keys.unsigned_abs(),
-        current_bytes: weight.current.unsigned_abs(),
-        history_bytes: weight.history.unsigned_abs(),
+        tree
     }
 }
 

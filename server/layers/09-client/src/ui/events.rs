@@ -112,12 +112,11 @@ impl Seen {
         let mut changes = Vec::new();
         for member in &self.members {
             let change = match before.member(member.id) {
-                None if member.name.is_empty() && member.is_learner => "was added as a learner",
-                None if member.name.is_empty() => "was added",
+                None if !has_started(member) && member.is_learner => "was added as a learner",
+                None if !has_started(member) => "was added",
                 Some(old) if old.is_learner && !member.is_learner => "was promoted to a voter",
                 Some(old) if old.peer_ur_ls != member.peer_ur_ls => "has new peer URLs",
-                // A member publishes its name at its first start.
-                Some(old) if !old.name.is_empty() || member.name.is_empty() => continue,
+                Some(old) if has_started(old) || !has_started(member) => continue,
                 _ if member.is_learner => "joined as a learner",
                 _ => "joined",
             };
@@ -127,8 +126,9 @@ impl Seen {
             changes.push((Kind::Member, format!("{} was removed", before.name(member.id))));
         }
         for (with, without, change) in [(self, before, "does not answer"), (before, self, "answers again")] {
-            let has_started = |id: &&u64| self.member(**id).is_some_and(|member| !member.name.is_empty());
-            for id in with.silent.difference(&without.silent).filter(has_started) {
+            let has_run =
+                |id: &&u64| before.member(**id).is_some_and(has_started) && self.member(**id).is_some();
+            for id in with.silent.difference(&without.silent).filter(has_run) {
                 changes.push((Kind::Member, format!("{} {change}", self.name(*id))));
             }
         }
@@ -161,6 +161,11 @@ impl Seen {
     }
 }
 
+/// A member publishes its client URLs at its first start.
+fn has_started(member: &pb::Member) -> bool {
+    !member.client_ur_ls.is_empty()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,6 +175,7 @@ mod tests {
         let member = |id, name: &str, is_learner| pb::Member {
             id,
             name: name.into(),
+            client_ur_ls: (!name.is_empty()).then(|| format!("http://{name}")).into_iter().collect(),
             is_learner,
             ..Default::default()
         };
@@ -184,7 +190,7 @@ mod tests {
         assert_eq!(step(&|_| {}), "");
         assert_eq!(step(&|seen| seen.members.push(member(0xb2, "", true))), "b2 was added as a learner");
         assert_eq!(step(&|_| {}), "");
-        assert_eq!(step(&|seen| seen.members[1].name = "b".into()), "b joined as a learner");
+        assert_eq!(step(&|seen| seen.members[1] = member(0xb2, "b", true)), "b joined as a learner");
         assert_eq!(step(&|seen| seen.members[1].is_learner = false), "b was promoted to a voter");
         assert_eq!(step(&|seen| seen.silent = [0xb2].into()), "b does not answer");
         assert_eq!(step(&|_| {}), "");

@@ -19,6 +19,7 @@ fn cluster_of(states: &[State]) -> Cluster {
     let model = healthy();
     let member = |(id, state): (u64, &State)| {
         let mut member = Member { id, name: format!("n{id}"), ..model.members[0].clone() };
+        member.endpoint = format!("http://127.0.0.1:{id}");
         // Every witness has missed the others for more than a day.
         edit(&mut member.health).silent_peers = silent_for(100_000, &[1, 2, 3, 4, 5]);
         match state {
@@ -80,6 +81,24 @@ fn an_observer_that_reaches_nobody_may_be_cut_off() {
     }
 }
 
+/// Regression: a firewall that rejects looked like a majority that is down.
+#[test]
+fn a_refusal_by_another_host_is_no_evidence() {
+    let mut cluster = cluster_of(&[State::NotRunning, State::NotRunning, State::NoLeader]);
+    assert!(diagnose(&cluster)[0].advice.contains(FORCE));
+    cluster
+        .members
+        .iter_mut()
+        .for_each(|member| member.asked_at = format!("https://10.0.0.{}:2379", member.id));
+    let advice = &diagnose(&cluster)[0].advice;
+    assert!(
+        advice.contains("may be cut off")
+            && advice.contains("n3 has the newest log")
+            && !advice.contains(FORCE),
+        "{advice}"
+    );
+}
+
 #[test]
 fn a_lost_majority_continues_from_the_newest_log_of_its_history() {
     use State::{NoLeader, NotRunning};
@@ -87,7 +106,7 @@ fn a_lost_majority_continues_from_the_newest_log_of_its_history() {
         let mut cluster = cluster_of(&[NoLeader, NoLeader, NotRunning, NotRunning, NotRunning]);
         change(&mut cluster);
         let first = diagnose(&cluster).remove(0);
-        assert!(first.fact.ends_with("of 5 voting members answer, and 3 are needed"), "{first:?}");
+        assert!(first.fact.contains("of 5 voting members answer"), "{first:?}");
         check_advice(&first);
         assert_eq!(newest_log(&cluster).is_some(), first.advice.contains(FORCE), "{first:?}");
         first.advice
@@ -111,9 +130,22 @@ fn a_cluster_that_has_not_formed_waits_for_its_members() {
     *standing(&mut cluster, 0) = Standing { is_starting: true, ..Standing::default() };
     health(&mut cluster, 0).silent_peers = silent_for(5, &[2, 3]);
     let findings = diagnose(&cluster);
-    assert_eq!(findings[0].fact, "The cluster has not formed yet, as seen by n1: it waits for n2 and n3");
+    assert_eq!(
+        findings[0].fact,
+        "The cluster has not formed yet, as seen by n1: it waits for n2 (off) and n3 (off)"
+    );
+    assert_eq!(findings.len(), 1, "{findings:#?}");
     assert!(!format!("{findings:?}").contains(FORCE), "{findings:#?}");
     assert_eq!(diagnose(&Cluster::default())[0].severity, Severity::Fault);
+}
+
+/// Regression: a founder that had never started might "hang", although its host refused its peers.
+#[test]
+fn the_peers_know_that_a_member_without_a_client_url_does_not_run() {
+    let mut cluster = cluster_of(&[State::Running, State::Running, State::Silent]);
+    cluster.members[2].asked_at.clear();
+    cluster.believe_witnesses();
+    assert_eq!(cluster.members[2].state(), State::NotRunning);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use numbering::LogIndex;
 use prost::Message;
 use proto::command::{Command, command::Op};
 use proto::etcdserverpb as pb;
+use proto::insight::Branch;
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -113,7 +114,10 @@ impl Store {
         assert_eq!(whole.bytes(), self.reader.bytes_in_use());
         for (at, row) in tree.iter().enumerate() {
             match row.kind() {
-                Kind::Prefix => assert_eq!(weight_of(row), prefixes[&row.name[..]], "{row:?}"),
+                Kind::Prefix => {
+                    let within = exact.iter().filter(|(key, _)| key.starts_with(&row.name));
+                    assert_eq!(weight_of(row), within.map(|(_, weight)| *weight).sum(), "{row:?}");
+                }
                 Kind::Key => assert_eq!(weight_of(row), exact[&row.name], "{row:?}"),
                 Kind::Rest => {}
             }
@@ -137,7 +141,8 @@ fn weight_of(row: &Branch) -> Weight {
 
 /// Adds a part of a layout, deletes one, compacts, or restarts.
 fn change(mut store: Store, rng: &mut StdRng) -> Store {
-    let folder = ["/registry/a", "/registry/b", "/jobs", "/a/b/c/d", "flat", "/"][rng.random_range(0..6)];
+    let folder = ["/registry/a", "/registry/b", "/jobs", "/a/b/c/d", "flat", "/", "a:b-c", "/jobs/x-1"]
+        [rng.random_range(0..8)];
     let many = rng.random_range(1..1500);
     match rng.random_range(0..9) {
         0 => store.put((0..many).map(|n| format!("{folder}/{n}")), rng.random_range(0..200)),
@@ -200,6 +205,18 @@ fn the_large_prefix_comes_first_whatever_the_layout() {
         store.check();
         assert_eq!(store.survey().tree[1].name, "/large/");
     }
+}
+
+#[test]
+fn keys_without_the_delimiter_are_named_by_their_stem() {
+    let mut store = Store::new();
+    store.put((0..300).map(|n| format!("app:big:{n}")), 5_000);
+    store.put((0..1000).map(|n| format!("user:{n}/profile")), 500);
+    store.check();
+    let sizes = store.survey();
+    let names: Vec<_> = sizes.tree.iter().map(|row| row.name.escape_ascii().to_string()).collect();
+    assert_eq!(names, ["", "app:big:", "user:"]);
+    assert_eq!(sizes.largest.len(), 1, "no small prefix is listed by chance: {:?}", sizes.largest);
 }
 
 #[test]
