@@ -1,6 +1,36 @@
 //! `etcdctl undo`, and the search of `etcdutl snapshot export`. `tests/kube/undo_test.go` runs them with Kubernetes.
 
+/// Runs each scenario on both servers, and with the mutant of each of its rules, which it must catch.
+macro_rules! scenarios {
+    ($($scenario:ident: $($rule:ident),*;)*) => {$(
+        mod $scenario {
+            use super::*;
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn passes() -> Result<()> {
+                for program in both() {
+                    super::$scenario(Site::of(program).await?).await?;
+                }
+                Ok(())
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs etcdctl with mutants, named by MUTANT_ETCDCTL_BIN"]
+            async fn catches_its_mutants() -> Result<()> {
+                let etcdctl = PathBuf::from(std::env::var_os("MUTANT_ETCDCTL_BIN").context("MUTANT_ETCDCTL_BIN is not set")?);
+                for mutant in ["", $(stringify!($rule)),*] {
+                    let site = Site { etcdctl: etcdctl.clone(), mutant, ..Site::of(Program::ours()).await? };
+                    let result = super::$scenario(site).await;
+                    ensure!(result.is_ok() == mutant.is_empty(), "the mutant {mutant:?}: {result:?}");
+                }
+                Ok(())
+            }
+        }
+    )*};
+}
+
 mod archive;
+mod limits;
 mod model;
 mod namespace;
 mod prefix;
@@ -16,6 +46,7 @@ use tokio::process::Command;
 
 /// A member, and a shell in which the tools reach it.
 struct Site {
+    program: Program,
     member: Member,
     client: Client,
     dir: TempDir,
@@ -39,13 +70,27 @@ impl Ran {
 
 impl Site {
     async fn start(options: Options) -> Result<Self> {
+        let program = options.program.clone();
         let member = Member::start_with(options).await?;
         let client = member.connect().await?;
-        Ok(Self { member, client, dir: tempfile::tempdir()?, etcdctl: Program::etcdctl(), mutant: "" })
+        Ok(Self {
+            program,
+            member,
+            client,
+            dir: tempfile::tempdir()?,
+            etcdctl: Program::etcdctl(),
+            mutant: "",
+        })
     }
 
     async fn of(program: Program) -> Result<Self> {
         Self::start(Options::new(program)).await
+    }
+
+    /// The same tools, with a new member that has this flag.
+    async fn with_flag(self, flag: &str) -> Result<Self> {
+        let new = Self::start(Options::new(self.program).arg(flag)).await?;
+        Ok(Self { etcdctl: self.etcdctl, mutant: self.mutant, ..new })
     }
 
     /// A line of bash. Its process becomes the last command of the line.

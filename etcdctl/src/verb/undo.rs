@@ -11,6 +11,7 @@
 //!  2. `--apply=R` reads the present at revision R. So it makes the plan that the operator has seen.
 //!  3. Each write is guarded by the key's state at R. So it can be repeated, and a later write wins.
 //!  4. All old values are read before the first write. So a compaction cannot stop the command halfway.
+//!  5. The quota and the size of each request are checked before the first write.
 
 mod apply;
 mod commands;
@@ -19,6 +20,7 @@ mod listing;
 mod namespace;
 mod plan;
 mod prefix;
+mod quota;
 mod report;
 mod rule;
 mod search;
@@ -34,12 +36,14 @@ use etcdutl::keys::KeyFile;
 use self::apply::Run;
 use self::commands::Commands;
 use self::namespace::Namespace;
+use self::plan::Plan;
+use self::quota::Room;
 use self::report::Report;
 use self::source::{Source, SourceError};
 use self::spool::Spool;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::globals::Globals;
+use crate::globals::{Globals, Settings};
 
 /// The help text.
 pub const ABOUT: &str = "Puts deleted keys back, from the history of the cluster or from a snapshot. It also works with etcd.
@@ -77,6 +81,8 @@ pub struct Undo {
     created: bool,
     #[arg(long, help = "also write objects of Kubernetes that the API server may be unable to read")]
     force: bool,
+    #[arg(long, help = "go on without the values that are too large for a request")]
+    skip_too_large: bool,
     #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64))]
     #[arg(help = "make the changes; the value is the revision of the plan, from its last line")]
     apply: Option<i64>,
@@ -94,6 +100,7 @@ enum Scope {
 /// The parts of one run of the command.
 struct Context<'a> {
     flags: &'a Undo,
+    settings: &'a Settings,
     client: Client,
     /// The cluster's history.
     cluster: Source,
@@ -127,7 +134,8 @@ impl Undo {
         let file = self.from.as_ref().map(|path| Source::open_file(path, &self.keys)).transpose()?;
         let cluster = Source::Cluster(client.clone());
         let revision = self.apply.unwrap_or(now);
-        let context = Context { flags: &self, client, cluster, file, revision, commands, report };
+        let context =
+            Context { flags: &self, settings: &settings, client, cluster, file, revision, commands, report };
         let done = match &scope {
             Scope::Prefix(prefix) if self.rev.is_none() && self.from.is_none() => {
                 listing::print(&context, prefix).await
@@ -189,7 +197,7 @@ async fn undo_prefix(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceE
     let mut plan = prefix::plan(&past, &present, context.flags, &mut spool).await?;
     if context.flags.apply.is_none() {
         plan.notes = warnings::about(context, &plan, &past, prefix).await?;
-        return Ok(context.report.plan(&plan, &context.commands)?);
+        return Ok(context.show(plan).await?);
     }
     let run = Run::prepare(context, &plan, prefix).await?;
     if plan.writes.is_empty() && past.revision == plan.revision && run.revision_before > plan.revision {
@@ -208,6 +216,16 @@ impl Context<'_> {
     /// The place for the old values. Only `--apply` needs them.
     fn spool(&self) -> Result<Spool, Failure> {
         if self.flags.apply.is_some() { Spool::create() } else { Ok(Spool::discarding()) }
+    }
+
+    /// Prints a plan, with a note if the quota may stop it.
+    async fn show(&self, mut plan: Plan) -> Result<(), Failure> {
+        match quota::check(self, plan.writes.iter()).await {
+            Room::Enough => {}
+            Room::Unknown(warning) => plan.notes.insert(0, warning.to_owned()),
+            Room::Lacking(text) => plan.notes.insert(0, format!("--apply will refuse this plan: {text}")),
+        }
+        self.report.plan(&plan, &self.commands)
     }
 
     /// Refuses a past that is later than the plan. A file may have any revision, because its cluster may be another one.

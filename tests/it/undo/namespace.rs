@@ -14,33 +14,6 @@ pub struct Shop {
     pub site: Site,
 }
 
-macro_rules! scenarios {
-    ($($scenario:ident: $($rule:ident),*;)*) => {$(
-        mod $scenario {
-            use super::*;
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn passes() -> Result<()> {
-                for program in both() {
-                    super::$scenario(Shop::on(Site::of(program).await?).await?).await?;
-                }
-                Ok(())
-            }
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            #[ignore = "needs etcdctl with mutants, named by MUTANT_ETCDCTL_BIN"]
-            async fn catches_its_mutants() -> Result<()> {
-                let etcdctl = PathBuf::from(std::env::var_os("MUTANT_ETCDCTL_BIN").context("MUTANT_ETCDCTL_BIN is not set")?);
-                for mutant in ["", $(stringify!($rule)),*] {
-                    let site = Site { etcdctl: etcdctl.clone(), mutant, ..Site::of(Program::ours()).await? };
-                    let result = super::$scenario(Shop::on(site).await?).await;
-                    ensure!(result.is_ok() == mutant.is_empty(), "the mutant {mutant:?}: {result:?}");
-                }
-                Ok(())
-            }
-        }
-    )*};
-}
 scenarios! {
     a_prefix_writes_no_object: NotByPrefix;
     an_object_that_exists_stays: OnlyCreate;
@@ -55,7 +28,8 @@ scenarios! {
     an_owner_needs_a_new_controller_manager: NewManager;
 }
 
-async fn a_prefix_writes_no_object(shop: Shop) -> Result<()> {
+async fn a_prefix_writes_no_object(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let site = &shop.site;
     site.client.put("/elsewhere/secrets/shop/a", "k8s:enc:aesgcm:v1:key1:x").await?;
     let before = shop.delete_namespace().await?;
@@ -67,7 +41,8 @@ async fn a_prefix_writes_no_object(shop: Shop) -> Result<()> {
     Ok(())
 }
 
-async fn an_object_that_exists_stays(shop: Shop) -> Result<()> {
+async fn an_object_that_exists_stays(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let key = shop.add("configmaps", "settings", json!({"data": {"colour": "red"}})).await?;
     let lost = shop.add("configmaps", "lost", json!({})).await?;
     shop.delete_namespace().await?;
@@ -82,7 +57,8 @@ async fn an_object_that_exists_stays(shop: Shop) -> Result<()> {
     shop.has(&[&lost], &[]).await
 }
 
-async fn the_namespace_returns_active(shop: Shop) -> Result<()> {
+async fn the_namespace_returns_active(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let key = shop.add("configmaps", "settings", json!({})).await?;
     shop.begin_deletion().await?;
     let terminating = shop.site.revision().await?;
@@ -95,14 +71,16 @@ async fn the_namespace_returns_active(shop: Shop) -> Result<()> {
     shop.has(&[&key], &[]).await
 }
 
-async fn a_snapshot_of_another_cluster_is_refused(shop: Shop) -> Result<()> {
+async fn a_snapshot_of_another_cluster_is_refused(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     shop.site.run("etcdctl snapshot save other.db").await?;
     shop.delete_namespace().await?;
     shop.put("/registry/namespaces/kube-system", json!({"metadata": {"uid": "another"}})).await?;
     shop.site.refuses(&format!("{PLAN} --from other.db"), "another Kubernetes cluster").await.map(drop)
 }
 
-async fn only_objects_of_the_namespace_return(shop: Shop) -> Result<()> {
+async fn only_objects_of_the_namespace_return(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let own = shop.add("configmaps", "own", json!({})).await?;
     let foreign = shop.add("configmaps", "foreign", json!({"metadata": {"namespace": "other"}})).await?;
     let ending = shop
@@ -123,7 +101,8 @@ async fn only_objects_of_the_namespace_return(shop: Shop) -> Result<()> {
     shop.has(&[], &others).await
 }
 
-async fn each_object_has_its_own_revision_after_its_owner(shop: Shop) -> Result<()> {
+async fn each_object_has_its_own_revision_after_its_owner(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     shop.site.client.put("/registry/secrets/default/live", "k8s:enc:aesgcm:v1:key1:x").await?;
     shop.site.client.put("/registry/secrets/shop/a", "k8s:enc:aesgcm:v1:key1:y").await?;
     let dependent = shop.add("configmaps", "dependent", owned_by("owner")).await?;
@@ -138,7 +117,8 @@ async fn each_object_has_its_own_revision_after_its_owner(shop: Shop) -> Result<
     Ok(())
 }
 
-async fn generated_objects_and_orphans_stay_deleted(shop: Shop) -> Result<()> {
+async fn generated_objects_and_orphans_stay_deleted(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     shop.put("/registry/minions/node", json!({"metadata": {"uid": "node"}})).await?;
     let of_node = shop.add("configmaps", "of-node", owned_by("node")).await?;
     let deployment = shop.add("deployments", "web", json!({})).await?;
@@ -150,7 +130,8 @@ async fn generated_objects_and_orphans_stay_deleted(shop: Shop) -> Result<()> {
     shop.has(&[&deployment, &of_node], &[&set, &event, &orphan]).await
 }
 
-async fn services_and_jobs_go_into_manifests(shop: Shop) -> Result<()> {
+async fn services_and_jobs_go_into_manifests(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let spec = json!({"spec": {"selector": {"app": "web"}, "ports": [{"nodePort": 30080}]}});
     let service = shop.add("services/specs", "web", spec).await?;
     let endpoints = shop.add("services/endpoints", "web", json!({"subsets": []})).await?;
@@ -169,7 +150,8 @@ async fn services_and_jobs_go_into_manifests(shop: Shop) -> Result<()> {
     Ok(())
 }
 
-async fn a_claim_needs_its_volume(shop: Shop) -> Result<()> {
+async fn a_claim_needs_its_volume(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let mut claims = Vec::new();
     for (name, uid, policy) in [
         ("retained", "retained", "Retain"),
@@ -192,7 +174,8 @@ async fn a_claim_needs_its_volume(shop: Shop) -> Result<()> {
     shop.has(&[], &["/registry/persistentvolumes/gone"]).await
 }
 
-async fn only_readable_values_return(shop: Shop) -> Result<()> {
+async fn only_readable_values_return(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let current = "/registry/secrets/shop/current";
     let retired = "/registry/secrets/shop/retired";
     let other_id = "/registry/secrets/shop/other-id";
@@ -221,7 +204,8 @@ async fn only_readable_values_return(shop: Shop) -> Result<()> {
     shop.has(&[retired, other_id, &plain, &removed], &[&outdated, &undefined]).await
 }
 
-async fn an_owner_needs_a_new_controller_manager(shop: Shop) -> Result<()> {
+async fn an_owner_needs_a_new_controller_manager(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
     let lease = |holder: &str| json!({"spec": {"holderIdentity": holder, "leaseDurationSeconds": 1}});
     shop.put(LEASE, lease("host_old")).await?;
     let deployment = shop.add("deployments", "web", json!({})).await?;

@@ -1,10 +1,12 @@
 //! Writes a plan, and finds out which of its keys are back.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::ops::Range;
 
 use bytes::Bytes;
 use gocli::progress::Progress;
+use gotext::quote;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
@@ -12,6 +14,8 @@ use proto::etcdserverpb::response_op::Response;
 
 use super::history::{self, Events};
 use super::plan::{Kind, Plan, Write};
+use super::quota::{self, Room};
+use super::rule::Rule;
 use super::source::{self, SourceError, VALUES_AT_ONCE, Value};
 use super::spool::Spool;
 use super::{Context, namespace};
@@ -37,6 +41,8 @@ pub struct Run<'a> {
     pub revision_before: i64,
     /// One for each write.
     pub outcomes: Vec<Outcome>,
+    /// The positions of the writes whose keys have changed since the plan, as by an earlier run.
+    outdated: Vec<usize>,
     /// The steps that are left for the operator.
     pub next_steps: Vec<String>,
     /// True if one of these steps creates Services.
@@ -65,13 +71,35 @@ impl<'a> Run<'a> {
             _ => Outcome::Pending,
         };
         let outcomes = plan.writes.iter().map(outcome).collect();
-        Ok(Self { context, plan, revision_before, outcomes, next_steps: Vec::new(), lacks_services: false })
+        let now = context.cluster.state(prefix, revision_before).await?;
+        let is_outdated = |at: &usize| {
+            let write = &plan.writes[*at];
+            now.keys.get(&write.key).copied().unwrap_or_default() != write.guard
+        };
+        let outdated = (0..plan.writes.len()).filter(is_outdated).collect();
+        Ok(Self {
+            context,
+            plan,
+            revision_before,
+            outcomes,
+            outdated,
+            next_steps: Vec::new(),
+            lacks_services: false,
+        })
     }
 
     /// Sends the transactions, and prints the result.
     pub async fn write(mut self, spool: &mut Spool) -> Result<(), Failure> {
         let report = &self.context.report;
-        if self.outcomes.contains(&Outcome::Pending) {
+        let has_work = self.outcomes.contains(&Outcome::Pending);
+        self.judge_outdated(spool).await?;
+        if let Room::Lacking(text) =
+            quota::check(self.context, self.pending().map(|at| &self.plan.writes[at])).await
+        {
+            return Err(Failure::general(format!("this run has changed nothing: {text}")));
+        }
+        self.check_request_sizes(spool).await?;
+        if has_work {
             report.beginning(self.revision_before)?;
         }
         let mut signals = Signals::stop()?;
@@ -85,6 +113,62 @@ impl<'a> Run<'a> {
                 .insert(0, format!("A new plan shows the state of the keys that are not back:\n{command}"));
         }
         report.result(&self, error)
+    }
+
+    /// The positions of the writes that are still to be sent.
+    fn pending(&self) -> impl Iterator<Item = usize> {
+        (0..self.outcomes.len()).filter(|at| self.outcomes[*at] == Outcome::Pending)
+    }
+
+    /// Settles the writes whose guards would fail. The keys of an interrupted run must not count for the quota twice.
+    async fn judge_outdated(&mut self, spool: &mut Spool) -> Result<(), Failure> {
+        for positions in std::mem::take(&mut self.outdated).chunks(VALUES_AT_ONCE) {
+            let refused = self.read_pending(positions.iter().copied(), spool)?;
+            self.judge(&refused).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses the plan if a write is too large for a request. No member tells its limit. So this sends the largest writes, with a
+    /// guard that never holds, until a member accepts one.
+    async fn check_request_sizes(&mut self, spool: &mut Spool) -> Result<(), Failure> {
+        let Context { client, flags, commands, .. } = self.context;
+        let mut largest_first: Vec<usize> = self.pending().filter(|_| Rule::FitsRequest.holds()).collect();
+        largest_first.sort_by_key(|at| Reverse(self.plan.writes[*at].request_bytes()));
+        for at in largest_first {
+            let write = Write { guard: i64::MAX, ..self.plan.writes[at].clone() };
+            let value = write.value.map(|stored| spool.read(stored)).transpose()?;
+            let probe = pb::TxnRequest { success: vec![guarded(&write, value)], ..Default::default() };
+            let refusal = match client.txn_patiently(probe).await {
+                Err(error) if error.is_too_large() => error,
+                reply => return reply.map(drop).map_err(|error| source::failure(&error)),
+            };
+            if !flags.skip_too_large {
+                return Err(Failure::general(format!(
+                    "this run has changed nothing: {} needs a request of {} bytes ({refusal}). Raise --max-request-bytes of the \
+                     members and of this command, or go on without such values:\n{} --skip-too-large",
+                    quote(&write.key),
+                    write.request_bytes(),
+                    commands.apply(self.plan.past_revision, self.plan.revision)
+                )));
+            }
+            self.outcomes[at] = Outcome::NotBack(refusal.to_string());
+        }
+        Ok(())
+    }
+
+    /// The pending writes among these positions, with their values.
+    fn read_pending(
+        &self,
+        positions: impl Iterator<Item = usize>,
+        spool: &mut Spool,
+    ) -> Result<Vec<(usize, Option<Bytes>)>, Failure> {
+        let mut pending = Vec::new();
+        for at in positions.filter(|at| self.outcomes[*at] == Outcome::Pending) {
+            let value = self.plan.writes[at].value.map(|stored| spool.read(stored)).transpose()?;
+            pending.push((at, value));
+        }
+        Ok(pending)
     }
 
     async fn send_all(&mut self, spool: &mut Spool) -> Result<(), Failure> {
@@ -107,11 +191,7 @@ impl<'a> Run<'a> {
 
     /// Sends one transaction. Returns the refusal, if the transaction is too large.
     async fn send(&mut self, range: Range<usize>, spool: &mut Spool) -> Result<Option<String>, Failure> {
-        let mut sent = Vec::new();
-        for at in range.filter(|at| self.outcomes[*at] == Outcome::Pending) {
-            let value = self.plan.writes[at].value.map(|stored| spool.read(stored)).transpose()?;
-            sent.push((at, value));
-        }
+        let sent = self.read_pending(range, spool)?;
         if sent.is_empty() {
             return Ok(None);
         }

@@ -36,7 +36,12 @@ impl Commands {
                 flag("before-deletion-of-namespace", namespace.name()),
             ),
         };
-        let switches = [("--changed", flags.changed), ("--created", flags.created), ("--force", flags.force)];
+        let switches = [
+            ("--changed", flags.changed),
+            ("--created", flags.created),
+            ("--force", flags.force),
+            ("--skip-too-large", flags.skip_too_large),
+        ];
         let switches = switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned());
         let from = flags.from.as_ref().map(|path| flag("from", path));
         let key_file = flags.keys.path().map(|path| flag("archive-key-file", path));
@@ -63,6 +68,11 @@ impl Commands {
     /// The command that deletes a key.
     pub fn delete(&self, key: &[u8]) -> String {
         format!("{} -- {}", self.line("del", []), shell_word(key))
+    }
+
+    /// The command that sets the quota of all members.
+    pub fn set_quota(&self, mebibytes: u64) -> String {
+        self.line(&format!("quota set {mebibytes}MiB"), [])
     }
 
     /// Says how to get keys from before the last compaction. The last line is a command.

@@ -83,7 +83,7 @@ pub async fn undo(context: &Context<'_>, namespace: &Namespace) -> Result<(), So
         if planned.has_owners {
             planned.plan.notes.push(manager::restart_advice(manager.as_ref()));
         }
-        return Ok(context.report.plan(&planned.plan, &context.commands)?);
+        return Ok(context.show(planned.plan).await?);
     }
     if let Some(manager) = manager.filter(|_| planned.has_owners && Rule::NewManager.holds()) {
         manager.await_other_holder(&context.client).await?;

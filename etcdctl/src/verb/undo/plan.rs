@@ -9,7 +9,7 @@ use super::spool::Stored;
 /// etcd allows 128 operations by default, and each guarded write needs one more for its own transaction.
 const WRITES_MAX: usize = 127;
 /// etcd allows requests of 1.5 MiB by default.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
+pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// The most bytes that the messages around one write need.
 const OVERHEAD: usize = 64;
 
@@ -58,6 +58,11 @@ pub struct LeftOut {
 }
 
 impl Write {
+    /// The most bytes that the write needs in a request. Its guard repeats the key.
+    pub fn request_bytes(&self) -> usize {
+        OVERHEAD + 2 * self.key.len() + self.value.map_or(0, |value| value.len)
+    }
+
     /// The difference that the write undoes.
     pub fn kind(&self) -> Kind {
         match self.value {
@@ -85,7 +90,7 @@ impl Plan {
         let mut transactions: Vec<Range<usize>> = Vec::new();
         let mut bytes = 0;
         for (at, write) in self.writes.iter().enumerate() {
-            let needed = OVERHEAD + 2 * write.key.len() + write.value.map_or(0, |value| value.len);
+            let needed = write.request_bytes();
             bytes += needed;
             match transactions.last_mut() {
                 Some(last) if last.len() < writes_max && bytes <= REQUEST_BYTES_MAX => last.end += 1,

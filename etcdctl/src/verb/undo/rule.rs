@@ -35,6 +35,10 @@ pub enum Rule {
     NewManager,
     /// The conditions of the plan are checked again before the first write.
     CheckAgain,
+    /// The plan must fit the storage quota.
+    FitsQuota,
+    /// Each write must fit a request.
+    FitsRequest,
 }
 
 impl Rule {
