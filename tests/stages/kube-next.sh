@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# the next release of kube-apiserver, and its model checks of the storage layer and the watch cache
+# the next release of kube-apiserver, the decoder's schema, and the model checks of the storage layer and the watch cache
 
-count() { echo $(($(count_tests tests/kube/compressed_test.go) + 2)); }
+count() { echo $(($(count_tests tests/kube/compressed_test.go tests/kube/schema) + 2)); }
 
 correctness() {
     local module package program
@@ -23,5 +23,6 @@ run() {
     # This reads all of Kubernetes, which takes too long for the stage `kube`.
     go vet -C tests/kube ./apiserver
     go_tests tests/kube | each --jobs 2 --only '^TestCompressed$' --only '^TestScenario$' go
+    GOTOOLCHAIN=auto go_tests tests/kube/schema | each go
     correctness
 }

@@ -202,6 +202,7 @@ mod tests {
         let numbers: Vec<u32> =
             builtin().fields("resource/v1.Device").iter().map(|field| field.number).collect();
         assert!(numbers.contains(&13) && numbers.contains(&14), "{numbers:?}");
+        assert!(builtin().fields("core/v1.PodStatus").iter().any(|field| field.name == Some("volumeHealth")));
     }
 
     #[test]

@@ -1,7 +1,9 @@
 // Command schema generates the data of etcdctl/k8s about Kubernetes' built-in kinds, from Kubernetes' own Go types:
 //
-//	go run ./schema table   > ../../etcdctl/k8s/src/schema.txt
-//	go run ./schema objects > ../../etcdctl/k8s/testdata/objects.txt
+//	go run . table   > ../../../etcdctl/k8s/src/schema.txt
+//	go run . objects > ../../../etcdctl/k8s/testdata/objects.txt
+//
+// It is a module of its own, so that it can follow the newest Kubernetes, and the Go that this one needs.
 //
 // The table has each kind and the types of its fields, with the number and the JSON name of every field. The objects
 // are test data for the reader of the table: an empty object of every kind, and full objects of common kinds. Each
