@@ -30,10 +30,13 @@ macro_rules! scenarios {
 }
 
 mod archive;
+mod incidents;
 mod limits;
 mod model;
 mod namespace;
 mod prefix;
+mod shop;
+mod volumes;
 
 use std::path::PathBuf;
 use std::process::Stdio;

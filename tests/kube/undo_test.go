@@ -29,7 +29,7 @@ func TestUndo(t *testing.T) {
 	s.compact(t)
 	others := s.shell(t, outside)
 
-	printed := manualCommands(t)
+	printed := manualCommands(t, "--k8s-namespace")
 	s.shell(t, strings.Replace(printed[0], "file:///archive", s.archive, 1))
 	plan := s.shell(t, printed[1])
 	t.Log(plan)
@@ -58,7 +58,7 @@ func TestUndo(t *testing.T) {
 		if after := s.shell(t, outside); after != others {
 			t.Fatalf("other objects before:\n%s\nafter:\n%s", others, after)
 		}
-		s.shell(t, "kubectl get -A $(kubectl api-resources --verbs=list -o name | paste -sd,) -o name")
+		s.listAll(t)
 		_, err := s.try("kubectl create service nodeport rival --tcp=80 --node-port=30080")
 		if err == nil || !strings.Contains(err.Error(), "already allocated") {
 			t.Fatal("the node port is not reserved:", err)
@@ -74,15 +74,9 @@ func TestUndo(t *testing.T) {
 }
 
 func fillShop(t *testing.T, s *undoSite) {
-	pods := func(name string) string {
-		return fmt.Sprintf(`selector: {matchLabels: {app: %s}}, template: {metadata: {labels: {app: %[1]s}},
-			spec: {containers: [{name: main, image: none}]}}`, name)
-	}
 	s.create(t,
 		`{apiVersion: v1, kind: Secret, metadata: {name: elsewhere}, stringData: {a: b}}`,
-		`{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: gizmos.example.com}, spec: {
-			group: example.com, scope: Namespaced, names: {kind: Gizmo, plural: gizmos}, versions: [{name: v1, served: true,
-			storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}`,
+		definition("Gizmo", "Namespaced"),
 		volume("kept", "Retain"),
 		`{apiVersion: v1, kind: Namespace, metadata: {name: shop}}`,
 		`{apiVersion: apps/v1, kind: Deployment, metadata: {name: web, namespace: shop}, spec: {replicas: 2, `+pods("web")+`}}`,
@@ -102,19 +96,17 @@ func fillShop(t *testing.T, s *undoSite) {
 	}
 }
 
-// manualCommands returns the five commands of the manual for a namespace, without their comments.
-func manualCommands(t *testing.T) []string {
+// manualCommands returns the lines of the first block of the manual that has this text, without their comments.
+func manualCommands(t *testing.T, text string) []string {
 	page, err := os.ReadFile("../../server/docs/undo.md")
 	must(t, err)
-	comment := regexp.MustCompile(` +# .*`)
+	decoration := regexp.MustCompile(`(?m)^ +| +# .*`)
 	for _, paragraph := range strings.Split(string(page), "\n\n") {
-		paragraph = comment.ReplaceAllString(paragraph, "")
-		lines := strings.Split(strings.ReplaceAll(paragraph, "    ", ""), "\n")
-		if strings.Contains(paragraph, "--k8s-namespace") && len(lines) == 5 {
-			return lines
+		if strings.HasPrefix(paragraph, "    ") && strings.Contains(paragraph, text) {
+			return strings.Split(strings.TrimSpace(decoration.ReplaceAllString(paragraph, "")), "\n")
 		}
 	}
-	t.Fatal("the manual has no five commands for a namespace")
+	t.Fatal("the manual has no block with", text)
 	return nil
 }
 

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Patroni with PostgreSQL, Vault and a Kubernetes control plane, on three members that are killed in turn; undo with Kubernetes; the Erlang client
 
-count() { echo $(($(count_tests tests/kube/{software,undo,undo_harms}_test.go) + 1)); }
+count() { echo $(($(count_tests tests/kube/software_test.go 'tests/kube/undo*') + 1)); }
 
 # Debian has eetcd only as a part of RabbitMQ.
 use_eetcd() {
@@ -32,6 +32,7 @@ run() {
     fi
     go_modules tests/kube || skip software "cannot download the modules of Kubernetes"
     KUBECTL_BIN=$(conda_program kubectl kubernetes-client=1.34.3) || skip software "micromamba cannot install kubectl"
+    use_helm || skip software "micromamba cannot install Helm"
     export KUBECTL_BIN SOFTWARE_DIR=$software/bin
     # In a network of their own, the programs reach only each other.
     go_tests tests/kube | grep -E '\^Test(Software|Undo.*)\$' | sed "s|&& |&../own-network |" | each go

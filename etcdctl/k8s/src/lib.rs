@@ -19,21 +19,27 @@
 //! depends only on the size of the input, which unpacks to at most 2 MiB.
 
 mod compressed;
+mod definition;
 mod dump;
 mod entry;
 mod envelope;
-pub mod namespace;
+mod layout;
 mod object;
 mod place;
 mod schema;
 mod special;
+mod stored;
 mod time;
 mod wire;
 mod yaml;
 
+pub use self::definition::to_served_version;
 pub use self::entry::{Entry, Options};
 pub use self::envelope::{Decoded, Form, decode, encryption_key, is_stored_object};
+pub use self::layout::{Layout, check_namespace};
 pub use self::place::Place;
+pub use self::stored::{Object, Owner};
+pub use self::time::rfc3339;
 pub use self::wire::DecodeError;
 pub use self::yaml::document as yaml_document;
 

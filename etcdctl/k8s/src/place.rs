@@ -12,6 +12,15 @@ pub struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
+    /// The resource of Namespaces.
+    pub const NAMESPACES: &'static str = "namespaces";
+    /// The resource of CustomResourceDefinitions.
+    pub const DEFINITIONS: &'static str = "apiextensions.k8s.io/customresourcedefinitions";
+    /// The resource of PersistentVolumes.
+    pub const VOLUMES: &'static str = "persistentvolumes";
+    /// The resource of PersistentVolumeClaims.
+    pub const CLAIMS: &'static str = "persistentvolumeclaims";
+
     /// `None`: the key is not that of an object.
     pub fn parse(path: &'a [u8]) -> Option<Self> {
         let path = str::from_utf8(path).ok()?;
@@ -29,7 +38,13 @@ impl<'a> Place<'a> {
     /// The name of the CustomResourceDefinition. `None`: the resource is built in.
     pub fn definition(&self) -> Option<String> {
         let (group, plural) = self.resource.split_once('/').filter(|(group, _)| group.contains('.'))?;
-        Some(format!("{plural}.{group}"))
+        let is_built_in = ["apiextensions.k8s.io", "apiregistration.k8s.io"].contains(&group);
+        (!is_built_in).then(|| format!("{plural}.{group}"))
+    }
+
+    /// Returns true for the Namespace with this name, and for the objects in it.
+    pub fn is_of_namespace(&self, name: &str) -> bool {
+        self.namespace == Some(name) || self.resource == Self::NAMESPACES && self.name == name
     }
 
     /// Returns true for resources whose objects Kubernetes itself creates and deletes all the time.
@@ -45,6 +60,15 @@ impl<'a> Place<'a> {
             "controllerrevisions",
         ];
         SHORT_LIVED.contains(&self.resource)
+    }
+}
+
+impl std::fmt::Display for Place<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.namespace {
+            Some(namespace) => write!(f, "{}/{namespace}/{}", self.resource, self.name),
+            None => write!(f, "{}/{}", self.resource, self.name),
+        }
     }
 }
 

@@ -16,8 +16,8 @@
 mod apply;
 mod commands;
 mod history;
+mod kubernetes;
 mod listing;
-mod namespace;
 mod plan;
 mod prefix;
 mod quota;
@@ -32,10 +32,11 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use etcdutl::keys::KeyFile;
+use k8s::Layout;
 
 use self::apply::Run;
 use self::commands::Commands;
-use self::namespace::Namespace;
+use self::kubernetes::{ObjectName, Subject, Target};
 use self::plan::Plan;
 use self::quota::Room;
 use self::report::Report;
@@ -51,11 +52,15 @@ pub const ABOUT: &str = "Puts deleted keys back, from the history of the cluster
     etcdctl undo --prefix /shop/                    lists the last deletions and changes
     etcdctl undo --prefix /shop/ --rev 41           shows the plan for going back to revision 41
     etcdctl undo --prefix /shop/ --from backup.db   the same, from a snapshot file or an object
-    etcdctl undo --k8s-namespace shop               the plan for a deleted namespace of Kubernetes
+    etcdctl undo --k8s                              lists the last incidents in Kubernetes
+    etcdctl undo --k8s --rev 41                     shows the plan for one of them
+    etcdctl undo --k8s-namespace shop               the plan for all deleted objects of a namespace
+    etcdctl undo --k8s-object secret/shop/password  the plan for one object
 
 Nothing changes without --apply. The last line of a plan is the command that applies it. A key that somebody has
 written since the plan stays as it is, and is reported. A second run completes an interrupted one. Keys with a
-lease do not come back. The exit status is 0 if all keys of the plan are back, and 1 otherwise.
+lease do not come back. The exit status is 0 if all keys of the plan are back and no object is marked
+LOST, and 1 otherwise.
 
 With --apply, the old values need room in TMPDIR or /var/tmp.";
 
@@ -64,6 +69,11 @@ With --apply, the old values need room in TMPDIR or /var/tmp.";
 pub struct Undo {
     #[arg(long, value_name = "string", help = "put back keys with this prefix")]
     prefix: Option<OsString>,
+    #[arg(long, help = "list the incidents in Kubernetes; with --rev, put back the objects of one")]
+    k8s: bool,
+    #[arg(long, value_name = "string")]
+    #[arg(help = "put back one object of Kubernetes: KIND/NAMESPACE/NAME, or KIND/NAME")]
+    k8s_object: Option<String>,
     #[arg(long, value_name = "string", help = "put back this namespace of Kubernetes, with its objects")]
     k8s_namespace: Option<String>,
     #[arg(long, value_name = "string")]
@@ -71,6 +81,9 @@ pub struct Undo {
     etcd_prefix: Option<String>,
     #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64), help = "go back to this revision")]
     rev: Option<i64>,
+    #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64))]
+    #[arg(help = "with --k8s and --rev, take all deletions up to this revision for one incident")]
+    until: Option<i64>,
     #[arg(long, value_name = "string", help = "read the old keys from this snapshot file or object")]
     from: Option<OsString>,
     #[command(flatten)]
@@ -94,7 +107,7 @@ pub struct Undo {
 #[derive(Debug)]
 enum Scope {
     Prefix(Bytes),
-    Namespace(Namespace),
+    Kubernetes(Subject),
 }
 
 /// The parts of one run of the command.
@@ -131,6 +144,17 @@ impl Undo {
                 "--rev={revision} is a future revision: the cluster is at {now}"
             )));
         }
+        if let Scope::Kubernetes(subject) = &scope {
+            match kubernetes::print_rescue(&client, subject, &report).await {
+                Ok(()) => {}
+                Err(SourceError::Other(failure)) => return Err(failure),
+                Err(SourceError::Compacted(_)) => {
+                    return Err(Failure::general(
+                        "a compaction has ended the search for volumes: run the command again",
+                    ));
+                }
+            }
+        }
         let file = self.from.as_ref().map(|path| Source::open_file(path, &self.keys)).transpose()?;
         let cluster = Source::Cluster(client.clone());
         let revision = self.apply.unwrap_or(now);
@@ -141,7 +165,7 @@ impl Undo {
                 listing::print(&context, prefix).await
             }
             Scope::Prefix(prefix) => undo_prefix(&context, prefix).await,
-            Scope::Namespace(namespace) => namespace::undo(&context, namespace).await,
+            Scope::Kubernetes(subject) => kubernetes::undo(&context, subject).await,
         };
         match done {
             Ok(()) => Ok(()),
@@ -161,20 +185,44 @@ impl Undo {
         if self.rev.is_some_and(|revision| revision < 1) || self.apply.is_some_and(|revision| revision < 1) {
             return refuse("--rev and --apply need a revision of 1 or more");
         }
-        let lacks_past = self.rev.is_none() && self.from.is_none();
-        match (&self.prefix, &self.k8s_namespace) {
-            (None, None) => refuse("undo needs --prefix or --k8s-namespace"),
-            (Some(_), Some(_)) => refuse("--prefix and --k8s-namespace exclude each other"),
-            (Some(_), None) if self.force || self.etcd_prefix.is_some() => {
-                refuse("--force and --etcd-prefix need --k8s-namespace")
-            }
-            (Some(_), None) if lacks_past && self.apply.is_some() => refuse("--apply needs --rev or --from"),
-            (Some(prefix), None) => Ok(Scope::Prefix(super::bytes(prefix.clone()))),
-            (None, Some(_)) if self.changed || self.created => {
-                refuse("--changed and --created need --prefix: in a namespace, undo only creates objects")
-            }
-            (None, Some(name)) => Namespace::new(name, self.etcd_prefix.as_deref()).map(Scope::Namespace),
+        let selectors =
+            [self.prefix.is_some(), self.k8s, self.k8s_namespace.is_some(), self.k8s_object.is_some()];
+        match selectors.into_iter().filter(|is_set| *is_set).count() {
+            0 => return refuse("undo needs --prefix, --k8s, --k8s-namespace or --k8s-object"),
+            1 => {}
+            _ => return refuse("--prefix, --k8s, --k8s-namespace and --k8s-object exclude each other"),
         }
+        if self.until.is_some_and(|until| !self.k8s || self.rev.is_none_or(|revision| revision >= until)) {
+            return refuse("--until needs --k8s, and an earlier revision in --rev");
+        }
+        let is_applied_without_rev = self.apply.is_some() && self.rev.is_none();
+        match &self.prefix {
+            Some(_) if self.force || self.etcd_prefix.is_some() => {
+                refuse("--force and --etcd-prefix are for objects of Kubernetes, and not for --prefix")
+            }
+            Some(_) if is_applied_without_rev && self.from.is_none() => {
+                refuse("--apply needs --rev or --from")
+            }
+            Some(prefix) => Ok(Scope::Prefix(super::bytes(prefix.clone()))),
+            None if self.changed || self.created => {
+                refuse("--changed and --created need --prefix: in Kubernetes, undo only creates objects")
+            }
+            None if is_applied_without_rev && self.k8s => refuse("--apply needs the --rev of an incident"),
+            None => {
+                let layout = Layout::new(self.etcd_prefix.as_deref());
+                Ok(Scope::Kubernetes(Subject { layout, target: self.target()? }))
+            }
+        }
+    }
+
+    fn target(&self) -> Result<Target, Failure> {
+        if let Some(name) = &self.k8s_namespace {
+            k8s::check_namespace(name).map_err(Failure::args)?;
+            return Ok(Target::Namespace(name.clone()));
+        }
+        self.k8s_object
+            .as_deref()
+            .map_or(Ok(Target::Incident), |name| ObjectName::parse(name).map(Target::Object))
     }
 }
 
@@ -183,7 +231,7 @@ impl Scope {
     fn prefix(&self) -> &[u8] {
         match self {
             Self::Prefix(prefix) => prefix,
-            Self::Namespace(namespace) => namespace.root().as_bytes(),
+            Self::Kubernetes(subject) => subject.layout.root().as_bytes(),
         }
     }
 }

@@ -12,19 +12,16 @@ use bytes::Bytes;
 use gocli::failure::Failure;
 use gocli::output::print_line;
 use gotext::quote;
-use k8s::namespace;
+use k8s::Layout;
 use objects::Store;
 
-use self::tracker::Tracker;
+use self::tracker::{Keys, Objects, Tracker};
 use crate::archive::choices;
 use crate::archive::read::{Bars, workspace};
-use crate::mistakes::{self, Mistake};
+use crate::mistakes::Mistake;
 use crate::object;
 use gotext::shell_word;
 
-/// The search covers at least this many milliseconds. Otherwise a routine deletion after the newest base backup
-/// would hide the mistake before it.
-const SPAN_MIN: u64 = 3_600_000;
 /// The number of deletions that are printed.
 const SHOWN_MAX: usize = 6;
 
@@ -45,7 +42,7 @@ pub(crate) struct Search {
 #[derive(Debug)]
 pub(crate) enum Subject {
     Prefix(Bytes),
-    Namespace { root: String, name: String },
+    Namespace { layout: Layout, name: String },
 }
 
 /// The result of a search.
@@ -69,9 +66,8 @@ impl Search {
                 "--before-deletion-of and --before-deletion-of-namespace exclude each other",
             )),
             (None, Some(name)) => {
-                namespace::check_name(&name).map_err(Failure::args)?;
-                let root = namespace::root(self.etcd_prefix.as_deref());
-                Ok(Some(Subject::Namespace { root, name }))
+                k8s::check_namespace(&name).map_err(Failure::args)?;
+                Ok(Some(Subject::Namespace { layout: Layout::new(self.etcd_prefix.as_deref()), name }))
             }
             _ if self.etcd_prefix.is_some() => {
                 Err(Failure::args("--etcd-prefix needs --before-deletion-of-namespace"))
@@ -124,42 +120,35 @@ impl Subject {
     pub(crate) fn undo_command(&self, file: &Path) -> String {
         let flags = match self {
             Self::Prefix(prefix) => format!("--prefix={}", shell_word(prefix)),
-            Self::Namespace { root, name } if *root == namespace::root(None) => {
+            Self::Namespace { layout, name } if *layout == Layout::new(None) => {
                 format!("--k8s-namespace={name}")
             }
-            Self::Namespace { root, name } => {
-                format!("--k8s-namespace={name} --etcd-prefix={}", shell_word(root.as_bytes()))
+            Self::Namespace { layout, name } => {
+                format!("--k8s-namespace={name} --etcd-prefix={}", shell_word(layout.root()))
             }
         };
         format!("etcdctl undo {flags} --from={}", shell_word(file.as_os_str().as_encoded_bytes()))
     }
 
     async fn search(&self, mut sections: Sections<'_>) -> Result<Found, Refusal> {
-        let (prefix, namespace_key) = match self {
-            Self::Prefix(prefix) => (&prefix[..], None),
-            Self::Namespace { root, name } => (root.as_bytes(), Some(namespace::key(root, name))),
+        let (prefix, mut tracker): (_, Box<dyn Tracker>) = match self {
+            Self::Prefix(prefix) => (&prefix[..], Box::new(Keys::default())),
+            Self::Namespace { layout, name } => {
+                (layout.root().as_bytes(), Box::new(Objects::new(layout, name)))
+            }
         };
         let mut found = Found { branch: None, mistakes: Vec::new(), from: 0, to: 0, gaps: Vec::new() };
-        let mut tracker = Tracker::new(self);
         let mut bars = Bars::new();
         let mut progress = |phase, done, of| bars.set(phase, done, of);
         while let Some(section) =
             sections.read_next(prefix, &mut |change| tracker.add(&change), &mut progress).await?
         {
-            tracker.end_section();
-            found.mistakes =
-                mistakes::rank(tracker.deletions(), namespace_key.as_ref().map(String::as_bytes));
+            found.mistakes = tracker.end_section();
             found.branch = Some(section.base.branch);
             found.from = section.base.at.time;
             found.to = found.to.max(section.end_time);
             found.gaps.extend(section.gap_after);
-            let is_enough = match &namespace_key {
-                Some(key) if !tracker.is_alive_at_end(key.as_bytes()) => {
-                    found.mistakes.first().is_some_and(|mistake| mistake.lacks_namespace)
-                }
-                _ => !found.mistakes.is_empty() && found.to.saturating_sub(found.from) >= SPAN_MIN,
-            };
-            if is_enough {
+            if tracker.is_enough(&found.mistakes, found.to.saturating_sub(found.from)) {
                 break;
             }
         }

@@ -40,6 +40,7 @@ pub mod file;
 pub mod get;
 #[cfg(feature = "state")]
 pub mod hashkv;
+pub mod incidents;
 pub mod keys;
 pub mod list;
 #[cfg(feature = "state")]

@@ -1,6 +1,6 @@
 //! The search for a deletion in the archive.
 
-use super::namespace::{NAMESPACE, Shop};
+use super::shop::{NAMESPACE, Shop};
 use super::*;
 
 /// A member with an archive that has begun.
@@ -123,4 +123,30 @@ async fn the_search_reports_a_gap() -> Result<()> {
     let choice = cut.stderr.lines().last().unwrap_or_default();
     site.run(choice.trim()).await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incident_is_found_in_the_history_of_an_exported_snapshot() -> Result<()> {
+    let archive = tempfile::tempdir()?;
+    let shop = Shop::on(archiving(&archive, "24h").await?).await?;
+    let settings = shop.add("configmaps", "settings", serde_json::json!({})).await?;
+    shop.delete_namespace().await?;
+    await_archive(&shop.site).await?;
+    let after = shop.site.run("date -u +%FT%T.%3NZ").await?;
+    await_archive(&shop.site).await?;
+    await_archive(&shop.site).await?;
+    shop.site.compact().await?;
+    let advice = shop
+        .site
+        .run("etcdctl undo --k8s")
+        .await?
+        .stdout
+        .replace("=TIME", &format!("={}", after.last_line()));
+    let [.., export, list] = advice.lines().collect::<Vec<_>>()[..] else {
+        anyhow::bail!("no commands in {advice}")
+    };
+    shop.site.run(export).await?;
+    let listing = shop.site.run(list).await?;
+    shop.site.run(&shop.site.plan(listing.last_line()).await?).await?;
+    shop.has(&[NAMESPACE, &settings], &[]).await
 }

@@ -1,18 +1,10 @@
 //! The rules of `undo --k8s-namespace`, on objects in JSON without Kubernetes. Each scenario must catch the mutants of its
 //! rules.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::shop::{LEASE, NAMESPACE, PLAN, Shop, owned_by};
 use super::*;
-
-pub const NAMESPACE: &str = "/registry/namespaces/shop";
-const LEASE: &str = "/registry/leases/kube-system/kube-controller-manager";
-const PLAN: &str = "etcdctl undo --k8s-namespace shop";
-
-/// A cluster with the namespace `shop`.
-pub struct Shop {
-    pub site: Site,
-}
 
 scenarios! {
     a_prefix_writes_no_object: NotByPrefix;
@@ -26,6 +18,10 @@ scenarios! {
     a_claim_needs_its_volume: NeedsVolume, CheckAgain;
     only_readable_values_return: OnlyReadable;
     an_owner_needs_a_new_controller_manager: NewManager;
+    the_replica_sets_of_a_deployment_return: ReplicaSetsReturn;
+    nothing_goes_into_a_namespace_that_stays_deleted: NeedsContainer;
+    the_manifest_for_a_live_object_keeps_its_owners: KeepLiveOwners;
+    an_object_that_is_still_being_deleted_is_lost: StillDeleting;
 }
 
 async fn a_prefix_writes_no_object(site: Site) -> Result<()> {
@@ -96,7 +92,7 @@ async fn only_objects_of_the_namespace_return(site: Site) -> Result<()> {
     for key in others {
         shop.site.delete(key).await?;
     }
-    shop.undo().await?;
+    shop.undo_in_part(PLAN).await?;
     shop.has(&[&own], &[&foreign, &ending, "/registry/configmaps/shop/damaged"]).await?;
     shop.has(&[], &others).await
 }
@@ -122,12 +118,13 @@ async fn generated_objects_and_orphans_stay_deleted(site: Site) -> Result<()> {
     shop.put("/registry/minions/node", json!({"metadata": {"uid": "node"}})).await?;
     let of_node = shop.add("configmaps", "of-node", owned_by("node")).await?;
     let deployment = shop.add("deployments", "web", json!({})).await?;
-    let set = shop.add("replicasets", "web-1", owned_by("web")).await?;
+    let pod = shop.add("pods", "web-1", owned_by("web")).await?;
     let event = shop.add("events", "event", json!({})).await?;
     let orphan = shop.add("configmaps", "orphan", owned_by("gone")).await?;
     shop.delete_namespace().await?;
-    shop.undo().await?;
-    shop.has(&[&deployment, &of_node], &[&set, &event, &orphan]).await
+    let applied = shop.undo_in_part(PLAN).await?;
+    ensure!(!applied.stdout.contains("-jobs.yaml"), "{applied:#?}");
+    shop.has(&[&deployment, &of_node], &[&pod, &event, &orphan]).await
 }
 
 async fn services_and_jobs_go_into_manifests(site: Site) -> Result<()> {
@@ -197,10 +194,10 @@ async fn only_readable_values_return(site: Site) -> Result<()> {
     let plain = shop.add("secrets", "plain", json!({})).await?;
     let removed = shop.add("cronjobs", "removed", json!({"apiVersion": "batch/v1beta1"})).await?;
     let before = shop.delete_namespace().await?;
-    let applied = shop.undo().await?;
+    let applied = shop.undo_in_part(PLAN).await?;
     shop.has(&[current, &stored], &[retired, other_id, &outdated, &undefined, &plain, &removed]).await?;
     ensure!(applied.stdout.contains(&format!("# etcdctl del -- {current}\n")), "{applied:#?}");
-    shop.site.run(&shop.site.plan(&format!("{PLAN} --rev {before} --force")).await?).await?;
+    shop.undo_in_part(&format!("{PLAN} --rev {before} --force")).await?;
     shop.has(&[retired, other_id, &plain, &removed], &[&outdated, &undefined]).await
 }
 
@@ -220,6 +217,118 @@ async fn an_owner_needs_a_new_controller_manager(site: Site) -> Result<()> {
     shop.has(&[&deployment], &[]).await
 }
 
+/// Regression: a paused Deployment got no Pods, and a stuck rollout only those of its broken image.
+async fn the_replica_sets_of_a_deployment_return(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
+    let set_of = |owner: &str| {
+        let mut set = owned_by(owner);
+        set["kind"] = "ReplicaSet".into();
+        set["spec"] = json!({"replicas": 2});
+        set
+    };
+    let paused = shop.add("deployments", "paused", json!({"spec": {"paused": true}})).await?;
+    let serving = shop.add("replicasets", "serving", set_of("paused")).await?;
+    let remade = shop.add("replicasets", "remade", set_of("paused")).await?;
+    shop.add("deployments", "rolled-on", json!({"spec": {"template": "old"}})).await?;
+    let outdated = shop.add("replicasets", "outdated", set_of("rolled-on")).await?;
+    let before = shop.delete(&[&paused, &serving, &remade, &outdated]).await?;
+    shop.add("deployments", "rolled-on", json!({"spec": {"template": "new"}})).await?;
+    let apply = shop.site.plan(&format!("{PLAN} --rev {before}")).await?;
+    // The controller is faster than `undo`.
+    let mut rival = set_of("paused");
+    rival["metadata"]["uid"] = "new".into();
+    shop.add("replicasets", "remade", rival).await?;
+    shop.site.run(&apply).await?;
+    shop.has(&[&paused, &serving], &[&outdated]).await
+}
+
+/// Regression: the objects were written without their Namespace, and the status was 0.
+async fn nothing_goes_into_a_namespace_that_stays_deleted(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
+    shop.define("tenants").await?;
+    let tenant = shop.add_in(None, "example.com/tenants", "team", json!({})).await?;
+    shop.add_in(None, "namespaces", "shop", owned_by("team")).await?;
+    let settings = shop.add("configmaps", "settings", json!({})).await?;
+    shop.delete(&[&tenant]).await?;
+    shop.delete_namespace().await?;
+    shop.undo_in_part("etcdctl undo --k8s-object=cm/shop/settings").await?;
+    let refusal = shop.site.refuses(PLAN, "writes nothing into it").await?;
+    let listing = shop.site.run(refusal.lines().last().context("no command")?).await?;
+    shop.site.run(&shop.site.plan(listing.last_line()).await?).await?;
+    shop.has(&[&tenant, NAMESPACE, &settings], &[]).await
+}
+
+async fn the_manifest_for_a_live_object_keeps_its_owners(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
+    shop.add("configmaps", "settings", owned_by("old-owner")).await?;
+    shop.add("configmaps", "fixed", json!({"immutable": true, "data": "old"})).await?;
+    let before = shop.site.revision().await?;
+    let mut live = owned_by("new-owner");
+    live["data"] = "new".into();
+    shop.add("configmaps", "settings", live).await?;
+    shop.add("configmaps", "fixed", json!({"metadata": {"uid": "new"}, "immutable": true, "data": "new"}))
+        .await?;
+    let applied = shop.site.run(&shop.site.plan(&format!("{PLAN} --rev {before}")).await?).await?;
+    ensure!(applied.last_line().contains("2 existing objects with differences"), "{applied:#?}");
+    let changed = shop.manifests("changed").await?;
+    ensure!(changed.contains("new-owner") && !changed.contains("old-owner"), "{changed}");
+    // `kubectl replace` would fail.
+    ensure!(!changed.contains("fixed") && shop.manifests("review").await?.contains("fixed"), "{changed}");
+    Ok(())
+}
+
+async fn an_object_that_is_still_being_deleted_is_lost(site: Site) -> Result<()> {
+    let shop = Shop::on(site).await?;
+    shop.add("configmaps", "held", json!({})).await?;
+    shop.add("configmaps", "held", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}))
+        .await?;
+    let applied = shop.undo_in_part(PLAN).await?;
+    ensure!(applied.stdout.contains("is still deleting it"), "{applied:#?}");
+    Ok(())
+}
+
+/// Regression: after `helm uninstall` and the deletion of the namespace, `undo` put an empty namespace back, and said "Complete".
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletions_before_that_of_the_namespace_are_undone_or_named() -> Result<()> {
+    let shop = Shop::on(Site::of(Program::ours()).await?).await?;
+    let early = shop.add("configmaps", "early", json!({})).await?;
+    let settings = shop.add("configmaps", "settings", json!({})).await?;
+    let record = |status| json!({"metadata": {"labels": {"owner": "helm", "status": status}}});
+    let release = shop.add("secrets", "release", record("deployed")).await?;
+    shop.set_clock(0).await?;
+    let before = shop.delete(&[&early]).await?;
+    shop.set_clock(1).await?;
+    shop.add("secrets", "release", record("uninstalling")).await?;
+    shop.delete(&[&settings, &release]).await?;
+    shop.delete_namespace().await?;
+
+    let applied = shop.undo().await?;
+    shop.has(&[NAMESPACE, &settings], &[&early]).await?;
+    ensure!(shop.site.value(&release).await?.is_some_and(|value| value.contains("deployed")));
+    let other = format!("with configmaps/shop/early; 1 still missing; before: --rev={before}\n");
+    ensure!(applied.stdout.contains(&other) && !applied.stdout.contains("Complete"), "{applied:#?}");
+    let rest = shop.site.run(&shop.site.plan(&format!("{PLAN} --rev={before}")).await?).await?;
+    ensure!(rest.last_line().starts_with("Complete"), "{rest:#?}");
+    shop.has(&[&early], &[]).await
+}
+
+/// Regression: such an object hid the earlier mistake, and the plan was empty.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_object_that_ends_with_its_pod_is_no_mistake() -> Result<()> {
+    let shop = Shop::on(Site::of(Program::ours()).await?).await?;
+    shop.define("probes").await?;
+    let of_pod =
+        json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "uid": "pod"}]}});
+    let settings = shop.add("configmaps", "settings", json!({})).await?;
+    let old = shop.add("example.com/probes", "old", of_pod.clone()).await?;
+    shop.delete(&[&settings]).await?;
+    let new = shop.add("example.com/probes", "new", of_pod).await?;
+    shop.delete(&[&old, &new]).await?;
+    let applied = shop.undo().await?;
+    ensure!(applied.last_line().starts_with("Complete"), "{applied:#?}");
+    shop.has(&[&settings], &[&old, &new]).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_objects_return_with_their_last_values_after_an_earlier_undo() -> Result<()> {
     for program in both() {
@@ -229,102 +338,4 @@ async fn single_objects_return_with_their_last_values_after_an_earlier_undo() ->
         shop.has_those_objects().await?;
     }
     Ok(())
-}
-
-fn owned_by(name: &str) -> Value {
-    json!({"metadata": {"ownerReferences": [{"name": name, "uid": name}]}})
-}
-
-impl Shop {
-    pub async fn on(site: Site) -> Result<Self> {
-        let shop = Self { site };
-        shop.put("/registry/namespaces/kube-system", json!({"metadata": {"uid": "cluster"}})).await?;
-        shop.put("/registry/apiregistration.k8s.io/apiservices/v1.", json!({})).await?;
-        shop.put(NAMESPACE, json!({"metadata": {"name": "shop", "uid": "shop"}})).await?;
-        Ok(shop)
-    }
-
-    async fn put(&self, key: &str, mut object: Value) -> Result<()> {
-        object["kind"] = "Thing".into();
-        if object["apiVersion"].is_null() {
-            object["apiVersion"] = "v1".into();
-        }
-        self.site.client.put(key, object.to_string()).await?;
-        Ok(())
-    }
-
-    /// Puts an object into the namespace, and returns its key. By default, its UID is its name.
-    pub async fn add(&self, resource: &str, name: &str, mut object: Value) -> Result<String> {
-        for (field, usual) in [("name", name), ("uid", name), ("namespace", "shop")] {
-            if object["metadata"][field].is_null() {
-                object["metadata"][field] = usual.into();
-            }
-        }
-        let key = format!("/registry/{resource}/shop/{name}");
-        self.put(&key, object).await?;
-        Ok(key)
-    }
-
-    async fn begin_deletion(&self) -> Result<()> {
-        let metadata = json!({"name": "shop", "uid": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z"});
-        self.put(NAMESPACE, json!({"metadata": metadata})).await
-    }
-
-    /// Deletes the namespace as Kubernetes does. Returns the revision before that.
-    pub async fn delete_namespace(&self) -> Result<i64> {
-        let before = self.site.revision().await?;
-        self.begin_deletion().await?;
-        for kv in self.site.client.list("/registry/").await?.kvs {
-            let key = String::from_utf8(kv.key.to_vec())?;
-            if key.contains("/shop/") && !key.contains(".com/shop/") {
-                self.site.delete(key).await?;
-            }
-        }
-        self.site.delete(NAMESPACE).await?;
-        Ok(before)
-    }
-
-    /// Deletes the namespace and gets it back. Then deletes two objects, one of which has a finalizer.
-    pub async fn lose_objects_after_an_undo(&self) -> Result<()> {
-        self.add("configmaps", "plain", json!({"data": "old"})).await?;
-        self.delete_namespace().await?;
-        self.undo().await?;
-        let plain = self.add("configmaps", "plain", json!({"data": "last"})).await?;
-        let held = self.add("configmaps", "held", json!({"data": "last"})).await?;
-        for _ in 0..2 {
-            self.add(
-                "configmaps",
-                "held",
-                json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
-            )
-            .await?;
-        }
-        self.site.delete(plain).await?;
-        self.site.delete(held).await
-    }
-
-    pub async fn has_those_objects(&self) -> Result<()> {
-        let found = self.site.client.list("/registry/configmaps/shop/").await?.kvs;
-        ensure!(
-            found.len() == 2 && found.iter().all(|kv| String::from_utf8_lossy(&kv.value).contains("last")),
-            "{found:?}"
-        );
-        Ok(())
-    }
-
-    async fn undo(&self) -> Result<Ran> {
-        self.site.run(&self.site.plan(PLAN).await?).await
-    }
-
-    async fn manifests(&self, content: &str) -> Result<String> {
-        Ok(self.site.run(&format!("cat undo-shop-*-{content}.yaml")).await?.stdout)
-    }
-
-    async fn has(&self, present: &[&str], absent: &[&str]) -> Result<()> {
-        for key in present.iter().chain(absent) {
-            let exists = self.site.value(key).await?.is_some();
-            ensure!(exists == present.contains(key), "{key} exists: {exists}");
-        }
-        Ok(())
-    }
 }

@@ -152,7 +152,11 @@ async fn wrong_input_is_refused_before_any_write() -> Result<()> {
     file[9000] ^= 1;
     std::fs::write(site.dir.path().join("damaged.db"), file)?;
     for (flags, text) in [
-        ("", "needs --prefix or --k8s-namespace"),
+        ("", "needs --prefix, --k8s,"),
+        ("--k8s --k8s-namespace shop", "exclude each other"),
+        ("--k8s --apply=3", "needs the --rev of an incident"),
+        ("--k8s --rev 9 --until 9", "--until needs"),
+        ("--k8s-object secret", "write KIND/NAMESPACE/NAME"),
         ("--prefix /shop/ 41", "takes no arguments"),
         ("--prefix /shop/ --apply=3", "needs --rev or --from"),
         ("--prefix /shop/ --rev 0", "1 or more"),

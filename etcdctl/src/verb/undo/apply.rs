@@ -12,13 +12,14 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 
+use super::commands::Commands;
 use super::history::{self, Events};
 use super::plan::{Kind, Plan, Write};
 use super::quota::{self, Room};
 use super::rule::Rule;
 use super::source::{self, SourceError, VALUES_AT_ONCE, Value};
 use super::spool::Spool;
-use super::{Context, namespace};
+use super::{Context, kubernetes};
 use crate::failure::Failure;
 use crate::signals::Signals;
 
@@ -45,8 +46,8 @@ pub struct Run<'a> {
     outdated: Vec<usize>,
     /// The steps that are left for the operator.
     pub next_steps: Vec<String>,
-    /// True if one of these steps creates Services.
-    pub lacks_services: bool,
+    /// The reasons why the accident is not undone even if all keys of the plan are back. Each one is the end of a sentence.
+    pub gaps: Vec<String>,
 }
 
 impl<'a> Run<'a> {
@@ -84,8 +85,12 @@ impl<'a> Run<'a> {
             outcomes,
             outdated,
             next_steps: Vec::new(),
-            lacks_services: false,
+            gaps: Vec::new(),
         })
+    }
+
+    pub fn commands(&self) -> &Commands {
+        &self.context.commands
     }
 
     /// Sends the transactions, and prints the result.
@@ -234,8 +239,7 @@ impl<'a> Run<'a> {
     }
 
     fn is_same(&self, old: &[u8], new: &Value) -> bool {
-        // Controllers change an object as soon as it is back.
-        let is_same_object = || self.plan.has_objects && namespace::is_same_object(old, &new.bytes);
+        let is_same_object = || self.plan.has_objects && kubernetes::is_same_object(old, &new.bytes);
         !new.has_lease && (old == new.bytes || is_same_object())
     }
 }

@@ -5,9 +5,13 @@ use std::ffi::OsStr;
 use gotext::shell_word;
 use proto::insight::SampleRequest;
 
+use super::kubernetes::Target;
 use super::{Scope, Undo};
 use crate::client::{CallError, Client};
 use crate::globals::Globals;
+
+/// An incident is found in a history. A snapshot has the history of the minutes before it.
+const AFTER_THE_MISTAKE: &str = "--to-time=TIME";
 
 /// The words of the running command, quoted.
 #[derive(Debug)]
@@ -17,24 +21,28 @@ pub struct Commands {
     connection: Vec<String>,
     /// The flags that select the keys.
     scope: Vec<String>,
+    /// The same for the incidents of the whole cluster.
+    incidents: Vec<String>,
+    /// True if the flags that select the keys also select those of another deletion, with another revision.
+    is_namespace: bool,
+    /// The flag `--until`, which belongs to the `--rev` of this run.
+    until: Option<String>,
     /// The flags of the file.
     source: Vec<String>,
-    /// The flags of `etcdutl snapshot export` that find the deletion.
-    search: Vec<String>,
+    /// The flags of `etcdutl snapshot export` that choose the state.
+    search: String,
 }
 
 impl Commands {
     pub fn new(flags: &Undo, scope: &Scope, globals: &Globals) -> Self {
         let etcd_prefix = flags.etcd_prefix.as_ref().map(|prefix| flag("etcd-prefix", prefix));
-        let (first, search) = match scope {
-            Scope::Prefix(prefix) => (
-                format!("--prefix={}", shell_word(prefix)),
-                format!("--before-deletion-of={}", shell_word(prefix)),
-            ),
-            Scope::Namespace(namespace) => (
-                flag("k8s-namespace", namespace.name()),
-                flag("before-deletion-of-namespace", namespace.name()),
-            ),
+        let first = match scope {
+            Scope::Prefix(prefix) => format!("--prefix={}", shell_word(prefix)),
+            Scope::Kubernetes(subject) => match &subject.target {
+                Target::Incident => "--k8s".to_owned(),
+                Target::Namespace(name) => flag("k8s-namespace", name),
+                Target::Object(_) => flag("k8s-object", flags.k8s_object.as_deref().unwrap_or_default()),
+            },
         };
         let switches = [
             ("--changed", flags.changed),
@@ -50,14 +58,27 @@ impl Commands {
             connection: repeated_flags(globals),
             scope: [first].into_iter().chain(etcd_prefix.clone()).chain(switches).collect(),
             source: from.into_iter().chain(key_file).collect(),
-            search: [search].into_iter().chain(etcd_prefix).collect(),
+            is_namespace: flags.k8s_namespace.is_some(),
+            until: flags.until.map(|revision| format!("--until={revision}")),
+            search: search_flags(scope, etcd_prefix.as_deref()),
+            incidents: ["--k8s".to_owned()].into_iter().chain(etcd_prefix).collect(),
         }
     }
 
     /// The command that prints the plan for going back to a revision.
     pub fn plan(&self, past: Option<i64>) -> String {
         let past = past.map(|revision| format!("--rev={revision}"));
-        self.line("undo", self.scope.iter().chain(&self.source).chain(&past))
+        self.line("undo", self.scope.iter().chain(&self.source).chain(&past).chain(&self.until))
+    }
+
+    /// The command that lists the incidents of Kubernetes.
+    pub fn incidents(&self) -> String {
+        self.line("undo", self.incidents.iter().chain(&self.source))
+    }
+
+    /// The command that prints the plan for another deletion of objects, without its `--rev`.
+    pub fn for_others(&self) -> String {
+        if self.is_namespace { self.plan(None) } else { self.incidents() }
     }
 
     /// The command that applies the plan of a revision.
@@ -86,7 +107,14 @@ impl Commands {
             sample.ok().and_then(|sample| sample.health?.archive).filter(|archive| !archive.url.is_empty());
         let from = format!("--from={file}");
         let undo = self.line("undo", self.scope.iter().chain([&from]));
-        let search = self.search.join(" ");
+        let search = &self.search;
+        let (moment, hint) = match search == AFTER_THE_MISTAKE {
+            true => (
+                "just after",
+                " Put a time about a minute after the mistake in the place of TIME, such as -2h.",
+            ),
+            false => ("before", ""),
+        };
         let Some(archive) = archive else {
             let unknown = if needs_root {
                 "Only the role root sees the URL of an archive"
@@ -94,14 +122,14 @@ impl Commands {
                 "The member names no archive"
             };
             return format!(
-                "Older keys need a snapshot from before the mistake, as {file}. {unknown}; if you have one, \
+                "Older keys need a snapshot from {moment} the mistake, as {file}.{hint} {unknown}; if you have one, \
                  the first command writes that file:\netcdutl snapshot export ARCHIVE_URL {file} {search}\n{undo}"
             );
         };
         let key_file = if archive.keys.is_empty() { "" } else { " --archive-key-file=KEY_FILE" };
         let url = shell_word(&archive.url);
         format!(
-            "The archive has older keys. These commands find the deletion there, and show the plan:\n\
+            "The archive has older keys.{hint} These commands find the deletion there, and show the plan:\n\
              etcdutl snapshot export {url} {file} {search}{key_file}\n{undo}"
         )
     }
@@ -109,6 +137,20 @@ impl Commands {
     fn line<'a>(&'a self, verb: &str, flags: impl IntoIterator<Item = &'a String>) -> String {
         let flags = flags.into_iter().chain(&self.connection);
         flags.fold(format!("{} {verb}", self.program), |line, flag| format!("{line} {flag}"))
+    }
+}
+
+/// The flags with which `etcdutl snapshot export` writes a snapshot for `--from`.
+fn search_flags(scope: &Scope, etcd_prefix: Option<&str>) -> String {
+    match scope {
+        Scope::Prefix(prefix) => format!("--before-deletion-of={}", shell_word(prefix)),
+        Scope::Kubernetes(subject) => match &subject.target {
+            Target::Namespace(name) => {
+                let search = flag("before-deletion-of-namespace", name);
+                etcd_prefix.map_or(search.clone(), |prefix| format!("{search} {prefix}"))
+            }
+            Target::Incident | Target::Object(_) => AFTER_THE_MISTAKE.to_owned(),
+        },
     }
 }
 

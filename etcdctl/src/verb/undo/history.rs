@@ -36,6 +36,8 @@ pub struct Change<'a> {
     pub value: Option<&'a [u8]>,
     /// True for a put that has created its key.
     pub is_creation: bool,
+    /// True for a put with a lease.
+    pub has_lease: bool,
     /// The key before this change, if the events were asked for [with it](Events::with_previous).
     pub previous: Option<&'a KeyValue>,
 }
@@ -134,6 +136,7 @@ pub async fn scan(
                 key: &kv.key,
                 value,
                 is_creation: kv.version == 1,
+                has_lease: kv.lease != 0,
                 previous: event.prev_kv.as_ref(),
             });
             progress.set(kv.mod_revision.abs_diff(after), until.abs_diff(after));

@@ -51,9 +51,8 @@ pub async fn print(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceErr
         history::scan_all(client, &Events::of_prefix(prefix), *revision, |change| groups.add(change)).await?;
     let (groups, omitted) = groups.finish();
     let present = context.cluster.state(prefix, *revision).await?;
-    let deletions = search::deletions(context, prefix, &present, |_| true).await?;
-    let mistake =
-        mistakes::rank(deletions.all, None).into_iter().next().filter(|mistake| mistake.missing > 0);
+    let deletions = search::deletions(context, prefix, &present).await?;
+    let mistake = mistakes::rank(deletions).into_iter().next().filter(|mistake| mistake.missing > 0);
     let command = mistake.as_ref().map(|mistake| commands.plan(Some(mistake.revision - 1)));
     let nothing = match groups.is_empty() && present.keys.is_empty() {
         true => "No key has this prefix, and none was deleted in that time.",
@@ -172,7 +171,14 @@ mod tests {
         for (revision, word) in (1..).zip(history.split_whitespace()) {
             for letter in word.chars() {
                 let value = (letter == 'p').then_some(&b""[..]);
-                groups.add(Change { revision, key: b"a", value, is_creation: false, previous: None });
+                groups.add(Change {
+                    revision,
+                    key: b"a",
+                    value,
+                    is_creation: false,
+                    has_lease: false,
+                    previous: None,
+                });
             }
         }
         let figures = |group: Group| (group.kind, group.first_revision, group.last_revision, group.count);

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::kubernetes::Incidents;
 use super::spool::Stored;
 
 /// etcd allows 128 operations by default, and each guarded write needs one more for its own transaction.
@@ -27,6 +28,8 @@ pub struct Plan {
     pub is_one_at_a_time: bool,
     /// Sentences that the operator must read before the plan is applied.
     pub notes: Vec<String>,
+    /// The recent deletions of objects that the plan does not undo.
+    pub others: Incidents,
 }
 
 /// The difference between the past and the present of a key.
@@ -53,8 +56,20 @@ pub struct LeftOut {
     pub key: Bytes,
     pub kind: Kind,
     pub reason: String,
-    /// True for an object that the operator will miss.
-    pub is_lost: bool,
+    pub fate: Fate,
+}
+
+/// The meaning of a key that is left out, in the order of the output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fate {
+    /// Nobody will miss its past.
+    Stays,
+    /// An object with other content has its key.
+    Differs,
+    /// The operator can create the object from a file.
+    Manifest,
+    /// The operator will miss the object.
+    Lost,
 }
 
 impl Write {
@@ -84,6 +99,10 @@ impl Kind {
 }
 
 impl Plan {
+    pub fn with_fate(&self, fate: Fate) -> impl Iterator<Item = &LeftOut> {
+        self.left_out.iter().filter(move |left| left.fate == fate)
+    }
+
     /// The positions of the writes of each transaction.
     pub fn transactions(&self) -> Vec<Range<usize>> {
         let writes_max = if self.is_one_at_a_time { 1 } else { WRITES_MAX };

@@ -5,7 +5,7 @@ use gocli::progress::Progress;
 use gotext::quote;
 
 use super::Undo;
-use super::plan::{Kind, LeftOut, Plan, Write};
+use super::plan::{Fate, Kind, LeftOut, Plan, Write};
 use super::rule::Rule;
 use super::source::{SourceError, State, VALUES_AT_ONCE, Value};
 use super::spool::Spool;
@@ -35,7 +35,7 @@ pub async fn plan(
             let key = (*key).clone();
             let values = || old.iter().chain(&new);
             if let Some(reason) = obstacle(kind, values().any(|value| value.has_lease), flags) {
-                plan.left_out.push(LeftOut { key, kind, reason: reason.to_owned(), is_lost: false });
+                plan.left_out.push(LeftOut { key, kind, reason: reason.to_owned(), fate: Fate::Stays });
                 continue;
             }
             values().try_for_each(|value| refuse_kubernetes(&key, &value.bytes))?;
@@ -51,7 +51,7 @@ pub async fn plan(
 pub fn refuse_kubernetes(key: &[u8], value: &[u8]) -> Result<(), Failure> {
     if Rule::NotByPrefix.holds() && (key.starts_with(b"/registry/") || k8s::is_stored_object(value)) {
         return Err(Failure::general(format!(
-            "{} belongs to Kubernetes, where a direct write can destroy data: use --k8s-namespace, or a prefix without such keys",
+            "{} belongs to Kubernetes, where a direct write can destroy data: use --k8s, or a prefix without such keys",
             quote(key)
         )));
     }

@@ -7,7 +7,7 @@ pub enum Rule {
     NotByPrefix,
     /// An object that exists is never overwritten.
     OnlyCreate,
-    /// The old Namespace is not being deleted.
+    /// The old object is not being deleted.
     ActivePast,
     /// The live Namespace is not being deleted.
     NotTerminating,
@@ -19,13 +19,13 @@ pub enum Rule {
     OneAtATime,
     /// An owner comes before its dependents.
     OwnersFirst,
-    /// The Namespace comes after its objects.
+    /// A Namespace or a definition comes after its objects.
     NamespaceLast,
     /// Objects that controllers make again stay deleted.
     SkipGenerated,
     /// An object without a living owner stays deleted.
     NeedsOwner,
-    /// Services, and Pods and Jobs without an owner, go through the API server.
+    /// Services, classes, and Pods and Jobs without a controller go through the API server.
     ThroughApiServer,
     /// A claim needs its volume.
     NeedsVolume,
@@ -35,6 +35,26 @@ pub enum Rule {
     NewManager,
     /// The conditions of the plan are checked again before the first write.
     CheckAgain,
+    /// The output begins with the commands that retain endangered volumes.
+    SaveVolumes,
+    /// An object needs its Namespace and its definition.
+    NeedsContainer,
+    /// ReplicaSets come back with their owner.
+    ReplicaSetsReturn,
+    /// Volumes, Nodes, webhooks and unknown kinds of the whole cluster are not put back.
+    KnownKinds,
+    /// The manifest of a volume has the policy `Retain`.
+    RetainInManifest,
+    /// The manifest for an object that exists has the owners of that object.
+    KeepLiveOwners,
+    /// An object that another may name as its owner keeps its UID.
+    OwnersKeepUid,
+    /// A definition keeps the list of its stored versions.
+    StoredVersions,
+    /// An object that Kubernetes is still deleting does not count as present.
+    StillDeleting,
+    /// A claim that was created again does not count as present.
+    NewClaim,
     /// The plan must fit the storage quota.
     FitsQuota,
     /// Each write must fit a request.

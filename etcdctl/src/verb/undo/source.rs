@@ -5,8 +5,10 @@ use std::ffi::OsStr;
 
 use bytes::Bytes;
 use etcdutl::file::{self, LockedFile};
+use etcdutl::incidents::Change;
 use etcdutl::keys::KeyFile;
 use gocli::progress::Progress;
+use k8s::Object;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
@@ -106,20 +108,20 @@ impl Source {
         }
     }
 
-    /// The revision before the last deletion of a Namespace began, in the history of a file.
-    pub fn last_active_in_file(&self, key: &[u8]) -> Result<Option<i64>, Failure> {
-        let Self::File { held, database, .. } = self else { return Ok(None) };
-        let mut is_active = false;
-        let mut last_active = None;
-        let note = |revision: i64, value: Option<&[u8]>| {
-            let was_active = is_active;
-            is_active = value.is_some_and(|value| !k8s::namespace::is_terminating(value));
-            if was_active && !is_active {
-                last_active = Some(revision - 1);
-            }
-        };
-        keys::changes(database, key, note).map_err(|error| held.failure(error))?;
-        Ok(last_active)
+    /// Visits the changes in the history of a file. Returns the oldest revision that can be read.
+    pub fn scan_file(&self, mut visit: impl FnMut(Change<'_>)) -> Result<i64, Failure> {
+        let Self::File { held, database, .. } = self else { return Ok(1) };
+        let compacted = keys::changes(database, |modified, row| {
+            let value = (!modified.tombstone).then_some(&row.value[..]);
+            visit(Change {
+                revision: modified.main,
+                time: None,
+                key: &row.key,
+                value,
+                has_lease: row.lease != 0,
+            });
+        });
+        Ok(compacted.map_err(|error| held.failure(error))?.max(1))
     }
 }
 
@@ -155,9 +157,10 @@ impl State<'_> {
         }
     }
 
-    /// The value of one key.
-    pub async fn value(&self, key: &[u8]) -> Result<Option<Value>, SourceError> {
-        Ok(self.values(&[&Bytes::copy_from_slice(key)]).await?.pop().flatten())
+    /// The value of one key, as an object of Kubernetes.
+    pub async fn object(&self, key: impl AsRef<[u8]>) -> Result<Option<Object>, SourceError> {
+        let value = self.values(&[&Bytes::copy_from_slice(key.as_ref())]).await?.pop().flatten();
+        Ok(value.map(|value| Object::decode(&value.bytes)))
     }
 }
 

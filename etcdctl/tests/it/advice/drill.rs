@@ -129,7 +129,10 @@ impl Drill {
         self.hosts.run(1, "etcdctl del /shop/new; rm before.db");
         self.check(3);
 
-        // `TestUndo` in `tests/kube` runs these commands.
+        // The tests of `undo` in `tests/kube` run these commands.
+        lines("undo-a-deletion");
+        lines("undo-an-accident-in-kubernetes");
+        lines("put-one-object-of-kubernetes-back");
         lines("put-a-namespace-of-kubernetes-back");
         assert!(undo.left_out().is_empty(), "{:#?}", undo.left_out());
     }

@@ -88,26 +88,21 @@ pub fn at<'a>(
     Ok(Keys { current, keys: found.into_values().collect(), bucket })
 }
 
-/// Calls `visit(revision, value)` for each change of a key that the file has, the oldest first. A delete has no value.
+/// Calls `visit(revision, row)` for each change that the file has, the oldest first. The row of a delete has only its key.
+/// Returns the revision of the last compaction, up to which the file has only the last change of each key.
 ///
 /// Cost: reads the whole bucket `key` once.
 ///
 /// # Errors
 /// [`Error::Image`], [`Error::BucketMissing`] and [`Error::Row`] when the file is damaged.
-pub fn changes(
-    database: &Database,
-    key: &[u8],
-    mut visit: impl FnMut(i64, Option<&[u8]>),
-) -> Result<(), Error> {
+pub fn changes(database: &Database, mut visit: impl FnMut(RevisionKey, &KeyValue)) -> Result<i64, Error> {
     let mut rows = Rows::of(database)?;
     while let Some((modified, value)) = rows.next(&mut |_| {})? {
         let row = KeyValue::parse(value)
             .map_err(|problem| Error::row(Bucket::Key, modified.to_bytes().as_ref(), problem))?;
-        if row.key == key {
-            visit(modified.main, (!modified.tombstone).then_some(&row.value));
-        }
+        visit(modified, &row);
     }
-    Ok(())
+    compacted(database)
 }
 
 impl Keys<'_> {

@@ -1,10 +1,12 @@
-//! Decides from their owners which objects can come back, and in which order.
+//! Decides from their owners, namespaces and definitions which objects can come back, and in which order.
 //!
 //! The garbage collector deletes an object as soon as it finds none of its owners.
 
 use std::collections::HashSet;
 
-use super::object::Owner;
+use bytes::Bytes;
+use k8s::Owner;
+
 use crate::verb::undo::rule::Rule;
 
 /// Objects of an earlier stage come first, unless they wait for an owner.
@@ -15,8 +17,8 @@ pub enum Stage {
     Plain,
     /// Their owners are unknown.
     Encrypted,
-    /// Without it, no controller can create a rival of an object.
-    Namespace,
+    /// A Namespace or a definition. Without it, no controller can create a rival of an object.
+    Container,
     /// The operator creates it later, with a new UID.
     Manifest,
 }
@@ -24,21 +26,32 @@ pub enum Stage {
 /// An object that could come back.
 #[derive(Debug)]
 pub struct Node {
+    pub key: Bytes,
     pub uid: Option<String>,
+    /// Its owners that do not exist.
     pub owners: Vec<Owner>,
     pub has_live_owner: bool,
+    /// The keys of its Namespace and its definition, unless they exist.
+    pub containers: Vec<Bytes>,
     pub stage: Stage,
 }
 
-/// The positions of the objects that will have an owner or need none, in the order in which they must be written.
+impl Node {
+    /// Returns true if the garbage collector would delete the object, unless one of its owners comes back.
+    pub fn needs_owner(&self) -> bool {
+        !self.has_live_owner && !self.owners.is_empty()
+    }
+}
+
+/// The positions of the objects that will have all that they need, in the order in which they must be written.
 pub fn order(nodes: &[Node]) -> Vec<usize> {
-    let mut waiting = with_owners(nodes);
+    let mut waiting = admitted(nodes);
     let mut ordered = Vec::new();
     while !waiting.is_empty() {
         let unwritten = kept_uids(nodes, &waiting);
         let waits = |at: usize| nodes[at].owners.iter().any(|owner| unwritten.contains(owner.uid.as_str()));
         let rank = |at: usize| match nodes[at].stage {
-            Stage::Namespace if !Rule::NamespaceLast.holds() => (false, Stage::Accounts),
+            Stage::Container if !Rule::NamespaceLast.holds() => (false, Stage::Accounts),
             stage => (Rule::OwnersFirst.holds() && waits(at), stage),
         };
         // In a cycle of owners, all objects wait, and so have the same rank.
@@ -51,14 +64,17 @@ pub fn order(nodes: &[Node]) -> Vec<usize> {
     ordered
 }
 
-fn with_owners(nodes: &[Node]) -> Vec<usize> {
-    let mut admitted = Vec::new();
+fn admitted(nodes: &[Node]) -> Vec<usize> {
+    let mut admitted: Vec<usize> = Vec::new();
     loop {
         let uids = kept_uids(nodes, &admitted);
+        let keys: HashSet<&Bytes> = admitted.iter().map(|at| &nodes[*at].key).collect();
         let is_admitted = |at: &usize| {
-            let Node { owners, has_live_owner, .. } = &nodes[*at];
-            let has_owner = *has_live_owner || owners.iter().any(|owner| uids.contains(owner.uid.as_str()));
-            owners.is_empty() || has_owner || !Rule::NeedsOwner.holds()
+            let node = &nodes[*at];
+            let has_owner =
+                !node.needs_owner() || node.owners.iter().any(|owner| uids.contains(owner.uid.as_str()));
+            let has_containers = node.containers.iter().all(|key| keys.contains(key));
+            (has_owner || !Rule::NeedsOwner.holds()) && (has_containers || !Rule::NeedsContainer.holds())
         };
         let more: Vec<usize> = (0..nodes.len()).filter(is_admitted).collect();
         if more.len() == admitted.len() {
@@ -79,16 +95,17 @@ mod tests {
     use super::*;
 
     fn node(uid: &str, owners: &str, stage: Stage) -> Node {
-        let owner = |uid: &str| Owner { name: uid.to_owned(), uid: uid.to_owned() };
+        let owner = |uid: &str| Owner { uid: uid.to_owned(), ..Owner::default() };
         let owners = owners.split_whitespace().map(owner).collect();
-        Node { uid: Some(uid.to_owned()), owners, has_live_owner: false, stage }
+        let key = Bytes::from(uid.to_owned());
+        Node { key, uid: Some(uid.to_owned()), owners, has_live_owner: false, containers: Vec::new(), stage }
     }
 
     #[test]
     fn owners_come_first_and_the_namespace_only_before_its_own_dependents() {
         let nodes = [
             node("of-namespace", "namespace", Stage::Plain),
-            node("namespace", "", Stage::Namespace),
+            node("namespace", "", Stage::Container),
             node("secret", "", Stage::Encrypted),
             node("grandchild", "gone child", Stage::Plain),
             node("child", "parent", Stage::Accounts),

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use diagnosis::text::printable;
+use k8s::{Layout, Object};
 use tokio::time::{Instant, sleep};
 
-use super::Namespace;
-use super::object::Object;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::output::eprint_line;
@@ -31,10 +30,9 @@ pub struct Lease {
 
 impl Lease {
     /// `None`: no controller manager holds a Lease, or the Lease cannot be read.
-    pub async fn read(namespace: &Namespace, state: &State<'_>) -> Result<Option<Self>, SourceError> {
-        let key = namespace.key_of("leases/kube-system/kube-controller-manager");
-        let Some(value) = state.value(&key).await? else { return Ok(None) };
-        let lease = Object::decode(&value.bytes);
+    pub async fn read(layout: &Layout, state: &State<'_>) -> Result<Option<Self>, SourceError> {
+        let key = Bytes::from(layout.manager_key());
+        let Some(lease) = state.object(&key).await? else { return Ok(None) };
         let seconds = lease.json["spec"]["leaseDurationSeconds"].as_u64().unwrap_or(USUAL_DURATION);
         let duration = Duration::from_secs(seconds.min(u32::MAX.into()));
         Ok(holder(&lease).map(|holder| Self { key, holder: holder.to_owned(), duration }))
