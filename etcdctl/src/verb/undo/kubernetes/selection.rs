@@ -64,14 +64,9 @@ impl<'a> Chooser<'a, '_> {
         self.add_cascades(&past, &mut keys).await?;
         let uids: HashSet<&String> =
             incident.deletions.iter().filter_map(|deletion| deletion.uid.as_ref()).collect();
-        let deleted: HashSet<&Bytes> = self
-            .survey
-            .deletions()
-            .filter(|deletion| deletion.is_missing)
-            .map(|deletion| &deletion.key)
-            .collect();
         let orphans = self.survey.record.orphans.iter();
-        let survivors = orphans.filter(|(key, owner)| uids.contains(owner) && !deleted.contains(key));
+        let survivors =
+            orphans.filter(|(key, owner)| uids.contains(owner) && self.present.keys.contains_key(key));
         keys.extend(survivors.map(|(key, _)| key.clone()));
         let mut note = self.note(&incident);
         if incident.causes.len() > 1 {
