@@ -213,11 +213,21 @@ func (a randomAccident) compare(t *testing.T, before, damaged, after census, out
 	t.Logf("of %d objects, %d were deleted, and %d are back", len(before), len(before)-len(damaged), back)
 }
 
-// hasReasonToBeLost reports whether the object is of a refused kind, or lacks its namespace or all of its owners.
+// hasReasonToBeLost reports whether the object is of a refused kind, lacks its namespace, or has no owner that can keep its UID.
 func (d drawn) hasReasonToBeLost(all census) bool {
 	_, hasNamespace := all["namespaces/"+d.GetNamespace()]
-	return d.kind == "ValidatingWebhookConfiguration" || d.isNamespaced && !hasNamespace ||
-		len(d.GetOwnerReferences()) > 0 && len(d.ownersIn(all)) == 0
+	if d.kind == "ValidatingWebhookConfiguration" || d.isNamespaced && !hasNamespace {
+		return true
+	}
+	for _, owner := range d.GetOwnerReferences() {
+		getsNewUID := owner.Kind == "Service" || strings.HasSuffix(owner.Kind, "Class")
+		for _, other := range all {
+			if other.GetUID() == owner.UID || other.GetName() == owner.Name && !getsNewUID {
+				return false
+			}
+		}
+	}
+	return len(d.GetOwnerReferences()) > 0
 }
 
 // settle waits until no object is being deleted, and none names a missing owner. Returns all objects.
