@@ -35,5 +35,5 @@ run() {
     use_helm || skip software "micromamba cannot install Helm"
     export KUBECTL_BIN SOFTWARE_DIR=$software/bin
     # In a network of their own, the programs reach only each other.
-    go_tests tests/kube | grep -E '\^Test(Software|Undo.*)\$' | sed "s|&& |&../own-network |" | each go
+    go_tests tests/kube | grep -E '\^Test(Software|Undo.*)\$' | sed "s|&& |&../own-network |" | each --limit 1800 go
 }
