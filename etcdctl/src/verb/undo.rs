@@ -11,14 +11,16 @@
 //!  2. `--apply=R` reads the present at revision R. So it makes the plan that the operator has seen.
 //!  3. Each write is guarded by the key's state at R. So it can be repeated, and a later write wins.
 //!  4. All old values are read before the first write. So a compaction cannot stop the command halfway.
+//!  5. The quota and the size of each request are checked before the first write.
 
 mod apply;
 mod commands;
 mod history;
+mod kubernetes;
 mod listing;
-mod namespace;
 mod plan;
 mod prefix;
+mod quota;
 mod report;
 mod rule;
 mod search;
@@ -30,16 +32,19 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use etcdutl::keys::KeyFile;
+use k8s::Layout;
 
 use self::apply::Run;
 use self::commands::Commands;
-use self::namespace::Namespace;
+use self::kubernetes::{ObjectName, Subject, Target};
+use self::plan::Plan;
+use self::quota::Room;
 use self::report::Report;
 use self::source::{Source, SourceError};
 use self::spool::Spool;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::globals::Globals;
+use crate::globals::{Globals, Settings};
 
 /// The help text.
 pub const ABOUT: &str = "Puts deleted keys back, from the history of the cluster or from a snapshot. It also works with etcd.
@@ -47,11 +52,15 @@ pub const ABOUT: &str = "Puts deleted keys back, from the history of the cluster
     etcdctl undo --prefix /shop/                    lists the last deletions and changes
     etcdctl undo --prefix /shop/ --rev 41           shows the plan for going back to revision 41
     etcdctl undo --prefix /shop/ --from backup.db   the same, from a snapshot file or an object
-    etcdctl undo --k8s-namespace shop               the plan for a deleted namespace of Kubernetes
+    etcdctl undo --k8s                              lists the last incidents in Kubernetes
+    etcdctl undo --k8s --rev 41                     shows the plan for one of them
+    etcdctl undo --k8s-namespace shop               the plan for all deleted objects of a namespace
+    etcdctl undo --k8s-object secret/shop/password  the plan for one object
 
 Nothing changes without --apply. The last line of a plan is the command that applies it. A key that somebody has
 written since the plan stays as it is, and is reported. A second run completes an interrupted one. Keys with a
-lease do not come back. The exit status is 0 if all keys of the plan are back, and 1 otherwise.
+lease do not come back. The exit status is 0 if all keys of the plan are back and no object is marked
+LOST, and 1 otherwise.
 
 With --apply, the old values need room in TMPDIR or /var/tmp.";
 
@@ -60,6 +69,11 @@ With --apply, the old values need room in TMPDIR or /var/tmp.";
 pub struct Undo {
     #[arg(long, value_name = "string", help = "put back keys with this prefix")]
     prefix: Option<OsString>,
+    #[arg(long, help = "list the incidents in Kubernetes; with --rev, put back the objects of one")]
+    k8s: bool,
+    #[arg(long, value_name = "string")]
+    #[arg(help = "put back one object of Kubernetes: KIND/NAMESPACE/NAME, or KIND/NAME")]
+    k8s_object: Option<String>,
     #[arg(long, value_name = "string", help = "put back this namespace of Kubernetes, with its objects")]
     k8s_namespace: Option<String>,
     #[arg(long, value_name = "string")]
@@ -67,6 +81,9 @@ pub struct Undo {
     etcd_prefix: Option<String>,
     #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64), help = "go back to this revision")]
     rev: Option<i64>,
+    #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64))]
+    #[arg(help = "with --k8s and --rev, take all deletions up to this revision for one incident")]
+    until: Option<i64>,
     #[arg(long, value_name = "string", help = "read the old keys from this snapshot file or object")]
     from: Option<OsString>,
     #[command(flatten)]
@@ -77,6 +94,8 @@ pub struct Undo {
     created: bool,
     #[arg(long, help = "also write objects of Kubernetes that the API server may be unable to read")]
     force: bool,
+    #[arg(long, help = "go on without the values that are too large for a request")]
+    skip_too_large: bool,
     #[arg(long, value_name = "int", value_parser = clap::value_parser!(i64))]
     #[arg(help = "make the changes; the value is the revision of the plan, from its last line")]
     apply: Option<i64>,
@@ -88,12 +107,13 @@ pub struct Undo {
 #[derive(Debug)]
 enum Scope {
     Prefix(Bytes),
-    Namespace(Namespace),
+    Kubernetes(Subject),
 }
 
 /// The parts of one run of the command.
 struct Context<'a> {
     flags: &'a Undo,
+    settings: &'a Settings,
     client: Client,
     /// The cluster's history.
     cluster: Source,
@@ -124,16 +144,28 @@ impl Undo {
                 "--rev={revision} is a future revision: the cluster is at {now}"
             )));
         }
+        if let Scope::Kubernetes(subject) = &scope {
+            match kubernetes::print_rescue(&client, subject, &report).await {
+                Ok(()) => {}
+                Err(SourceError::Other(failure)) => return Err(failure),
+                Err(SourceError::Compacted(_)) => {
+                    return Err(Failure::general(
+                        "a compaction has ended the search for volumes: run the command again",
+                    ));
+                }
+            }
+        }
         let file = self.from.as_ref().map(|path| Source::open_file(path, &self.keys)).transpose()?;
         let cluster = Source::Cluster(client.clone());
         let revision = self.apply.unwrap_or(now);
-        let context = Context { flags: &self, client, cluster, file, revision, commands, report };
+        let context =
+            Context { flags: &self, settings: &settings, client, cluster, file, revision, commands, report };
         let done = match &scope {
             Scope::Prefix(prefix) if self.rev.is_none() && self.from.is_none() => {
                 listing::print(&context, prefix).await
             }
             Scope::Prefix(prefix) => undo_prefix(&context, prefix).await,
-            Scope::Namespace(namespace) => namespace::undo(&context, namespace).await,
+            Scope::Kubernetes(subject) => kubernetes::undo(&context, subject).await,
         };
         match done {
             Ok(()) => Ok(()),
@@ -153,20 +185,44 @@ impl Undo {
         if self.rev.is_some_and(|revision| revision < 1) || self.apply.is_some_and(|revision| revision < 1) {
             return refuse("--rev and --apply need a revision of 1 or more");
         }
-        let lacks_past = self.rev.is_none() && self.from.is_none();
-        match (&self.prefix, &self.k8s_namespace) {
-            (None, None) => refuse("undo needs --prefix or --k8s-namespace"),
-            (Some(_), Some(_)) => refuse("--prefix and --k8s-namespace exclude each other"),
-            (Some(_), None) if self.force || self.etcd_prefix.is_some() => {
-                refuse("--force and --etcd-prefix need --k8s-namespace")
-            }
-            (Some(_), None) if lacks_past && self.apply.is_some() => refuse("--apply needs --rev or --from"),
-            (Some(prefix), None) => Ok(Scope::Prefix(super::bytes(prefix.clone()))),
-            (None, Some(_)) if self.changed || self.created => {
-                refuse("--changed and --created need --prefix: in a namespace, undo only creates objects")
-            }
-            (None, Some(name)) => Namespace::new(name, self.etcd_prefix.as_deref()).map(Scope::Namespace),
+        let selectors =
+            [self.prefix.is_some(), self.k8s, self.k8s_namespace.is_some(), self.k8s_object.is_some()];
+        match selectors.into_iter().filter(|is_set| *is_set).count() {
+            0 => return refuse("undo needs --prefix, --k8s, --k8s-namespace or --k8s-object"),
+            1 => {}
+            _ => return refuse("--prefix, --k8s, --k8s-namespace and --k8s-object exclude each other"),
         }
+        if self.until.is_some_and(|until| !self.k8s || self.rev.is_none_or(|revision| revision >= until)) {
+            return refuse("--until needs --k8s, and an earlier revision in --rev");
+        }
+        let is_applied_without_rev = self.apply.is_some() && self.rev.is_none();
+        match &self.prefix {
+            Some(_) if self.force || self.etcd_prefix.is_some() => {
+                refuse("--force and --etcd-prefix are for objects of Kubernetes, and not for --prefix")
+            }
+            Some(_) if is_applied_without_rev && self.from.is_none() => {
+                refuse("--apply needs --rev or --from")
+            }
+            Some(prefix) => Ok(Scope::Prefix(super::bytes(prefix.clone()))),
+            None if self.changed || self.created => {
+                refuse("--changed and --created need --prefix: in Kubernetes, undo only creates objects")
+            }
+            None if is_applied_without_rev && self.k8s => refuse("--apply needs the --rev of an incident"),
+            None => {
+                let layout = Layout::new(self.etcd_prefix.as_deref());
+                Ok(Scope::Kubernetes(Subject { layout, target: self.target()? }))
+            }
+        }
+    }
+
+    fn target(&self) -> Result<Target, Failure> {
+        if let Some(name) = &self.k8s_namespace {
+            k8s::check_namespace(name).map_err(Failure::args)?;
+            return Ok(Target::Namespace(name.clone()));
+        }
+        self.k8s_object
+            .as_deref()
+            .map_or(Ok(Target::Incident), |name| ObjectName::parse(name).map(Target::Object))
     }
 }
 
@@ -175,7 +231,7 @@ impl Scope {
     fn prefix(&self) -> &[u8] {
         match self {
             Self::Prefix(prefix) => prefix,
-            Self::Namespace(namespace) => namespace.root().as_bytes(),
+            Self::Kubernetes(subject) => subject.layout.root().as_bytes(),
         }
     }
 }
@@ -189,7 +245,7 @@ async fn undo_prefix(context: &Context<'_>, prefix: &[u8]) -> Result<(), SourceE
     let mut plan = prefix::plan(&past, &present, context.flags, &mut spool).await?;
     if context.flags.apply.is_none() {
         plan.notes = warnings::about(context, &plan, &past, prefix).await?;
-        return Ok(context.report.plan(&plan, &context.commands)?);
+        return Ok(context.show(plan).await?);
     }
     let run = Run::prepare(context, &plan, prefix).await?;
     if plan.writes.is_empty() && past.revision == plan.revision && run.revision_before > plan.revision {
@@ -208,6 +264,16 @@ impl Context<'_> {
     /// The place for the old values. Only `--apply` needs them.
     fn spool(&self) -> Result<Spool, Failure> {
         if self.flags.apply.is_some() { Spool::create() } else { Ok(Spool::discarding()) }
+    }
+
+    /// Prints a plan, with a note if the quota may stop it.
+    async fn show(&self, mut plan: Plan) -> Result<(), Failure> {
+        match quota::check(self, plan.writes.iter()).await {
+            Room::Enough => {}
+            Room::Unknown(warning) => plan.notes.insert(0, warning.to_owned()),
+            Room::Lacking(text) => plan.notes.insert(0, format!("--apply will refuse this plan: {text}")),
+        }
+        self.report.plan(&plan, &self.commands)
     }
 
     /// Refuses a past that is later than the plan. A file may have any revision, because its cluster may be another one.

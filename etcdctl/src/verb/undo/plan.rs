@@ -4,12 +4,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::kubernetes::Incidents;
 use super::spool::Stored;
 
 /// etcd allows 128 operations by default, and each guarded write needs one more for its own transaction.
 const WRITES_MAX: usize = 127;
 /// etcd allows requests of 1.5 MiB by default.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
+pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// The most bytes that the messages around one write need.
 const OVERHEAD: usize = 64;
 
@@ -27,6 +28,8 @@ pub struct Plan {
     pub is_one_at_a_time: bool,
     /// Sentences that the operator must read before the plan is applied.
     pub notes: Vec<String>,
+    /// The recent deletions of objects that the plan does not undo.
+    pub others: Incidents,
 }
 
 /// The difference between the past and the present of a key.
@@ -53,11 +56,28 @@ pub struct LeftOut {
     pub key: Bytes,
     pub kind: Kind,
     pub reason: String,
-    /// True for an object that the operator will miss.
-    pub is_lost: bool,
+    pub fate: Fate,
+}
+
+/// The meaning of a key that is left out, in the order of the output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fate {
+    /// Nobody will miss its past.
+    Stays,
+    /// An object with other content has its key.
+    Differs,
+    /// The operator can create the object from a file.
+    Manifest,
+    /// The operator will miss the object.
+    Lost,
 }
 
 impl Write {
+    /// The most bytes that the write needs in a request. Its guard repeats the key.
+    pub fn request_bytes(&self) -> usize {
+        OVERHEAD + 2 * self.key.len() + self.value.map_or(0, |value| value.len)
+    }
+
     /// The difference that the write undoes.
     pub fn kind(&self) -> Kind {
         match self.value {
@@ -79,13 +99,17 @@ impl Kind {
 }
 
 impl Plan {
+    pub fn with_fate(&self, fate: Fate) -> impl Iterator<Item = &LeftOut> {
+        self.left_out.iter().filter(move |left| left.fate == fate)
+    }
+
     /// The positions of the writes of each transaction.
     pub fn transactions(&self) -> Vec<Range<usize>> {
         let writes_max = if self.is_one_at_a_time { 1 } else { WRITES_MAX };
         let mut transactions: Vec<Range<usize>> = Vec::new();
         let mut bytes = 0;
         for (at, write) in self.writes.iter().enumerate() {
-            let needed = OVERHEAD + 2 * write.key.len() + write.value.map_or(0, |value| value.len);
+            let needed = write.request_bytes();
             bytes += needed;
             match transactions.last_mut() {
                 Some(last) if last.len() < writes_max && bytes <= REQUEST_BYTES_MAX => last.end += 1,
