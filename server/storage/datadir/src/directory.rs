@@ -189,7 +189,7 @@ impl DataDir {
     }
 
     /// Makes a change, after which the lock files stay.
-    fn change<T>(&self, change: impl FnOnce(&Places) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&Places) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let changed = change(&self.places).map_err(|error| access::explain(error, &self.places))?;
         let mut locks = self.locks();
         locks.member.keep();

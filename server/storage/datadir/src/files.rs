@@ -89,7 +89,10 @@ pub(crate) fn is_segment(path: &Path) -> bool {
 }
 
 /// The absolute path without symbolic links. The path need not exist.
-pub(crate) fn real_path(path: &Path) -> anyhow::Result<PathBuf> {
+///
+/// # Errors
+/// If the working directory is gone.
+pub fn real_path(path: &Path) -> anyhow::Result<PathBuf> {
     let here = std::path::absolute(path)?;
     let there = here.ancestors().find_map(|above| Some((above, fs::canonicalize(above).ok()?)));
     let (above, mut real) = there.with_context(|| format!("no directory is above {}", path.display()))?;

@@ -7,6 +7,7 @@
 //!       damaged/, outvoted-*/   the files from before a repair
 //!       data-check              the progress of the background check of the data; it may be missing
 //!       disks                   whether snap or the log had a disk of its own
+//!       last-reset              the last `etcdutl restore` or `etcdctl member join`; `unfinished-reset` while it runs
 //!       lock                    locked while the process lives
 //!       peer-addresses          the addresses from which peers with host names have called; it may be missing
 //!       quorate-format          format, ids, the members at the first start, the end of etcd's log, and a fence
@@ -23,6 +24,7 @@
 //!       snap/taking-over/db/    the same files, while the first start creates them from a restored database
 //!       snap/db                 a copy of the state in etcd's format, or a marker (`docs/internals/decisions/0013-place-of-the-database.md`)
 //!       snap/next-copy          such a copy, until it is whole
+//!       snap/member.staged/     the new files of `etcdutl restore`, until they are whole
 //!       snap/last-copy.db       the last one, while the member cannot keep it up to date
 //!     initial-restore/          the directory waits for `--initial-restore`; the files of a running restore
 //!     member.before-TIME/       the files from before a restore into snap and wal, or from before both were emptied
@@ -55,6 +57,8 @@ pub(crate) const RECORD: &str = "quorate-format";
 pub(crate) const LOCK: &str = "lock";
 pub(crate) const RESERVE: &str = "reserve";
 pub(crate) const REJOIN: &str = "rejoin";
+pub(crate) const LAST_RESET: &str = "last-reset";
+pub(crate) const UNFINISHED_RESET: &str = "unfinished-reset";
 pub(crate) const DAMAGED: &str = "damaged";
 pub(crate) const OUTVOTED: &str = "outvoted-";
 /// The file that records a position in the Raft log with its members, in `member`.
@@ -177,6 +181,21 @@ impl Places {
     /// The data directory into which a snapshot at the path of etcd's database is restored.
     pub fn snapshot_scratch(&self) -> PathBuf {
         self.snap().join(STAGING)
+    }
+
+    /// The folder for the new files of a reset, on the disk of `snap`.
+    pub(crate) fn staged(&self) -> PathBuf {
+        self.snap().join("member.staged")
+    }
+
+    /// The note of the last finished reset.
+    pub(crate) fn last_reset(&self) -> PathBuf {
+        self.member.join(LAST_RESET)
+    }
+
+    /// The note of a reset that has begun to move files.
+    pub(crate) fn unfinished_reset(&self) -> PathBuf {
+        self.member.join(UNFINISHED_RESET)
     }
 
     /// The place of the log without `--wal-dir`.

@@ -28,6 +28,7 @@ mod record;
 mod record_copy;
 mod repairs;
 mod reserve;
+pub mod reset;
 pub mod restore;
 mod survey;
 #[cfg(test)]
@@ -39,7 +40,7 @@ pub use advice::{IF_MAJORITY_LOST, IF_NOT_FOLLOWING, IF_REMOVED};
 pub use database_file::DatabaseFile;
 pub use directory::DataDir;
 pub use etcd_files::EtcdFiles;
-pub use files::{make_dir, write};
+pub use files::{make_dir, real_path, write};
 pub use format::Format;
 pub use founding::{
     Founding, Identity, Member, Named, check_duplicates, new_cluster, own_urls, parse_initial_cluster,

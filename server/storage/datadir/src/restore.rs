@@ -235,7 +235,7 @@ fn shares_an_address(image: &dyn Buckets, founding: &Founding) -> Result<bool, E
     Ok(founders.any(|url| saved.iter().any(|other| same_but_for_scheme(url, other))))
 }
 
-fn restored(founding: &Founding) -> Restored {
+pub(crate) fn restored(founding: &Founding) -> Restored {
     let Identity { cluster_id, member_id } = founding.identity;
     let member = |member: &founding::Member| Member {
         id: member.id,
@@ -248,24 +248,17 @@ fn restored(founding: &Founding) -> Restored {
     Restored { cluster_id, member_id, members }
 }
 
-/// Reads the whole file and compares its digest with the one at its end.
-fn check_digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> Result<(), Error> {
-    let failed = |doing| {
-        move |error: io::Error| Error::Read { doing, path: path.into(), reason: gotext::io_error(&error) }
-    };
-    let mut file = File::open(path).map_err(failed("open"))?;
-    let len = file.metadata().map_err(failed("stat"))?.len();
-    file.seek(SeekFrom::End(-(DIGEST_LEN as i64))).map_err(failed("seek"))?;
-    let mut expected = [0; DIGEST_LEN];
-    file.read_exact(&mut expected).map_err(failed("read"))?;
-    if skip {
-        return Ok(());
-    }
-    if !has_digest(len) {
+/// Reads the whole file, and returns the digest of its content. Compares it with the one at the file's end, unless `skip`.
+///
+/// # Errors
+/// If the file cannot be read, or the digests differ.
+pub fn digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> Result<Digest, Error> {
+    let (mut file, len, expected) = open_with_digest(path)?;
+    if !skip && !has_digest(len) {
         return Err(Error::DigestMissing);
     }
-    file.rewind().map_err(failed("seek"))?;
-    let total = len - DIGEST_LEN as u64;
+    file.rewind().map_err(read_error("seek", path))?;
+    let total = if has_digest(len) { len - DIGEST_LEN as u64 } else { len };
     let mut image = file.take(total);
     let mut done = 0;
     let mut hash = Hasher::default();
@@ -274,14 +267,33 @@ fn check_digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> 
         let read = match image.read(&mut buffer) {
             Ok(0) => break,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            read => read.map_err(failed("read"))?,
+            read => read.map_err(read_error("read", path))?,
         };
         hash.update(&buffer[..read]);
         done += read as u64;
         progress(Progress { phase: Phase::Check, done, total });
     }
     let Digest(got) = hash.finish();
-    if expected != got { Err(Error::DigestMismatch { expected, got }) } else { Ok(()) }
+    if skip || expected == got { Ok(Digest(got)) } else { Err(Error::DigestMismatch { expected, got }) }
+}
+
+/// With `skip`, only checks that the end of the file can be read.
+fn check_digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> Result<(), Error> {
+    if skip { open_with_digest(path).map(drop) } else { digest(path, false, progress).map(drop) }
+}
+
+/// The file, its length, and its last bytes.
+fn open_with_digest(path: &Path) -> Result<(File, u64, [u8; DIGEST_LEN]), Error> {
+    let mut file = File::open(path).map_err(read_error("open", path))?;
+    let len = file.metadata().map_err(read_error("stat", path))?.len();
+    file.seek(SeekFrom::End(-(DIGEST_LEN as i64))).map_err(read_error("seek", path))?;
+    let mut last = [0; DIGEST_LEN];
+    file.read_exact(&mut last).map_err(read_error("read", path))?;
+    Ok((file, len, last))
+}
+
+fn read_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::Read { doing, path: path.into(), reason: gotext::io_error(&error) }
 }
 
 fn like_go(bytes: &[u8]) -> String {
@@ -290,7 +302,7 @@ fn like_go(bytes: &[u8]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::fs;
 
     use snapshot::bbolt::{Plan, Source, Unwritable, Visitor};
@@ -325,7 +337,7 @@ mod tests {
         }
     }
 
-    fn file(path: &Path) {
+    pub(crate) fn file(path: &Path) {
         let mut writer = Writer::new(Vec::new());
         let plan = Plan::of(&Smallest).expect("a plan");
         plan.write(&Smallest, &mut |piece| {

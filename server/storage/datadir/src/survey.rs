@@ -115,6 +115,12 @@ pub(crate) fn marks(places: &Places) -> anyhow::Result<Marks> {
 }
 
 pub(crate) fn disk(places: &Places) -> anyhow::Result<Disk> {
+    if places.unfinished_reset().exists() {
+        return Ok(unusable(format!(
+            "`etcdutl restore` or `etcdctl member join` was interrupted in {}: repeat that command",
+            places.data_dir().display()
+        )));
+    }
     if let Some(interrupted) = interrupted(places) {
         return Ok(Disk::Interrupted(interrupted));
     }

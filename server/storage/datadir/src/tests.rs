@@ -2,6 +2,7 @@
 
 mod directory;
 mod moves;
+mod reset;
 mod upgrade;
 
 use std::fs;

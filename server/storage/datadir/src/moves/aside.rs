@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The folder is called `NAME.moving` until all files are there, and each start first finishes such a move. The files of a
-//! restore stay where they are.
+//! restore stay where they are, except during a [reset](crate::reset).
 
 use std::io;
 use std::os::unix::fs::symlink;
@@ -26,8 +26,8 @@ use tracing::warn;
 use crate::disks::is_apart;
 use crate::files::{entries, files, is_of_log, name_of, real_path};
 use crate::layout::{
-    ASIDE_BEFORE, ASIDE_PREFIX, DB, ETCD_SNAPSHOT, LOCK, LOST_AND_FOUND, MOVING, Places, RECORD, RESERVE,
-    SNAP, WAL,
+    ASIDE_BEFORE, ASIDE_PREFIX, DB, ETCD_LOG, ETCD_SNAPSHOT, LAST_RESET, LOCK, LOST_AND_FOUND, MOVING,
+    Places, RECORD, RESERVE, SNAP, UNFINISHED_RESET, WAL,
 };
 
 /// The folder with this name for old files. It may be missing.
@@ -81,6 +81,11 @@ pub(crate) fn move_to_new_folder(places: &Places) -> anyhow::Result<PathBuf> {
     move_all(places, &name)
 }
 
+/// Returns true if [`move_all`] would move a file.
+pub(crate) fn has_files(places: &Places) -> anyhow::Result<bool> {
+    Ok(!(of_member(places)?.is_empty() && of_snap(places)?.is_empty() && of_log(places)?.is_empty()))
+}
+
 /// The name of the folder of a [`move_all`] that was interrupted.
 pub(crate) fn interrupted(places: &Places) -> Option<String> {
     let all = [&places.member, places.data_dir()].map(|dir| entries(dir).unwrap_or_default()).concat();
@@ -130,8 +135,8 @@ fn move_to(places: &Places, name: &str, aside: &Path) -> anyhow::Result<()> {
     let for_snap = snap_folder(places, name, &moving, &mut batch)?;
     // A power cut must not lose the folders, with the files in them.
     batch.sync()?;
-    for path in files(&places.wal, "")?.iter().filter(|path| is_of_log(path)) {
-        batch.move_into(path, &for_log)?;
+    for path in of_log(places)? {
+        batch.move_into(&path, &for_log)?;
     }
     for path in of_snap(places)? {
         batch.move_into(&path, &for_snap)?;
@@ -178,7 +183,8 @@ fn linked(folder: &Path, link: &Path, batch: &mut Batch) -> io::Result<PathBuf> 
 fn of_member(places: &Places) -> anyhow::Result<Vec<PathBuf>> {
     let wal = real_path(&places.wal)?;
     let mut paths = entries(&places.member)?;
-    paths.retain(|path| !stays(path) && ![SNAP, LOCK, RESERVE].contains(&&*name_of(path)));
+    let kept = [SNAP, LOCK, RESERVE, LAST_RESET, UNFINISHED_RESET];
+    paths.retain(|path| !stays(path) && !kept.contains(&&*name_of(path)));
     paths.retain(|path| !real_path(path).is_ok_and(|path| wal.starts_with(path)));
     paths.sort_by_key(|path| path.ends_with(RECORD));
     Ok(paths)
@@ -186,7 +192,15 @@ fn of_member(places: &Places) -> anyhow::Result<Vec<PathBuf>> {
 
 fn of_snap(places: &Places) -> io::Result<Vec<PathBuf>> {
     let mut paths = entries(&places.snap())?;
-    paths.retain(|path| !stays(path) && !is_restored(path));
+    let is_reset = places.unfinished_reset().exists();
+    paths.retain(|path| !stays(path) && (is_reset || !is_restored(path)));
+    Ok(paths)
+}
+
+fn of_log(places: &Places) -> io::Result<Vec<PathBuf>> {
+    let mut paths = files(&places.wal, "")?;
+    let is_reset = places.unfinished_reset().exists();
+    paths.retain(|path| is_of_log(path) || is_reset && name_of(path).ends_with(ETCD_LOG));
     Ok(paths)
 }
 
