@@ -7,6 +7,7 @@ mod directory;
 mod names;
 mod part;
 mod save;
+mod source;
 mod target;
 
 use std::ffi::OsString;
