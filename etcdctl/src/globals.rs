@@ -16,6 +16,9 @@ use crate::log;
 use crate::output::{Format, Printer, eprint_line};
 use crate::prompt::ask_password;
 
+/// The endpoint if the user names none.
+pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
 /// The global flags as given by the user. `None`: the flag is missing.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Globals {
@@ -177,7 +180,7 @@ impl Globals {
             |given: i64, default: usize| usize::try_from(given).ok().filter(|n| *n > 0).unwrap_or(default);
         let mut endpoints = discovered;
         if endpoints.is_empty() {
-            endpoints = self.endpoints.unwrap_or_else(|| vec!["127.0.0.1:2379".into()]);
+            endpoints = self.endpoints.unwrap_or_else(|| vec![DEFAULT_ENDPOINT.into()]);
         }
         if endpoints == [""] {
             endpoints.clear();

@@ -45,9 +45,9 @@ fn code(text: &str) -> String {
 fn dependencies(dir: &Path) -> Vec<String> {
     let workspace = fs::read_to_string(server().join("../Cargo.toml")).expect("a manifest");
     let manifest = fs::read_to_string(dir.join("Cargo.toml")).expect("a manifest");
-    let section =
-        manifest.split("\n[").find(|section| section.starts_with("dependencies]")).unwrap_or_default();
-    let names = section.lines().filter_map(|line| line.split(['.', ' ']).next());
+    let sections = manifest.split("\n[");
+    let sections = sections.filter(|it| it.starts_with("dependencies]") || it.contains("'.dependencies]"));
+    let names = sections.flat_map(str::lines).filter_map(|line| line.split(['.', ' ']).next());
     let paths = names.filter_map(|name| workspace.split_once(&format!("\n{name} = {{ path = \"")));
     paths.filter_map(|(_, rest)| rest.split('"').next()).map(str::to_owned).collect()
 }
@@ -60,9 +60,13 @@ fn the_folders_show_the_order_of_the_crates() {
             assert!(used == "proto" || used.starts_with("server/support/"), "{dir:?} uses {used}");
         }
     }
-    let tools = ["../etcdctl", "../etcdctl/utl"].map(|tool| server().join(tool));
-    for dir in entries(&server().join("storage")).chain(tools) {
+    for dir in entries(&server().join("storage")) {
         assert!(!dependencies(&dir).iter().any(|used| used.starts_with("server/layers/")), "{dir:?}");
+    }
+    for tool in ["../etcdctl", "../etcdctl/utl"] {
+        let mut layers = dependencies(&server().join(tool));
+        layers.retain(|used| used.starts_with("server/layers/"));
+        assert!(layers.iter().all(|used| used.ends_with("-config")), "{tool} uses {layers:?}");
     }
     for dir in entries(&server().join("layers")) {
         let all = dependencies(&dir);

@@ -46,7 +46,6 @@ mod quota;
 mod raw;
 mod replay;
 mod response_limit;
-mod restore_guide;
 mod script;
 mod snapshot;
 mod square;

@@ -1,5 +1,7 @@
 //! `member`: lists and changes the members of the cluster.
 
+#[cfg(target_os = "linux")]
+mod join;
 mod keep;
 
 use std::ffi::OsString;
@@ -32,6 +34,10 @@ pub struct Group {
 enum Verb {
     /// Adds a member
     Add(Add),
+    /// Makes this host a member, also in the place of a dead one
+    #[cfg(target_os = "linux")]
+    #[command(long_about = join::ABOUT)]
+    Join(join::Join),
     /// Removes all members but the named ones
     #[command(long_about = keep::ABOUT)]
     Keep {
@@ -87,6 +93,8 @@ impl Group {
         match self.verb {
             None => help::show(&["member".to_owned()]),
             Some(Verb::Add(flags)) => add(globals, flags).await,
+            #[cfg(target_os = "linux")]
+            Some(Verb::Join(join)) => join.run(globals).await,
             Some(Verb::Keep { best_effort, words }) => {
                 keep::run(globals, &words.iter().map(text).collect::<Vec<_>>(), best_effort).await
             }

@@ -5,6 +5,9 @@
 //!   hosts    three hosts as directories, installed by the guide, with stand-ins for systemd
 //!   drill    the emergencies, with TLS and authentication
 //!   examples the README's transcript, and the steps for Patroni
+//!   join     `etcdctl member join`, and its slips
+//!   restore  `etcdutl restore`, and its slips
+//!   save     `snapshot save` with several endpoints
 //!   printed  the commands of the doctor and of errors
 //!   texts    all commands in guides and messages exist, and none removes data
 //! ```
@@ -13,5 +16,8 @@ mod drill;
 mod examples;
 mod guide;
 mod hosts;
+mod join;
 mod printed;
+mod restore;
+mod save;
 mod texts;

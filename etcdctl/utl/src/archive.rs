@@ -79,7 +79,12 @@ impl PastState {
 
     /// Returns true if a flag selects a state.
     pub fn is_given(&self) -> bool {
-        self.to_revision.is_some() || self.to_time.is_some() || self.branch.is_some()
+        self.has_target() || self.branch.is_some()
+    }
+
+    /// Returns true if a flag names a revision or a time.
+    pub(crate) fn has_target(&self) -> bool {
+        self.to_revision.is_some() || self.to_time.is_some()
     }
 
     /// Writes the selected state to a snapshot file in a new directory below `parent`. `keys` are those of the archive.
@@ -120,7 +125,7 @@ impl PastState {
         Err(crate::needs_etcdutl("an archive"))
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
         match (self.to_revision, &self.to_time) {
             (None, None) => Err(Failure::args(
                 "--to-revision or --to-time is missing: --to-time=now selects the newest state",

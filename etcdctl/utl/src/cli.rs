@@ -10,8 +10,8 @@ use gocli::{Tool, args, completion, help, man_pages, version};
 use replies::Printer;
 
 use crate::{
-    Settings, archive, defrag, get, hashkv, list, migrate, repair, restore, salvage, snapshot, undo_adoption,
-    verify,
+    Settings, archive, defrag, get, hashkv, host, list, migrate, pki, repair, restore, restore_member,
+    salvage, snapshot, undo_adoption, verify,
 };
 
 /// The description of `etcdutl` for the help texts.
@@ -57,9 +57,15 @@ enum Verb {
     /// Checks the version of a data directory, or converts one of etcd
     #[command(long_about = migrate::ABOUT)]
     Migrate(migrate::Migrate),
+    /// Makes and renews the certificates and settings of a cluster
+    #[command(long_about = pki::ABOUT)]
+    Pki(pki::Group),
     /// Lets a damaged member get its data from the others
     #[command(long_about = repair::ABOUT)]
     Repair(repair::Repair),
+    /// Takes this host's member back to a backup
+    #[command(long_about = restore_member::ABOUT)]
+    Restore(restore_member::Restore),
     /// Shows, checks and restores snapshot files
     Snapshot(Group),
     /// Gives a data directory back to etcd
@@ -67,6 +73,9 @@ enum Verb {
     UndoAdoption(undo_adoption::UndoAdoption),
     /// Shows the version
     Version(Words),
+    /// Waits until the disks of a member are mounted; the systemd unit runs this
+    #[command(hide = true)]
+    WaitForMounts(host::mounts::Wait),
 }
 
 /// The commands under `snapshot`. As in etcd, `save` belongs to `etcdctl`.
@@ -176,9 +185,12 @@ pub fn run(args: Vec<OsString>) -> Result<(), Failure> {
             SnapshotVerb::Status(verb) => verb.run(&settings),
             SnapshotVerb::Verify(verb) => verb.run(&settings),
         },
+        Verb::Pki(group) => group.run(),
         Verb::Repair(verb) => verb.run(),
+        Verb::Restore(verb) => verb.run(),
         Verb::UndoAdoption(verb) => verb.run(&settings),
         Verb::Version(_) => version::show(&TOOL),
+        Verb::WaitForMounts(verb) => verb.run(),
     }
 }
 

@@ -12,6 +12,8 @@
 //! | `hashkv` | [`hashkv`] | reads |
 //! | `defrag` | [`defrag`] | rewrites a data directory |
 //! | `migrate` | [`migrate`] | reads a data directory, or converts one of etcd |
+//! | `pki` | [`pki`] | writes certificates and settings |
+//! | `restore` | [`restore_member`] | replaces the data of this [`host`]'s member |
 //! | `repair` | [`repair`] | adds a file to a data directory |
 //! | `undo-adoption` | [`undo_adoption`] | converts a data directory for etcd |
 //!
@@ -40,17 +42,23 @@ pub mod file;
 pub mod get;
 #[cfg(feature = "state")]
 pub mod hashkv;
+#[cfg(target_os = "linux")]
+pub mod host;
 pub mod keys;
 pub mod list;
 #[cfg(feature = "state")]
 pub mod migrate;
 pub mod mistakes;
 mod object;
+#[cfg(feature = "state")]
+pub mod pki;
 pub mod print;
 #[cfg(target_os = "linux")]
 pub mod repair;
 #[cfg(target_os = "linux")]
 pub mod restore;
+#[cfg(feature = "state")]
+pub mod restore_member;
 #[cfg(feature = "state")]
 pub mod salvage;
 pub mod snapshot;

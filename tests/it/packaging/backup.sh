@@ -17,7 +17,7 @@ warnings=$(systemd-analyze verify --man=no /usr/lib/systemd/system/etcd-backup.s
 if echo "$warnings" | grep etcd-backup; then exit 1; fi
 
 eval "$(sed -n '/^## Save a snapshot every day/,/^## /s/^    //p' /usr/share/quorate/server/docs/backups.md |
-    sed -e "s/:2379/:$CLIENT_PORT/" -e 's|/client\.|/server.|g')"
+    sed -e "s/10.0.0.\(.\):2379/127.0.0.\1:$CLIENT_PORT/g" -e 's|/client\.|/server.|g')"
 [ -L /etc/systemd/system/timers.target.wants/etcd-backup.timer ]
 [ "$(stat -c %a /etc/etcd/backup.env $backups $backups/* | xargs)" = "600 700 600" ]
 first=$(echo $backups/*)

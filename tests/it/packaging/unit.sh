@@ -15,8 +15,10 @@ load_settings() {
     set +a
 }
 
-# command_of KEY: prints a command of the unit, so that it runs as the unit's user.
-command_of() { echo "setpriv --reuid=$(unit User) --regid=$(unit User) --init-groups --pdeathsig KILL $(unit "$1")"; }
+# command_of KEY: prints the commands of the unit. Each runs as the unit's user, unless it has the prefix `+`.
+command_of() {
+    unit "$1" | sed -e "s|^/|setpriv --reuid=$(unit User) --regid=$(unit User) --init-groups --pdeathsig KILL /|" -e 's/^-\{0,1\}+//'
+}
 
-# as_unit KEY: runs a command of the unit.
-as_unit() { (load_settings && eval "$(command_of "$1")"); }
+# as_unit KEY: runs these commands, until one fails.
+as_unit() { (load_settings && eval "$(command_of "$1" | sed 's/$/ || exit/')"); }

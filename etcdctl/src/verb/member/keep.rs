@@ -22,12 +22,12 @@ A removed member with --auto-membership waits for ten minutes before it joins ag
 this command names it. A lease without keys records this.";
 
 /// How long one removal is repeated. A new leader refuses it for five seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a removed member does not join by itself, in seconds. Helm deletes its pod right after this command, and gives up
 /// after five minutes.
 const HOLD_TTL: i64 = 600;
 /// The pause after a refusal.
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// Removes the members that have other names. `best_effort`: a cluster that does not list its members is no failure.
 pub async fn run(globals: Globals, names: &[String], best_effort: bool) -> Result<(), Failure> {
@@ -150,7 +150,7 @@ async fn remove_one(
 }
 
 /// A member is not found if the response to its removal was lost.
-fn may_pass(error: &CallError) -> bool {
+pub(super) fn may_pass(error: &CallError) -> bool {
     is_temporary(error) || matches!(error, CallError::Status(status) if status.code() == Code::NotFound)
 }
 

@@ -2,7 +2,7 @@
 //! `runbooks.md`, and runs the blocks of that chapter. After each emergency, all data must be there.
 
 use crate::advice::guide::Guide;
-use crate::advice::hosts::Hosts;
+use crate::advice::hosts::{Hosts, printed_command};
 
 /// All keys with their values, without revisions.
 const DATA: &str = "etcdctl get --prefix '' --hex";
@@ -66,8 +66,7 @@ impl Drill {
     fn lose_one_member(&mut self) {
         self.write("one");
         self.lose(3);
-        let chapter = self.follow_the_doctor(1, "replace-a-dead-member");
-        self.hosts.repeat(3, &self.guide.block(chapter, 0));
+        self.follow_the_doctor(1, "replace-a-dead-member");
         self.add_again(3);
         self.check(3);
     }
@@ -140,8 +139,7 @@ impl Drill {
         self.hosts.repeat(1, "etcdutl snapshot get file:///archive all --to-time=now | grep -q all");
         (1..=3).for_each(|host| self.lose(host));
         self.follow_the_doctor(1, "no-member-runs");
-        self.hosts.run(1, &Guide::read("backups.md").block("restore", 0));
-        self.restore();
+        self.restore(&Guide::read("backups.md").block("restore", 1).replace("-10m", "now"));
     }
 
     fn salvage_the_last_copy(&mut self) {
@@ -149,12 +147,15 @@ impl Drill {
         (2..=3).for_each(|host| self.lose(host));
         self.hosts.run(1, "systemctl kill etcd");
         self.hosts.run(1, &self.guide.block("members-have-different-histories", 0));
-        self.hosts
-            .run(1, "rm /root/dropped.db /root/restore.db /var/lib/etcd/member/snap/state/*/MANIFEST-*");
+        self.hosts.run(1, "rm /root/dropped.db /var/lib/etcd/member/snap/state/*/MANIFEST-*");
         // Without the manifest, the tool cannot know that it has all table files.
         let salvage = self.guide.block("the-last-copy-is-damaged", 0);
         self.hosts.run(1, &format!("{} --accept-loss", salvage.trim_end()));
-        self.restore();
+        for host in 2..=3 {
+            let [from, to] = [1, host].map(|host| self.hosts.path(host, "root/restore.db"));
+            std::fs::copy(from, to).expect("copied");
+        }
+        self.restore(&Guide::read("backups.md").block("restore", 0));
     }
 
     fn repair_a_lost_log(&mut self) {
@@ -171,16 +172,16 @@ impl Drill {
         );
     }
 
-    /// Restores all members from the file on the first host.
-    fn restore(&mut self) {
-        for host in 2..=3 {
-            let [from, to] = [1, host].map(|host| self.hosts.path(host, "root/restore.db"));
-            std::fs::copy(from, to).expect("copied");
-        }
+    /// Restores the first member with this command, and the others with the one that it prints.
+    fn restore(&mut self, first: &str) {
         // A mount point cannot be renamed, and is not empty.
         self.hosts.run(1, "mkdir -p /var/lib/etcd/lost+found; touch /var/lib/etcd/mounted");
+        let printed = self.hosts.run(1, first).replace(&*self.hosts.path(1, "").to_string_lossy(), "/");
+        for host in 2..=3 {
+            self.hosts.run(host, printed_command(&printed));
+        }
         for host in 1..=3 {
-            self.hosts.run(host, &Guide::read("backups.md").block("restore", 1));
+            self.hosts.run(host, &Guide::read("backups.md").block("restore", 2));
         }
         self.check(3);
         self.hosts.run(1, "rm /var/lib/etcd/mounted");
@@ -221,7 +222,7 @@ impl Drill {
     }
 
     fn add_again(&self, host: usize) {
-        self.hosts.repeat(host, &for_host(&self.guide.block("add-the-member-again", 0), host));
+        self.hosts.repeat(host, &self.guide.block("add-the-member-again", 0));
     }
 
     /// Kills a member, and takes its disk away.
@@ -238,9 +239,4 @@ impl Drill {
         self.hosts.wait_for_health(1, members);
         assert_eq!(self.hosts.repeat(1, DATA), self.data);
     }
-}
-
-/// A block with the name and the address of a host in its first line.
-fn for_host(block: &str, host: usize) -> String {
-    block.replacen("name=n3 url=https://10.0.0.3", &format!("name=n{host} url=https://10.0.0.{host}"), 1)
 }

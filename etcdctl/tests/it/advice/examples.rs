@@ -31,7 +31,7 @@ fn the_certificate_and_the_user_for_patroni_work_at_the_gateway() {
     // Instead of the prompt, the password follows the name.
     hosts.run(1, &guide.block("connect-patroni", 1).replace("user add patroni", "user add patroni:PASSWORD"));
 
-    hosts.profile += r#"cd ~/etcd-pki
+    hosts.profile += r#"cd ~/etcd-pki/patroni
         post() { curl -sS --noproxy '*' --cacert ca.crt --cert patroni.crt --key patroni.key "https://10.0.0.1:2379/v3/$@"; }
         token=$(post auth/authenticate -d '{"name":"patroni","password":"PASSWORD"}' | grep -oP '"token":"\K[^"]+')
         put() { post kv/put -H "Authorization: $token" -d "{\"key\":\"$(printf $1 | base64)\"}"; }"#;

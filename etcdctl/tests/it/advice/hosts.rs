@@ -25,19 +25,21 @@ stop | kill)
     runs && kill -s "$([ "$1" = stop ] && echo TERM || echo KILL)" "$(<"$HOST/pid")"
     while runs; do sleep 0.05; done
     rm -f "$HOST/pid" ;;
-start)
+start | enable)
     runs && exit
     rm -f "$HOST/pid"
     ready() { grep -c 'ready to serve client requests' "$HOST/journal"; }
     before=$(ready)
     env -i PATH="$PATH" HOST="$HOST" timeout -s KILL 900 bash -c \
-        'echo $$ >"$HOST/pid.new" && mv "$HOST/pid.new" "$HOST/pid" && set -a && . "$HOST/etc/etcd/etcd.env" && exec etcd' \
+        'echo $$ >"$HOST/pid.new" && mv "$HOST/pid.new" "$HOST/pid" && set -a && eval "$(cat "$HOST"/etc/etcd/{cluster-state,etcd}.env)" && exec etcd' \
         </dev/null >>"$HOST/journal" 2>&1 &
     until [ -e "$HOST/pid" ]; do sleep 0.01; done
-    [ "$2" = --no-block ] || until [ "$(ready)" != "$before" ]; do runs || exit 1; sleep 0.05; done ;;
+    await() { until [ "$(ready)" != "$before" ]; do runs || exit 1; sleep 0.05; done; sed -i s/=new/=existing/ "$HOST/etc/etcd/cluster-state.env"; }
+    if [[ $* = *--no-block* ]]; then await </dev/null >/dev/null 2>&1 & else await; fi ;;
 *) exit 2 ;;
 esac
 "#;
+const UNIT: &str = include_str!("../../../../server/packaging/etcd.service");
 const JOURNALCTL: &str = "#!/bin/sh\ncat \"$HOST/journal\"\n";
 
 /// The hosts 1 to 3. Their members are killed at the end.
@@ -89,6 +91,8 @@ impl Hosts {
             let env = fs::read_to_string(&file).expect("read") + "ETCD_BCRYPT_COST=4\n" + settings;
             let env = env.replace("127.0.0.1:", &format!("127.0.2.{host}:"));
             fs::write(file, hosts.translated(host, &env)).expect("written");
+            let unit = UNIT.replace("User=etcd", "").replace("/etc/default/", "/etc/etcd/default-");
+            fs::write(hosts.path(host, "etcd.service"), hosts.translated(host, &unit)).expect("written");
         }
         hosts
     }
@@ -109,6 +113,17 @@ impl Hosts {
         let ran = self.attempt(host, commands);
         assert_eq!(ran.status, Some(0), "on host {host}: {commands}\n{ran:#?}");
         ran.stdout
+    }
+
+    /// Runs commands that must fail with this text, and leave the member's files as they are. Returns their errors.
+    #[track_caller]
+    pub fn refused(&self, host: usize, commands: &str, text: &str) -> String {
+        let files = "find /var/lib/etcd -type f -exec cksum {} + -o -print 2>&1 | sort";
+        let before = self.run(host, files);
+        let ran = self.attempt(host, commands);
+        assert!(ran.status != Some(0) && ran.stderr.contains(text), "on host {host}: {commands}\n{ran:#?}");
+        assert_eq!(self.run(host, files), before, "{commands}");
+        ran.stderr
     }
 
     /// Repeats commands until they succeed. Returns their output.
@@ -172,6 +187,7 @@ impl Hosts {
             format!("{}:{}", self.dir.path().join("bin").display(), std::env::var("PATH").expect("set"));
         let mut bash = Command::new("bash");
         bash.args(["-ec", script]).env_clear().env("PATH", path).env("HOST", &home).env("TMPDIR", &home);
+        bash.env("SYSTEMD_UNIT_PATH", &home);
         let output = bash.env("HOME", self.dir.path()).current_dir(&home).stdin(Stdio::null()).output();
         let output = output.expect("bash can be started");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -191,6 +207,12 @@ impl Drop for Hosts {
             }
         }
     }
+}
+
+/// The first command that a text prints on a line of its own.
+#[track_caller]
+pub fn printed_command(text: &str) -> &str {
+    text.lines().find_map(|line| line.strip_prefix("    ")).unwrap_or_else(|| panic!("no command in {text}"))
 }
 
 /// The result of `etcdctl doctor -w json`.

@@ -6,7 +6,7 @@ use gotext::shell_word;
 use objects::Store;
 
 /// The flags that select a state. Each takes a value.
-const SELECTING: [&str; 4] = ["--branch", "--to-revision", "--to-time", "--rev"];
+const SELECTING: [&str; 5] = ["--branch", "--to-entry", "--to-revision", "--to-time", "--rev"];
 
 /// The reason of a refusal, and a command for each choice.
 pub(crate) fn explain(refusal: &Refusal) -> String {
@@ -48,6 +48,7 @@ fn target_flag(target: Target) -> String {
         Target::Newest => "--to-time=now".to_owned(),
         Target::Time(at) => format!("--to-time={}", time::show(at)),
         Target::Revision(revision) => format!("--to-revision={revision}"),
+        Target::Entry(index) => format!("--to-entry={index}"),
     }
 }
 

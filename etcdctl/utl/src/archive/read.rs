@@ -14,7 +14,7 @@ use crate::object;
 use crate::workspace::Workspace;
 
 impl PastState {
-    pub(super) fn target(&self) -> Result<Target, Failure> {
+    pub(crate) fn target(&self) -> Result<Target, Failure> {
         match (self.to_revision, self.to_time.as_deref()) {
             (Some(revision), _) => Ok(Target::Revision(revision.try_into().unwrap_or(i64::MAX))),
             (None, None | Some("now")) => Ok(Target::Newest),
@@ -26,7 +26,7 @@ impl PastState {
         }
     }
 
-    pub(super) fn branch(&self) -> Result<Option<Branch>, Failure> {
+    pub(crate) fn branch(&self) -> Result<Option<Branch>, Failure> {
         self.branch.as_deref().map(str::parse).transpose().map_err(Failure::args)
     }
 }
@@ -49,20 +49,31 @@ pub(super) fn read<T: Send>(
     let request =
         Request { target: past.target()?, branch: past.branch()?, is_checked: checks == Checks::All };
     let store = open(archive)?.with_keys(keys);
+    let (restored, fetched) = state(&store, request, parent, finish)?;
+    log(&store, past, &restored);
+    Ok(fetched)
+}
+
+/// Builds the requested state in a new directory below `parent`.
+pub(crate) fn state<T: Send>(
+    store: &Store,
+    request: Request,
+    parent: &Path,
+    finish: fn(archive::Replayed) -> Result<T, archive::Error>,
+) -> Result<(Restored, Fetched<T>), Failure> {
     let dir = workspace(parent)?;
     let (restored, content) = object::wait(async || {
         let mut bars = Bars::new();
         let mut report = |phase, done, of| bars.set(phase, done, of);
-        let (restored, state) = restore::state(&store, request, dir.path(), &mut report).await?;
+        let (restored, state) = restore::state(store, request, dir.path(), &mut report).await?;
         Ok::<_, Refusal>((restored, finish(state)?))
     })?
     .map_err(|refusal| Failure::general(choices::explain(&refusal)))?;
-    log(&store, past, &restored);
-    Ok(Fetched { content, _dir: dir })
+    Ok((restored, Fetched { content, _dir: dir }))
 }
 
 /// Tells which state the command has read.
-fn log(store: &Store, past: &PastState, restored: &Restored) {
+pub(crate) fn log(store: &Store, past: &PastState, restored: &Restored) {
     let branch = restored.branch.to_string();
     let time = time::show(restored.at.time);
     let fields = [

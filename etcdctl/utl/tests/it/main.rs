@@ -2,3 +2,4 @@
 
 mod offline;
 mod parity;
+mod pki;

@@ -24,14 +24,14 @@ fn run(folder: &Path, line: &str) -> Output {
 }
 
 /// The stdout of a successful command.
-fn printed(folder: &Path, line: &str) -> String {
+pub fn printed(folder: &Path, line: &str) -> String {
     let output = run(folder, line);
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
 /// The exit status and the error text of a failed command.
-fn refused(folder: &Path, line: &str) -> (i32, String) {
+pub fn refused(folder: &Path, line: &str) -> (i32, String) {
     let output = run(folder, line);
     let stderr = String::from_utf8(output.stderr).expect("text");
     let at = stderr.find("Error: ").unwrap_or_else(|| panic!("{line}: no error in {stderr:?}"));
@@ -272,6 +272,13 @@ fn help_is_golden() {
         "defrag",
         "migrate",
         "completion",
+        "restore",
+        "pki",
+        "pki create",
+        "pki add-host",
+        "pki add-client",
+        "pki renew",
+        "pki replace-ca",
     ] {
         text += &format!(
             "$ etcdutl {command} --help\n{}\n",

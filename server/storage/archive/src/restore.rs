@@ -43,6 +43,8 @@ pub enum Target {
     /// The state at this time, in milliseconds since 1970, or up to a second before it. After the end of the archive: the
     /// newest state.
     Time(u64),
+    /// The state after this log entry. With a branch, it names the same data whatever is archived later.
+    Entry(u64),
 }
 
 /// The order for a restore.
@@ -140,6 +142,7 @@ impl<'a> Restore<'a> {
                 end.index
             }
             Target::Revision(_) => u64::MAX,
+            Target::Entry(index) => index,
             Target::Time(time) => {
                 let found = timeline::find(store, &listing, &selected, time).await?;
                 is_after_end = found.is_after_end;

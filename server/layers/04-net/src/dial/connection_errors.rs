@@ -175,7 +175,7 @@ fn describe_refusal(status: &Status) -> String {
                 .to_owned()
         }
         Code::FailedPrecondition => {
-            format!("another member answers at this URL ({message}); check the URL, and that member's data directory")
+            format!("another member answers at this URL ({message}); check the URL, and that member's data directory, or whether one of the two hosts has missed a restore")
         }
         Code::Unimplemented => "this URL is not the peer port of a member".to_owned(),
         _ if let Some((_, http_status)) = message.split_once(HTTP_STATUS) => {

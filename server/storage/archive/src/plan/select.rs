@@ -192,7 +192,7 @@ impl Listing {
             let branch = mark.name.branch;
             let theirs = self.bases_of(branch);
             let has_had_target = match target {
-                Target::Newest => true,
+                Target::Newest | Target::Entry(_) => true,
                 Target::Time(time) => start.time <= time,
                 Target::Revision(revision) => start.revision < revision,
             };
@@ -243,6 +243,7 @@ fn state_before(states: States<'_>, target: Target) -> Option<usize> {
         Target::Newest => states.len().checked_sub(1),
         Target::Time(time) => states.iter().rposition(|base| base.name.at.time <= time),
         Target::Revision(revision) => states.iter().rposition(|base| base.name.at.revision <= revision),
+        Target::Entry(index) => states.iter().rposition(|base| base.name.at.index <= index),
     }
 }
 
