@@ -16,23 +16,16 @@ use_eetcd() {
 }
 
 run() {
-    local packages=(vault=2.0.1 kubernetes-server=1.34.3 postgresql=17 python=3.12 pip) software
-    local python_packages=('patroni[etcd3]==4.1.5' psycopg2-binary)
-    software=${tools_dir:?}/software-$(cksum <<<"${packages[*]} ${python_packages[*]}" | cut -d' ' -f1)
     tests/own-network true || skip software "cannot make a network namespace"
     if use_eetcd; then
         check "the Erlang client" tests/own-network tests/erlang/run
     else
         record skipped 0 "the Erlang client" "apt-get cannot install Erlang and RabbitMQ"
     fi
-    if ! [ -x "$software/bin/patroni" ]; then
-        from_conda_forge "$software" "${packages[@]}" || skip software "micromamba cannot install ${packages[*]}"
-        "$software/bin/python" -m pip install --quiet --root-user-action=ignore "${python_packages[@]}" ||
-            skip software "pip cannot install Patroni"
-    fi
+    use_software || skip software "cannot install Patroni, PostgreSQL, Vault and Kubernetes"
     go_modules tests/kube || skip software "cannot download the modules of Kubernetes"
     KUBECTL_BIN=$(conda_program kubectl kubernetes-client=1.34.3) || skip software "micromamba cannot install kubectl"
-    export KUBECTL_BIN SOFTWARE_DIR=$software/bin
+    export KUBECTL_BIN
     # In a network of their own, the programs reach only each other.
     go_tests tests/kube | grep -E '\^Test(Software|Undo.*)\$' | sed "s|&& |&../own-network |" | each go
 }

@@ -59,6 +59,18 @@ use_seaweed() { SEAWEEDFS_BIN=$(type -P weed || conda_program weed seaweedfs=4.1
 
 use_helm() { HELM_BIN=$(type -P helm || conda_program helm kubernetes-helm=4.2.0) && export HELM_BIN; }
 
+# Patroni, PostgreSQL, Vault and a control plane of Kubernetes.
+use_software() {
+    local packages=(vault=2.0.1 kubernetes-server=1.34.3 postgresql=17 python=3.12 pip) folder
+    local python_packages=('patroni[etcd3]==4.1.5' psycopg2-binary)
+    folder=$tools_dir/software-$(cksum <<<"${packages[*]} ${python_packages[*]}" | cut -d' ' -f1)
+    if ! [ -x "$folder/bin/patroni" ]; then
+        from_conda_forge "$folder" "${packages[@]}" || return
+        "$folder/bin/python" -m pip install --quiet --root-user-action=ignore "${python_packages[@]}" || return
+    fi
+    export SOFTWARE_DIR=$folder/bin
+}
+
 # All programs that Rust tests use. A test that lacks one says so itself.
 use_what_exists() {
     local tool
