@@ -73,12 +73,16 @@ impl Save {
             }
             keep => keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX)),
         };
-        let settings = globals.into_settings(&[])?;
+        let mut settings = globals.into_settings(&[])?;
         if settings.endpoints.len() != 1 && !(to.is_directory() && settings.endpoints.len() > 1) {
             let endpoints = settings.endpoints.join(" ");
             return Err(interrupted(format!(
                 "snapshot must be requested to one selected node, not multiple [{endpoints}]"
             )));
+        }
+        // A login is slow on a busy member, and that must not make all members look dead.
+        if settings.endpoints.len() > 1 && !settings.dial_timeout.is_zero() {
+            settings.dial_timeout = settings.dial_timeout.max(settings.command_timeout);
         }
         let mut end_signals = Signals::stop()?;
         let mut upload = None;
