@@ -180,7 +180,7 @@ mod tests {
     fn a_line_that_systemd_would_skip_is_named() {
         assert_eq!(parse("export A=secret"), Err(Flaw::Name("export A".into())));
         assert_eq!(parse("A=\"1\nB=2\n"), Err(Flaw::Quote("A".into())));
-        for text in ["\u{feff}A=1", "A\0=\01\0", "A=gr\u{fffd}n"] {
+        for text in ["\u{feff}A=1", "A\0=\0B\0", "A=gr\u{fffd}n"] {
             assert_eq!(parse(text), Err(Flaw::Encoding), "{text:?}");
         }
     }

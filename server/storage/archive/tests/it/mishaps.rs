@@ -88,6 +88,7 @@ fn meant(cluster: &Cluster, target: Target) -> usize {
         Target::Newest => true,
         Target::Time(time) => life.start.time <= time,
         Target::Revision(revision) => life.start.revision <= revision,
+        Target::Entry(_) => unreachable!("no operator chooses an entry"),
     });
     position.expect("no target is before the first start")
 }
@@ -105,6 +106,7 @@ fn check_data(cluster: &Cluster, target: Target, restored: &Restored, has_lost: 
         Target::Newest => (life.uploaded, life.uploaded),
         Target::Time(time) => (life.revision_at(time - PRECISION).min(life.uploaded), life.revision_at(time)),
         Target::Revision(revision) => (revision, revision),
+        Target::Entry(_) => unreachable!("no operator chooses an entry"),
     };
     assert!(
         (least..=most).contains(&restored.at.revision),
