@@ -125,9 +125,9 @@ impl Restore {
             return print_line(format!("Next, {}", host.start_advice()));
         }
         let copy = if source.is_local_file {
-            "copy the file to the same path on the other hosts, and run this there"
+            "stop the members on the other hosts, copy the file to the same path there, and run this"
         } else {
-            "run this on the other hosts"
+            "stop the members on the other hosts, and run this there"
         };
         let command = self.command(&source, generation, Some(&checksums));
         print_line(format!("Next, {copy}:\n    {command}\nThen, on each host, {}", host.start_advice()))
@@ -210,7 +210,8 @@ fn summary(
         url => format!("It writes to the archive {url}."),
     };
     format!(
-        "Restored the member {} in {}, from {}.\nThe cluster has the members {}. {archive}\n{}",
+        "Restored the member {} in {}, from {}.\nThe cluster has the members {}. {archive}\n\
+         Any other host needs `etcdctl member join`, once these run.\n{}",
         host.config.flags.name.escape_debug(),
         data_dir.display(),
         source.description,

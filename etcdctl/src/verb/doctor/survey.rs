@@ -266,7 +266,7 @@ fn mismatch(answered: &Member, cluster_id: u64, member_id: u64) -> Option<String
         ));
     }
     (answered.id != member_id)
-        .then(|| "another member answers there: check --advertise-client-urls".to_owned())
+        .then(|| "another member answers there: check --advertise-client-urls, and that all hosts or none have run a restore".to_owned())
 }
 
 fn without_scheme(url: &str) -> &str {

@@ -39,6 +39,10 @@ needs a user with the role root: set ETCDCTL_USER.";
 /// How long the other members may take to notice that the old one has stopped. They need a few election timeouts.
 const SILENCE_WITHIN: Duration = Duration::from_secs(20);
 
+const OTHER_HISTORY: &str =
+    "That data has another history than this cluster, and may be the last copy of some writes.
+Keep it until you have checked the cluster's keys. `etcdutl snapshot salvage` makes a backup of it.\n";
+
 /// The flags of `member join`.
 #[derive(Debug, clap::Args)]
 pub struct Join {
@@ -72,6 +76,7 @@ impl Join {
             ));
         }
 
+        let caution = if has_other_history(&past, &survey) { OTHER_HISTORY } else { "" };
         let added = replace(&client.client, &applicant, old.as_ref()).await.map_err(|error| {
             Failure::general(format!("cannot add this member: {error}\nIts data is unchanged. Run `etcdctl doctor`, and then repeat this command."))
         })?;
@@ -88,7 +93,7 @@ impl Join {
 
         let role = if applicant.is_learner { "a learner" } else { "a voter" };
         print_line(format!(
-            "Added {} to the cluster {:x} as {role}, with the ID {member_id:x}.\n{}\nNext, {}",
+            "Added {} to the cluster {:x} as {role}, with the ID {member_id:x}.\n{}{caution}\nNext, {}",
             applicant.name.escape_debug(),
             survey.cluster_id,
             old_data_line(old_data.as_deref()),
@@ -119,6 +124,12 @@ fn awaits_start(past: &Past, places: &Places, survey: &Survey, listed: &Member) 
     let identity = Identity { cluster_id: survey.cluster_id, member_id: listed.id };
     let has_id = matches!(&past.disk, Disk::Own(own) if own.identity == identity && own.lineage.pedigree == survey.pedigree);
     has_id && listed.name.is_empty() && !places.has_files_of_state()
+}
+
+/// Returns true if the directory has served a cluster that this one does not continue, as before a restore.
+fn has_other_history(past: &Past, survey: &Survey) -> bool {
+    let Disk::Own(own) = &past.disk else { return false };
+    own.lineage.pedigree.id().is_some_and(|id| Some(id) != survey.pedigree.id())
 }
 
 /// Removes the old member, and adds the new one. A leader refuses both for five seconds after a member has connected.

@@ -47,6 +47,7 @@ fn a_host_joins_or_replaces_only_its_own_member() {
 
     let joined = hosts.run(3, JOIN);
     assert!(joined.contains("Removed the member n3") && joined.contains("member.before-"), "{joined}");
+    assert!(!joined.contains("another history"), "{joined}");
     let members = hosts.run(1, MEMBERS);
     assert!(hosts.run(3, JOIN).contains("has joined already"));
     assert_eq!(hosts.run(1, MEMBERS), members);

@@ -64,6 +64,12 @@ fn a_grown_cluster_is_restored_from_one_file_and_only_once() {
     let kept = "for old in /var/lib/etcd/member.before-*; do etcdutl snapshot salvage $old old.db >&2; \
                 etcdctl snapshot get old.db k --print-value-only; rm old.db; done";
     assert_eq!(hosts.run(1, kept), "later\na-day-later\n");
+
+    // A host that has missed the restores has the only copy of the later writes.
+    hosts.wait_for_health(1, 3);
+    let missed = "systemctl stop etcd; cd /var/lib/etcd; set -- member.before-*; rm -r member; mv $1 member";
+    let joined = hosts.run(2, &format!("{missed}; etcdctl member join"));
+    assert!(joined.contains("another history than this cluster"), "{joined}");
 }
 
 #[test]
@@ -91,6 +97,7 @@ fn all_hosts_get_one_point_of_an_encrypted_archive_and_continue_it() {
     let for_others = printed_command(&printed);
     hosts.refused(3, &format!("{for_others} file:///archive --env-file=slip.env"), "the same --archive");
     hosts.refused(1, "etcdutl restore --to-time=now --members=n2=https://10.0.0.2:2380", "--members lacks");
+    hosts.refused(2, "etcdutl restore --to-time=$(date -u -d '3 hours' +%FT%TZ)", "is in the future");
     hosts.run(2, for_others);
     for host in 1..=2 {
         hosts.run(host, "systemctl start --no-block etcd");

@@ -114,7 +114,11 @@ impl Create {
         print_line(format!(
             "{done}\nKeep {path}, and keep it secret: it has the keys of the CAs.\n\n\
              Next, install the package on each host, and copy its files:{commands}\n\
-             Then start the member on each host:\n    systemctl enable --now --no-block etcd"
+             Then start the member on each host:\n    systemctl enable --now --no-block etcd\n\
+             That founds a cluster. A host that you install again later needs `etcdctl member join` before its start.\n\n\
+             To use etcdctl on a host:\n    \
+             export ETCDCTL_ENDPOINTS=https://127.0.0.1:2379 ETCDCTL_CACERT=/etc/etcd/ca.crt\n    \
+             export ETCDCTL_CERT=/etc/etcd/client.crt ETCDCTL_KEY=/etc/etcd/client.key"
         ))
     }
 }

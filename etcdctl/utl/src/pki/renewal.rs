@@ -109,13 +109,13 @@ impl ReplaceCa {
         let next_stage = finished.saturating_add(1).min(3);
         let stage = self.stage.and_then(|stage| u8::try_from(stage).ok());
         let Some(stage) = stage.filter(|stage| (finished.max(1)..=next_stage).contains(stage)) else {
-            let state = match finished {
-                0 => "no replacement is under way".to_owned(),
-                _ => format!("stage {finished} is the last finished one"),
-            };
-            return Err(Failure::args(format!(
-                "{state}. Nothing was changed. The next stage is --stage={next_stage}."
-            )));
+            return Err(Failure::args(match finished {
+                0 => "no replacement is under way. Nothing was changed. To begin a new one, give --stage=1."
+                    .to_owned(),
+                _ => format!(
+                    "stage {finished} is the last finished one. Nothing was changed. The next stage is --stage={next_stage}."
+                ),
+            }));
         };
         let holders = Holders::of(&folder)?;
         folder.stage = stage;

@@ -19,6 +19,9 @@ use crate::file;
 use crate::host::{Host, generation_of};
 use crate::object::{self, LocalCopy};
 
+/// How far the clock of the old leader may have been ahead of this host's.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
 /// A checked backup.
 pub(super) struct Source {
     content: Content,
@@ -173,12 +176,24 @@ impl Source {
 
 fn target(command: &Restore) -> Result<Target, Failure> {
     match command.to_entry {
-        None => command.past.check().and_then(|()| command.past.target()),
+        None => command.past.check().and_then(|()| command.past.target()).and_then(refuse_future),
         Some(_) if command.past.has_target() => {
             Err(Failure::args("--to-entry excludes --to-revision and --to-time"))
         }
         Some(_) if command.past.branch()?.is_none() => Err(Failure::args("--to-entry needs --branch")),
         Some(index) => Ok(Target::Entry(index)),
+    }
+}
+
+/// A local time that is typed as UTC can lie ahead. The restore would then keep the writes that it should drop.
+fn refuse_future(target: Target) -> Result<Target, Failure> {
+    let now = time::now();
+    match target {
+        Target::Time(at) if at > now + CLOCK_SKEW_MS => Err(Failure::args(format!(
+            "--to-time is in the future: it is {} now. Nothing was changed. Check the time zone, or give --to-time=now.",
+            time::show(now)
+        ))),
+        _ => Ok(target),
     }
 }
 

@@ -119,8 +119,8 @@ fn a_slip_or_a_second_run_changes_nothing() {
         ("add-client pki n1", "a host has the name"),
         ("add-client pki shop --common-name=root", "another --common-name"),
         ("renew pki n9", "but only n1, n2, n3, shop"),
-        ("replace-ca pki --stage=2", "The next stage is --stage=1"),
-        ("replace-ca pki", "The next stage is --stage=1"),
+        ("replace-ca pki --stage=2", "To begin a new one, give --stage=1"),
+        ("replace-ca pki", "To begin a new one, give --stage=1"),
     ] {
         let (_, error) = refused(dir, &format!("pki {line}"));
         assert!(error.contains(cause), "{line}: {error}");

@@ -160,7 +160,8 @@ impl Refusal {
                 "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; the warnings above name the causes; if all members have lost their data, see {GUIDES}/server/docs/runbooks.md#no-member-runs; a new cluster needs --initial-cluster-state=new"
             ),
             Self::OtherMembers(text) => format!(
-                "{text}; --initial-cluster must have the members that `etcdctl member list` shows, and no others"
+                "{text}; --initial-cluster must have the members that `etcdctl member list` shows, and no others; \
+                 if it lacks this member, run `etcdctl member join` on this host first"
             ),
             Self::TooManyLearners => "membership: too many learner members in cluster".to_owned(),
         }

@@ -66,8 +66,8 @@ fn stranger(endpoint: &str, is_outage: bool) -> Finding {
         let advice = "Check the endpoint, and that server's --initial-cluster and --initial-cluster-token. Keep its data directory.";
         return Finding::warning("stranger", fact, advice);
     }
-    let advice = "Check the endpoint. If the server was a member or a replica before a restore, stop it. It can join again only \
-                  without its old data directory.";
+    let advice = "Check the endpoint. If the server was a member or a replica before a restore, stop it, and restore or join it. \
+                  Keep its data directory: first check that this cluster has the keys that you expect.";
     Finding::warning("stranger", fact, advice).see(RESTORE)
 }
 
@@ -89,7 +89,8 @@ fn during_outage(cluster: &Cluster, member: &Member) -> Option<Finding> {
         State::Waiting if member.is_starting() => return None,
         State::Waiting => waiting(cluster, member),
         State::NotRunning if has_never_started(member) => {
-            let advice = "Start it with the settings that `etcdctl member add` printed.";
+            let advice =
+                "Start it. After `etcdctl member add`, it needs the settings that the command has printed.";
             Finding::warning("answer", never_started(member), advice)
         }
         State::NotRunning => {
@@ -163,7 +164,7 @@ fn silent(member: &Member) -> Finding {
 fn absent(cluster: &Cluster, member: &Member) -> Finding {
     let remove = format!("etcdctl member remove {:x}", member.id);
     if has_never_started(member) {
-        let advice = "Start it with the settings that `etcdctl member add` printed. If it is not needed, remove it \
+        let advice = "Start it. After `etcdctl member add`, it needs the settings that the command has printed. If it is not needed, remove it \
                       from the cluster.";
         return Finding::warning("answer", never_started(member), advice).run([&remove]).see(NEW_MEMBER);
     }

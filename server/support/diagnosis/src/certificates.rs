@@ -45,10 +45,11 @@ fn of_member(member: &Member, certificate: &Certificate, now: i64) -> Option<Fin
     let label = member.label();
     let used_for = &certificate.used_for;
     let finding = if certificate.is_authority {
-        let advice = "All certificates of this CA end with it, also renewed ones. Replace the CA, on the members and on their clients.";
+        let advice = "All certificates of this CA end with it, also renewed ones. Replace the CA, on the members and on their clients, \
+                      as with `etcdutl pki replace-ca`.";
         ending(&format!("On {label}, the {used_for}"), certificate, advice, now)?.see(NEW_AUTHORITIES)
     } else {
-        let advice = "Copy new certificates to its host. The member reads them without a restart.";
+        let advice = "Make new certificates, as with `etcdutl pki renew`, and copy them to its host. The member reads them without a restart.";
         ending(&format!("The certificate of {label} for the {used_for}"), certificate, advice, now)?
             .see(RENEWAL)
     };

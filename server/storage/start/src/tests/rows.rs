@@ -68,7 +68,8 @@ fn a_new_member_joins_a_newcomer_only_if_no_peer_has_a_history() {
 fn a_member_that_does_not_fit_the_running_cluster_is_refused() {
     let peer = running(vec![member(7, 1, &["url"]), member(8, 9, &[])]);
     let shown = "error validating peerURLs {ClusterID:c1 Members:[&{ID:7 RaftAttributes:{PeerURLs:[http://m1:2380] IsLearner:false} Attributes:{Name: ClientURLs:[url]}} &{ID:8 RaftAttributes:{PeerURLs:[http://m9:2380] IsLearner:false} Attributes:{Name: ClientURLs:[]}}] RemovedMemberIDs:[]}";
-    let advice = "--initial-cluster must have the members that `etcdctl member list` shows, and no others";
+    let advice = "--initial-cluster must have the members that `etcdctl member list` shows, and no others; \
+                  if it lacks this member, run `etcdctl member join` on this host first";
     assert_eq!(
         refusal(&joiner(), &list(3), peer.clone()),
         format!("{shown}: member count is unequal; {advice}")
