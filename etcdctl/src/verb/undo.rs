@@ -286,7 +286,9 @@ impl Context<'_> {
 
     /// The error for a revision that the cluster no longer has, with the next step.
     async fn explain_compaction(&self, revision: i64) -> Failure {
-        if revision >= self.revision {
+        // Without a file, the old values of an earlier plan are compacted too.
+        let has_old_values = self.file.is_some() || self.flags.apply.is_none();
+        if revision >= self.revision && has_old_values {
             return Failure::general(format!(
                 "revision {} of the plan is compacted, and this run has changed nothing; make a new plan:\n{}",
                 self.revision,

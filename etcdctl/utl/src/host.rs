@@ -37,9 +37,9 @@ pub fn generation_of(revision: i64) -> u64 {
 /// The flags for a member that does not run under the unit of the package.
 #[derive(Debug, clap::Args)]
 pub struct Location {
-    #[arg(long, value_name = "string")]
-    #[arg(help = "read the member's settings from this file of ETCD_* variables, instead of etcd.service")]
-    env_file: Option<PathBuf>,
+    #[arg(long, value_name = "stringArray")]
+    #[arg(help = "read the member's settings from these files of ETCD_* variables, instead of etcd.service")]
+    env_file: Vec<PathBuf>,
     #[arg(long, value_name = "string")]
     #[arg(help = "read the member's settings from this configuration file, instead of etcd.service")]
     config_file: Option<PathBuf>,
@@ -65,9 +65,9 @@ impl Location {
     /// # Errors
     /// If a file cannot be read, or the member would refuse its settings.
     pub fn read(&self) -> Result<Host, Failure> {
-        let mut unit = match (&self.env_file, &self.config_file) {
-            (None, None) => Unit::installed(),
-            (env_file, config_file) => Unit::of_files(env_file.as_deref(), config_file.as_deref()),
+        let mut unit = match (&self.env_file[..], &self.config_file) {
+            ([], None) => Unit::installed(),
+            (env_files, config_file) => Unit::of_files(env_files, config_file.as_deref()),
         }
         .map_err(Failure::general)?;
         let loaded = config::load(&unit.arguments, &unit.variables);
@@ -84,11 +84,9 @@ impl Location {
 
     /// The given flags, for a printed command.
     pub fn flags(&self) -> Vec<String> {
-        let given = [("env-file", &self.env_file), ("config-file", &self.config_file)];
-        given
-            .iter()
-            .filter_map(|(name, path)| Some(flag(name, path.as_ref()?.as_os_str().as_encoded_bytes())))
-            .collect()
+        let env_files = self.env_file.iter().map(|path| ("env-file", path));
+        let given = env_files.chain(self.config_file.iter().map(|path| ("config-file", path)));
+        given.map(|(name, path)| flag(name, path.as_os_str().as_encoded_bytes())).collect()
     }
 }
 
@@ -133,7 +131,7 @@ impl Host {
         if flags.initial_cluster_state == ClusterState::New && !flags.auto_membership && !is_once {
             let files = &self.files;
             return format!(
-                "{start}\nAlso set --initial-cluster-state=existing in {files}, so that the member founds no empty cluster if it loses its disk."
+                "{start}\nAlso set ETCD_INITIAL_CLUSTER_STATE, or its flag or key, to `existing` in {files}, so that the member founds no empty cluster if it loses its disk."
             );
         }
         start.to_owned()

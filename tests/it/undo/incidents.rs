@@ -158,3 +158,61 @@ async fn the_operator_joins_incidents_and_sees_deletions_after_the_plan() -> Res
     shop.site.run(&shop.site.plan(&format!("{LIST} --rev={first}")).await?).await?;
     shop.has(&[&keys[0], &keys[1], &keys[2]], &[]).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_narrower_plan_does_not_offer_the_file_of_the_wider_one() -> Result<()> {
+    let shop = Shop::on(Site::of(Program::ours()).await?).await?;
+    let wanted = shop.add_in(None, "clusterroles", "wanted", json!({})).await?;
+    let revoked = shop.add_in(None, "clusterroles", "revoked", json!({})).await?;
+    let before = shop.delete(&[&wanted, &revoked]).await?;
+    let wide = shop.site.plan(&format!("{LIST} --rev={before}")).await?;
+    shop.site.run(&wide).await?;
+    for _ in 0..2 {
+        let narrow = shop.site.run(&format!("{wide} --until={}", before + 1)).await?;
+        let file = narrow.stdout.lines().find_map(|line| line.strip_prefix("kubectl create -f "));
+        let file =
+            file.filter(|file| file.ends_with("-cluster-2.yaml")).with_context(|| format!("{narrow:#?}"))?;
+        let content = shop.site.run(&format!("cat {file}")).await?.stdout;
+        ensure!(content.contains("name: wanted") && !content.contains("revoked"), "{content}");
+    }
+    ensure!(shop.manifests("cluster").await?.contains("name: revoked"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incident_that_a_compaction_has_cut_is_not_complete() -> Result<()> {
+    let shop = Shop::on(Site::of(Program::ours()).await?).await?;
+    let first = shop.add("configmaps", "first", json!({})).await?;
+    let second = shop.add("configmaps", "second", json!({})).await?;
+    shop.delete(&[&first]).await?;
+    shop.site.compact().await?;
+    let before = shop.delete(&[&second]).await?;
+    let apply = shop.site.plan(&format!("{LIST} --rev={before}")).await?;
+    let applied = shop.site.run(&apply).await?;
+    ensure!(applied.last_line().contains("may have begun before the compaction"), "{applied:#?}");
+    shop.site.compact().await?;
+    shop.site.refuses(&apply, "--from=").await?;
+    shop.has(&[&second], &[&first]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_object_that_is_deleted_during_the_run_is_not_back() -> Result<()> {
+    let shop = Shop::on(Site::of(Program::ours()).await?).await?;
+    let mut keys = Vec::new();
+    for number in 100..600 {
+        keys.push(shop.add("configmaps", &number.to_string(), json!({})).await?);
+    }
+    let before = shop.delete(&Vec::from_iter(keys.iter().map(String::as_str))).await?;
+    let apply = shop.site.plan(&format!("{LIST} --rev={before}")).await?;
+    let prune = async {
+        tests::eventually("the first object", async || shop.site.value(&keys[0]).await?.context("none"))
+            .await?;
+        shop.site.delete(&keys[0][..]).await?;
+        // The run is still under way if its last object is missing.
+        anyhow::Ok(shop.site.value(&keys[499]).await?.is_none())
+    };
+    let (applied, was_in_time) = tokio::try_join!(shop.site.try_run(&apply), prune)?;
+    let is_reported = applied.status == 1 && applied.last_line().starts_with("Incomplete: 499 of 500");
+    ensure!(is_reported || !was_in_time, "{applied:#?}");
+    Ok(())
+}

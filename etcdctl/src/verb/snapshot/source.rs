@@ -29,7 +29,8 @@ pub async fn usable(settings: &Settings) -> Result<Vec<String>, String> {
     }
     let Some((first, cluster_id)) = usable.first() else {
         return Err(format!(
-            "no member is healthy and up to date; to save one as it is, name only its endpoint{causes}"
+            "no member is healthy and up to date; to save one as it is, name only its endpoint. Without a leader, nobody can \
+             log in with a password: then stop the member, and run `etcdutl snapshot salvage` on its data directory{causes}"
         ));
     };
     if let Some((other, _)) = usable.iter().find(|(_, other)| other != cluster_id) {

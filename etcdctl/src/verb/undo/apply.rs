@@ -95,6 +95,12 @@ impl<'a> Run<'a> {
 
     /// Sends the transactions, and prints the result.
     pub async fn write(mut self, spool: &mut Spool) -> Result<(), Failure> {
+        let error = self.send_plan(spool).await?;
+        self.finish(error)
+    }
+
+    /// Sends the transactions. Fails if it refuses the plan. Returns the error that has interrupted it.
+    pub async fn send_plan(&mut self, spool: &mut Spool) -> Result<Option<Failure>, Failure> {
         let report = &self.context.report;
         let has_work = self.outcomes.contains(&Outcome::Pending);
         self.judge_outdated(spool).await?;
@@ -108,16 +114,20 @@ impl<'a> Run<'a> {
             report.beginning(self.revision_before)?;
         }
         let mut signals = Signals::stop()?;
-        let error = tokio::select! {
+        Ok(tokio::select! {
             sent = self.send_all(spool) => sent.err(),
             _ = signals.received() => Some(Failure::general("a signal has ended the command")),
-        };
+        })
+    }
+
+    /// Prints the result.
+    pub fn finish(mut self, error: Option<Failure>) -> Result<(), Failure> {
         if self.outcomes.iter().any(|outcome| matches!(outcome, Outcome::NotBack(_))) {
             let command = self.context.commands.plan(Some(self.plan.past_revision));
             self.next_steps
                 .insert(0, format!("A new plan shows the state of the keys that are not back:\n{command}"));
         }
-        report.result(&self, error)
+        self.context.report.result(&self, error)
     }
 
     /// The positions of the writes that are still to be sent.

@@ -36,7 +36,7 @@ use super::Context;
 use super::apply::{Outcome, Run};
 use super::plan::{Fate, Plan, counted};
 use super::rule::Rule;
-use super::source::{SourceError, State};
+use super::source::{self, SourceError, State};
 use super::spool::Spool;
 use crate::failure::Failure;
 
@@ -88,9 +88,11 @@ pub async fn undo(context: &Context<'_>, subject: &Subject) -> Result<(), Source
     planned.plan.others = survey.others(&selection.keys);
     let manager = manager::Lease::read(&subject.layout, &present).await?;
     drop(present);
+    let compacted_beginning = survey.compacted_beginning(context, subject, planned.plan.past_revision);
     if context.flags.apply.is_none() {
         planned.plan.notes.extend(survey.warning_of_newer_content(&planned.plan));
         planned.plan.notes.extend(selection.note);
+        planned.plan.notes.extend(compacted_beginning.map(|gap| format!("Warning: {gap}.")));
         if planned.has_owners {
             planned.plan.notes.push(manager::restart_advice(manager.as_ref()));
         }
@@ -111,7 +113,12 @@ pub async fn undo(context: &Context<'_>, subject: &Subject) -> Result<(), Source
     if context.file.is_some() {
         run.gaps.push("undo cannot see the changes after the end of the snapshot".to_owned());
     }
-    Ok(run.write(&mut spool).await?)
+    run.gaps.extend(compacted_beginning);
+    let error = run.send_plan(&mut spool).await?;
+    if error.is_none() && check_result(context, &subject.layout, &mut run).await.is_err() {
+        run.gaps.push("undo could not read whether they are still there".to_owned());
+    }
+    Ok(run.finish(error)?)
 }
 
 /// Returns true if the new value can stand for the old one. Controllers change an object as soon as it is back.
@@ -190,6 +197,26 @@ async fn check_again(
         run.gaps.push(format!("a new plan marks {} more as LOST", counted(newly_lost, "object")));
     }
     Ok(fresh)
+}
+
+/// Finds the objects that were deleted again during the run, as by the tool that has caused the accident.
+async fn check_result(context: &Context<'_>, layout: &Layout, run: &mut Run<'_>) -> Result<(), SourceError> {
+    let root = layout.root().as_bytes();
+    let revision = source::newest_revision(&context.client, root).await?;
+    let now = context.cluster.state(root, revision).await?;
+    for (write, outcome) in run.plan.writes.iter().zip(&mut run.outcomes) {
+        if *outcome != Outcome::Back {
+            continue;
+        }
+        let namespace = layout.place(&write.key).and_then(|place| place.namespace);
+        let is_gone = |name: &str| !now.keys.contains_key(layout.namespace_key(name).as_bytes());
+        if !now.keys.contains_key(&write.key) {
+            *outcome = Outcome::NotBack("somebody has deleted it again".to_owned());
+        } else if Rule::NeedsContainer.holds() && namespace.is_some_and(is_gone) {
+            *outcome = Outcome::NotBack("it is written, but somebody has deleted its Namespace".to_owned());
+        }
+    }
+    Ok(())
 }
 
 /// A new encryption key under an old name cannot be detected, and one unreadable object fails each list of its resource.

@@ -61,7 +61,7 @@ pub async fn check<'a>(context: &Context<'_>, writes: impl Iterator<Item = &'a W
             None => format!("First raise the quota:\n{}", context.commands.set_quota(mebibytes)),
         };
         return Room::Lacking(format!(
-            "the plan needs a quota of {}, but a member has {}, with {} in use. Do not compact: a compaction would delete the old \
+            "the plan needs a quota of more than {}, but a member has {}, with {} in use. Do not compact: a compaction would delete the old \
              values. {remedy}",
             gotext::size(needed),
             gotext::size(quota),

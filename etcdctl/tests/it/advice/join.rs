@@ -40,8 +40,8 @@ fn a_host_joins_or_replaces_only_its_own_member() {
         ("ETCD_FORCE_NEW_CLUSTER=true", "would drop all others"),
         ("export ETCD_NAME=n3", "systemd ignores the line"),
     ] {
-        hosts.run(3, &format!("(cat /etc/etcd/etcd.env; echo '{setting}') > slip.env"));
-        hosts.refused(3, &format!("{JOIN} --env-file=slip.env"), cause);
+        hosts.run(3, &format!("echo '{setting}' > slip.env"));
+        hosts.refused(3, &format!("{JOIN} --env-file=/etc/etcd/etcd.env --env-file=slip.env"), cause);
     }
     assert_eq!(hosts.run(1, MEMBERS), members);
 

@@ -46,9 +46,9 @@ impl Unit {
     }
 
     /// A start with these files.
-    pub fn of_files(env_file: Option<&Path>, config_file: Option<&Path>) -> Result<Self, Error> {
+    pub fn of_files(env_files: &[PathBuf], config_file: Option<&Path>) -> Result<Self, Error> {
         let mut unit = Self::default();
-        if let Some(file) = env_file {
+        for file in env_files {
             unit.add_variables(file)?;
         }
         if let Some(file) = config_file {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use k8s::{Layout, Object, Place};
 
 use super::Deletion;
+use crate::mistakes::PAUSE_MAX;
 
 /// A put or a delete.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +33,15 @@ pub struct Record {
     pub deletions: Vec<Deletion>,
     /// The keys of objects that have lost an owner, each with the UID of that owner.
     pub orphans: Vec<(Bytes, String)>,
+    /// The first time in the history.
+    first_time: Option<u64>,
+}
+
+impl Record {
+    /// Returns true if the clock shows no pause between the beginning of the history and this deletion.
+    pub fn is_near_beginning(&self, deletion: &Deletion) -> bool {
+        deletion.time.zip(self.first_time).is_some_and(|(time, first)| time <= first + PAUSE_MAX)
+    }
 }
 
 /// Takes changes in the order of their revisions. Its memory grows with the number of keys and deletions.
@@ -119,6 +129,7 @@ impl<'a> Recorder<'a> {
     /// The deletions of all changes so far.
     pub fn finish(&mut self) -> Record {
         let mut record = std::mem::take(&mut self.record);
+        record.first_time = self.first_time;
         for (at, deletion) in record.deletions.iter_mut().enumerate() {
             deletion.time = deletion.time.or(self.first_time);
             let is_claim =

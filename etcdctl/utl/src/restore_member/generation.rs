@@ -4,7 +4,7 @@
 //! may have been restored since the backup was saved. So each restore takes a higher number, and its revision follows from that.
 
 use datadir::Disk;
-use datadir::reset::Past;
+use datadir::reset::{Note, Past};
 
 use crate::host::REVISIONS_PER_GENERATION;
 
@@ -32,15 +32,20 @@ pub(super) enum Refusal {
     )]
     Repeated { next: u64 },
     #[error(
+        "the cluster was restored after this backup was saved, perhaps from it. Another restore would drop all writes since then. Nothing was changed.\n\
+         If only this member is broken, run `etcdctl member join`. To take the whole cluster back again, run this on all hosts:"
+    )]
+    PerhapsRepeated { next: u64 },
+    #[error(
         "this --generation does not fit the earlier restores of this host and this backup. Nothing was changed.\n\
-         Run this on all hosts, also on those that are restored already:"
+         To take the whole cluster back, and drop all later writes, run this on all hosts, also on those that are restored already:"
     )]
     Unfit { next: u64 },
 }
 
 impl Refusal {
     pub fn next(&self) -> u64 {
-        let (Self::Repeated { next } | Self::Unfit { next }) = self;
+        let (Self::Repeated { next } | Self::PerhapsRepeated { next } | Self::Unfit { next }) = self;
         *next
     }
 }
@@ -58,9 +63,12 @@ impl Evidence<'_> {
         };
         let next = of_host.max(self.of_source) + 1;
         let is_repeated = *has_served && note.as_ref().is_some_and(|note| note.source == self.source);
+        // A member that has joined after the last restore does not know its backup.
+        let is_unknown = |note: &Note| note.source.is_empty() && note.generation > self.of_source;
         match given {
             Some(given) if (next..=MAX.max(next)).contains(&given) => Ok(given),
             _ if is_repeated => Err(Refusal::Repeated { next }),
+            _ if note.as_ref().is_some_and(is_unknown) => Err(Refusal::PerhapsRepeated { next }),
             Some(_) => Err(Refusal::Unfit { next }),
             None => Ok(next),
         }
@@ -69,7 +77,6 @@ impl Evidence<'_> {
 
 #[cfg(test)]
 mod tests {
-    use datadir::reset::Note;
     use proptest::prelude::*;
 
     use super::*;
@@ -98,6 +105,12 @@ mod tests {
                 &after("a", 3, true),
                 Some(3),
                 Err(Refusal::Repeated { next: 4 }),
+            ),
+            (
+                "a member that has joined since",
+                &after("", 3, true),
+                None,
+                Err(Refusal::PerhapsRepeated { next: 4 }),
             ),
             ("on purpose", &after("a", 3, true), Some(4), Ok(4)),
             ("a backup from before the last restore", &after("b", 3, true), None, Ok(4)),

@@ -121,22 +121,40 @@ impl Manifests {
 
     /// Writes a file, which only its owner may read. Returns the operator's step.
     pub fn save(&self, file: File, spool: &mut Spool) -> Result<String, Failure> {
-        let name = self.name(file);
-        let failed = |error: io::Error| {
-            let error = gotext::io_error(&error);
-            Failure::general(format!("cannot write {name}: {error}; run the command in another folder"))
-        };
-        let mut new = NamedTempFile::new_in(".").map_err(failed)?;
+        let mut content = Vec::new();
         for manifest in &self.files[&file] {
-            new.write_all(&spool.read(*manifest)?).map_err(failed)?;
+            content.extend(spool.read(*manifest)?);
         }
-        match new.persist_noclobber(&name) {
-            // An earlier run has written it, and the operator may have edited it.
-            Err(refusal) if refusal.error.kind() == io::ErrorKind::AlreadyExists => {}
-            saved => drop(saved.map_err(|refusal| failed(refusal.error))?),
+        let wanted = self.name(file);
+        let name = save_beside_others(&wanted, &content).map_err(|error| {
+            let error = gotext::io_error(&error);
+            Failure::general(format!("cannot write {wanted}: {error}; run the command in another folder"))
+        })?;
+        match name == wanted {
+            true => Ok(file.step(&name)),
+            false => Ok(format!(
+                "{wanted} has other content than this plan, and stays as it is.\n{}",
+                file.step(&name)
+            )),
         }
-        Ok(file.step(&name))
     }
+}
+
+/// Returns the name of a file with this content. A file that exists may be of another plan, or have the operator's edits.
+fn save_beside_others(wanted: &str, content: &[u8]) -> io::Result<String> {
+    let mut new = NamedTempFile::new_in(".")?;
+    new.write_all(content)?;
+    let mut name = wanted.to_owned();
+    for number in 2.. {
+        match new.persist_noclobber(&name) {
+            Ok(_) => break,
+            Err(refusal) if refusal.error.kind() != io::ErrorKind::AlreadyExists => return Err(refusal.error),
+            Err(_) if std::fs::read(&name)? == content => break,
+            Err(refusal) => new = refusal.file,
+        }
+        name = format!("{}-{number}.yaml", wanted.trim_end_matches(".yaml"));
+    }
+    Ok(name)
 }
 
 /// Gives an old object the owners of the live one. With the reference to a deleted owner, `kubectl replace` would make the garbage

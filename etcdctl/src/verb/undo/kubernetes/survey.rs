@@ -126,6 +126,25 @@ impl<'a> Survey<'a> {
         shorten(all.iter().filter_map(summarize).collect())
     }
 
+    /// Says so if the incident after this revision may have begun before the history. The text is the end of a sentence.
+    pub fn compacted_beginning(
+        &self,
+        context: &Context<'_>,
+        subject: &Subject,
+        past_revision: i64,
+    ) -> Option<String> {
+        let first = self.deletions().find(|deletion| deletion.begin > past_revision)?;
+        let is_at_edge = past_revision == self.oldest || self.record.is_near_beginning(first);
+        let is_compacted = context.file.is_none() && self.oldest > 1;
+        let is_incident = !matches!(subject.target, Target::Object(_));
+        (is_at_edge && is_compacted && is_incident).then(|| {
+            format!(
+                "the deletions may have begun before the compaction at revision {}, and earlier ones need --from with a snapshot",
+                self.oldest
+            )
+        })
+    }
+
     /// Warns if an object was changed between the old state and its deletion.
     pub fn warning_of_newer_content(&self, plan: &Plan) -> Option<String> {
         let written: HashSet<&Bytes> = plan.writes.iter().map(|write| &write.key).collect();
