@@ -130,6 +130,13 @@ fn find_causes(layout: &Layout, deletions: &mut [Deletion]) -> Vec<usize> {
     causes
 }
 
+impl Deletion {
+    /// Returns true if the clock shows a pause between this deletion and a later one.
+    pub fn has_pause_until(&self, later: &Self) -> bool {
+        self.time.zip(later.time).is_some_and(|(time, later)| later > time + PAUSE_MAX)
+    }
+}
+
 impl Incident {
     /// The revision at which the first deletion began.
     pub fn revision(&self) -> i64 {
@@ -161,8 +168,7 @@ impl Incident {
                 return cause.begin <= until;
             }
         }
-        let last_time = self.objects().next_back().and_then(|last| last.time);
-        let has_paused = cause.time.zip(last_time).is_some_and(|(time, last)| time > last + PAUSE_MAX);
+        let has_paused = self.objects().next_back().is_some_and(|last| last.has_pause_until(cause));
         modified < self.revision() && !has_paused
     }
 

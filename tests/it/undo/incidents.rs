@@ -216,3 +216,27 @@ async fn an_object_that_is_deleted_during_the_run_is_not_back() -> Result<()> {
     ensure!(is_reported || !was_in_time, "{applied:#?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bare_pod_that_went_first_is_named() -> Result<()> {
+    let shop = Shop::on(Site::of(Program::ours()).await?).await?;
+    let pod = shop.add("pods", "bare", json!({})).await?;
+    let settings = shop.add("configmaps", "settings", json!({})).await?;
+    shop.delete(&[&pod, &settings]).await?;
+    let listing = shop.site.run(LIST).await?;
+    let applied = shop.site.run(&shop.site.plan(listing.last_line()).await?).await?;
+    ensure!(applied.last_line().contains("--k8s-object=pods/shop/bare"), "{applied:#?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_is_refused_once_its_lost_objects_can_return() -> Result<()> {
+    let shop = Shop::on(Site::of(Program::ours()).await?).await?;
+    let settings = shop.add("configmaps", "settings", json!({})).await?;
+    let before = shop.site.revision().await?;
+    shop.begin_deletion().await?;
+    shop.delete(&[&settings]).await?;
+    let early = shop.site.plan(&format!("{LIST} --rev={before}")).await?;
+    shop.delete(&[NAMESPACE]).await?;
+    shop.site.refuses(&early, "can come back now").await.map(drop)
+}

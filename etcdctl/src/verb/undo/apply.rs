@@ -111,7 +111,7 @@ impl<'a> Run<'a> {
         }
         self.check_request_sizes(spool).await?;
         if has_work {
-            report.beginning(self.revision_before)?;
+            report.beginning(self.plan, self.revision_before)?;
         }
         let mut signals = Signals::stop()?;
         Ok(tokio::select! {

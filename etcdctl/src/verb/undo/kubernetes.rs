@@ -20,7 +20,7 @@ mod survey;
 mod volumes;
 mod way;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use gotext::quote;
@@ -88,11 +88,12 @@ pub async fn undo(context: &Context<'_>, subject: &Subject) -> Result<(), Source
     planned.plan.others = survey.others(&selection.keys);
     let manager = manager::Lease::read(&subject.layout, &present).await?;
     drop(present);
-    let compacted_beginning = survey.compacted_beginning(context, subject, planned.plan.past_revision);
+    let mut doubts = Vec::from_iter(survey.compacted_beginning(context, subject, planned.plan.past_revision));
+    doubts.extend(survey.bare_objects_before(subject, &planned.plan));
     if context.flags.apply.is_none() {
         planned.plan.notes.extend(survey.warning_of_newer_content(&planned.plan));
         planned.plan.notes.extend(selection.note);
-        planned.plan.notes.extend(compacted_beginning.map(|gap| format!("Warning: {gap}.")));
+        planned.plan.notes.extend(doubts.iter().map(|doubt| format!("Warning: {doubt}.")));
         if planned.has_owners {
             planned.plan.notes.push(manager::restart_advice(manager.as_ref()));
         }
@@ -113,7 +114,7 @@ pub async fn undo(context: &Context<'_>, subject: &Subject) -> Result<(), Source
     if context.file.is_some() {
         run.gaps.push("undo cannot see the changes after the end of the snapshot".to_owned());
     }
-    run.gaps.extend(compacted_beginning);
+    run.gaps.extend(doubts);
     let error = run.send_plan(&mut spool).await?;
     if error.is_none() && check_result(context, &subject.layout, &mut run).await.is_err() {
         run.gaps.push("undo could not read whether they are still there".to_owned());
@@ -175,6 +176,15 @@ async fn check_again(
     let now = context.cluster.state(subject.layout.root().as_bytes(), revision).await?;
     refuse_terminating(subject, &now).await?;
     let fresh = planner::plan(context, subject, selection, &now, &mut Spool::discarding()).await?;
+    let was_lost: HashSet<&Bytes> = run.plan.with_fate(Fate::Lost).map(|lost| &lost.key).collect();
+    // Without its claim, a StatefulSet would get a new and empty volume.
+    if let Some(write) = fresh.plan.writes.iter().find(|write| was_lost.contains(&write.key)) {
+        return refuse(format!(
+            "this run has changed nothing, because {} is LOST in this plan, but can come back now; make a new plan:\n{}",
+            quote(&write.key),
+            context.commands.plan(Some(run.plan.past_revision))
+        ));
+    }
     let reasons: HashMap<&Bytes, &String> =
         fresh.plan.with_fate(Fate::Lost).map(|lost| (&lost.key, &lost.reason)).collect();
     for (write, outcome) in run.plan.writes.iter().zip(&mut run.outcomes) {

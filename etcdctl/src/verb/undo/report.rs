@@ -139,8 +139,12 @@ impl Report {
     }
 
     /// Tells the revision before the first write, also if the run is killed.
-    pub fn beginning(&self, revision: i64) -> Result<(), Failure> {
+    pub fn beginning(&self, plan: &Plan, revision: i64) -> Result<(), Failure> {
         match self {
+            // `undo` deletes no object of Kubernetes.
+            Self::Text if plan.has_objects => {
+                print_line(format!("The revision before the first write is {revision}."))
+            }
             Self::Text => print_line(format!(
                 "The revision before the first write is {revision}: with it, you can undo this run."
             )),
@@ -185,6 +189,9 @@ impl Report {
                     "Nothing has changed: the plan is empty.".to_owned()
                 }
                 _ if is_complete => format!("Complete: all of the plan is back, {all}."),
+                _ if is_success && plan.writes.is_empty() && run.gaps.is_empty() => {
+                    format!("Nothing has changed: the plan is empty, and {}.", gaps.join(", and "))
+                }
                 _ if is_success && plan.writes.is_empty() => {
                     format!("Nothing is back yet: {}.", gaps.join(", and "))
                 }

@@ -90,7 +90,7 @@ impl<'a> Evidence<'a> {
         let Some(name) = claim.text("/spec/volumeName") else { return Ok(None) };
         let volume = self.present.object(&self.layout.key_in_cluster(Place::VOLUMES, name)).await?;
         let problem = match volume {
-            None => "is gone, and so is the data in it",
+            None => "is gone. Its disk may remain, if only the object was deleted",
             Some(volume) if volume.text("/spec/claimRef/uid") != claim.uid() => "no longer names this claim",
             Some(volume) if volume.is_being_deleted() => "is being deleted",
             Some(volume) if volumes::is_reclaimable(&volume) => {

@@ -145,6 +145,26 @@ impl<'a> Survey<'a> {
         })
     }
 
+    /// Names the Pods and Jobs without an owner that went just before the incident. They begin none, but nothing makes them again.
+    pub fn bare_objects_before(&self, subject: &Subject, plan: &Plan) -> Option<String> {
+        let is_incident = !matches!(subject.target, Target::Object(_));
+        let first = self.deletions().find(|deletion| is_incident && deletion.begin > plan.past_revision)?;
+        let namespace = self.layout.place(&first.key)?.namespace;
+        let near = self
+            .deletions()
+            .filter(|deletion| deletion.begin < first.begin && !deletion.has_pause_until(first));
+        let bare = near.filter(|deletion| deletion.is_missing && deletion.owners.is_empty());
+        let places = bare.filter_map(|deletion| self.layout.place(&deletion.key));
+        let places = Vec::from_iter(
+            places.filter(|it| matches!(it.resource, "pods" | "jobs") && it.namespace == namespace),
+        );
+        Some(format!(
+            "the plan lacks the Pods and Jobs without a controller that were deleted just before: {}, such as --k8s-object={}",
+            places.len(),
+            ObjectName::of(*places.last()?)
+        ))
+    }
+
     /// Warns if an object was changed between the old state and its deletion.
     pub fn warning_of_newer_content(&self, plan: &Plan) -> Option<String> {
         let written: HashSet<&Bytes> = plan.writes.iter().map(|write| &write.key).collect();
