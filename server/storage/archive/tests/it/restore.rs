@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::support::generate::Generator;
 use crate::support::world::World;
+use archive::marks::{End, Fact, Mark, Members};
 use archive::restore::{self, Request, Target};
 use archive::{Branch, Error, Moment, Part, Suffix, catalog, save, time};
 use objects::Store;
@@ -137,7 +138,7 @@ async fn archive(generator: &mut Generator, store: &Store) -> History {
 
 #[test]
 fn every_restored_state_is_one_that_the_cluster_had() {
-    seeds::run(2, &[143_552_119], |seed| {
+    seeds::run(2, &[143_552_119, 56_354_992], |seed| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let mut generator = Generator::new(seed);
@@ -165,6 +166,11 @@ fn every_restored_state_is_one_that_the_cluster_had() {
             assert_eq!(found, history.seconds[&SECONDS].1);
             let later = restored(&store, Target::Revision(last + 1)).await;
             assert!(matches!(later, Err(Error::TooLate { revision }) if revision == last));
+
+            // A member marks the end of its branch. Without the mark, a state with no entries after it is refused.
+            let Moment { index, time, .. } = history.seconds[&SECONDS].0;
+            let mark = Mark { branch: BRANCH, fact: Fact::End(End { index, time }) };
+            mark.save(&store, &Members::default()).await.expect("written");
 
             // The newest state and the entries after it stay.
             for base in catalog::bases(&store, BRANCH).await.expect("listed") {
