@@ -86,9 +86,9 @@ func TestMonitoring(t *testing.T) {
 	alarm := &etcdserverpb.AlarmRequest{Action: etcdserverpb.AlarmRequest_ACTIVATE, Alarm: etcdserverpb.AlarmType_NOSPACE, MemberID: 7}
 	_, err := etcdserverpb.NewMaintenanceClient(client.ActiveConnection()).Alarm(ctx, alarm)
 	must(t, err)
+	awaitAlert(t, ctx, members, alerts, "quorateFindingIsFault")
 	data.scrape(t, members)
 	expectAlerts(t, data, alerts, "quorateAlarmRaised")
-	awaitAlert(t, ctx, data, members, alerts, "quorateFindingIsFault")
 	for _, alert := range alerts {
 		for _, part := range operands(t, alert.expression) {
 			expectValue(t, data, query{alert.name, part})
@@ -210,8 +210,10 @@ func expectValue(t *testing.T, data *scrapes, checked query) {
 }
 
 // Scrapes until an alert would fire. The members examine their cluster only every few seconds.
-func awaitAlert(t *testing.T, ctx context.Context, data *scrapes, members []*member, alerts []query, name string) {
+// Each scrape advances the time of the queries. So these scrapes stay apart, and the load stays within the ranges of the others.
+func awaitAlert(t *testing.T, ctx context.Context, members []*member, alerts []query, name string) {
 	t.Helper()
+	data := newScrapes()
 	alert := alerts[slices.IndexFunc(alerts, func(alert query) bool { return alert.name == name })]
 	for len(data.evaluate(t, alert.expression)) == 0 {
 		if ctx.Err() != nil {
