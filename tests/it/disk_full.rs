@@ -223,35 +223,24 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
     // The member flushes after about 100 entries.
     let mut options = Options::new(program()).arg("--snapshot-count=20");
     options.data_dir = Some(disk.path());
-    let mut member = Member::start_with(options).await?;
+    let member = Member::start_with(options).await?;
     let mut client = member.connect().await?;
     let mut rng = StdRng::seed_from_u64(0);
     for _ in 0..1_000 {
-        client.put(rng.random::<[u8; 16_000]>().to_vec(), "").await?;
+        client.put(rng.random::<[u8; 32_000]>().to_vec(), "").await?;
     }
     client.maintenance.defragment(DefragmentRequest {}).await?;
-    // Each stop flushes. After the eighth flush, a merge rewrites the 16 MB of keys, unless the new ones are very few.
-    for _ in 0..7 {
-        for _ in 0..25 {
-            client.put(rng.random::<[u8; 16_000]>().to_vec(), "").await?;
-        }
-        member.terminate().await?;
-        member.start_again().await?;
-        client = member.connect().await?;
-    }
-    // A flush fits, but the merge does not.
-    let filler = disk.squeeze_to(&member, 10).await?;
+    // The new keys and their flushes fit. A merge with the 32 MB of old keys does not, and begins after eight flushes or a few more.
+    let filler = disk.squeeze_to(&member, 24).await?;
     eventually("it accepts writes", || async { Ok(client.put("k", "1").await?) }).await?;
-    for _ in 0..150 {
-        // The member may already refuse the last ones.
-        client.put("k", "1").await.ok();
-    }
-
-    eventually("it refuses writes", || async {
+    while client.put(rng.random::<[u8; 2_500]>().to_vec(), "").await.is_ok() {
         // The member goes on purging its log.
-        if disk.free_bytes()? > 11 << 20 {
-            disk.fill_but(10)?;
+        if disk.free_bytes()? > 25 << 20 {
+            disk.fill_but(24)?;
         }
+    }
+    eventually("it refuses writes although a flush would fit", || async {
+        ensure!(disk.free_bytes()? > 10 << 20, "the disk is full");
         client.put("k", "1").await.err().context("it accepts them")
     })
     .await?;
