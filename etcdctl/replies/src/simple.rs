@@ -203,7 +203,7 @@ fn keys(out: &mut Vec<u8>, permission: &Permission) {
 fn pair(out: &mut Vec<u8>, kv: &KeyValue, hex: bool, value_only: bool) {
     for text in [&kv.key, &kv.value].into_iter().skip(usize::from(value_only)) {
         if hex {
-            out.extend_from_slice(hex_escaped(text).as_bytes());
+            out.extend(text.iter().flat_map(|byte| hex_escaped(*byte)));
         } else {
             out.extend_from_slice(text);
         }

@@ -20,11 +20,13 @@ use base::threads;
 use bytes::Bytes;
 use config::Config;
 use config::help::ETCD_VERSION;
-use http::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, ORIGIN};
+use http::header::{
+    ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, ORIGIN,
+};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use observe::hidden;
-use observe::metrics::METRICS;
+use observe::metrics::{self, METRICS};
 use proto::etcdserverpb as pb;
 use tokio::sync::{Mutex, oneshot};
 use tokio_rustls::server::TlsStream;
@@ -314,9 +316,18 @@ async fn route<B>(request: &Request<B>, context: &HttpContext, visitor: &Visitor
             let is_admitted = visitor.has_certificate || !context.needs_certificate;
             let shows_names = may_read_keys || is_admitted && visitor.may_see_names(request.headers());
             let health = Arc::clone(&context.health);
-            let body = render_on_thread(move || scrape(&*health, shows_names)).await;
+            let compresses = accepts_gzip(request.headers());
+            let body = render_on_thread(move || {
+                let text = scrape(&*health, shows_names);
+                if compresses { metrics::gzip(&text) } else { text }
+            });
+            let mut response =
+                respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body.await);
+            if compresses {
+                response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+            }
             METRICS.process.scrapes.with_label_values(&["200"]).inc();
-            respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
+            response
         }
         ("/version", Port::Client) => get(request, async { version(health) }).await,
         ("/debug/vars", Port::Client) => {
@@ -327,6 +338,15 @@ async fn route<B>(request: &Request<B>, context: &HttpContext, visitor: &Visitor
         }
         _ => plain_error(StatusCode::NOT_FOUND, "404 page not found"),
     }
+}
+
+/// Returns true if `Accept-Encoding` names gzip, with a weight above 0.
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let lists = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).any(|entry| {
+        let (coding, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
+        coding.trim() == "gzip" && weight.trim().trim_start_matches("q=").parse() != Ok(0.0_f32)
+    })
 }
 
 /// Returns all metrics as text.

@@ -13,7 +13,7 @@ use gotext::split_host_port;
 use net::descriptors::Caller;
 use net::listen::{self, Accepted, AsyncListener, Stream};
 use process::systemd;
-use tokio::io::copy_bidirectional;
+use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::lookup_host;
 use tracing::{debug, info};
 
@@ -22,6 +22,9 @@ use super::remotes::Remotes;
 
 /// The retry delay if the flag is 0.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
+/// The buffers of one connection. Each filling costs two system calls, and responses can be much larger than requests.
+const REQUEST_BUFFER_BYTES: usize = 64 << 10;
+const RESPONSE_BUFFER_BYTES: usize = 256 << 10;
 
 /// The flags.
 #[derive(Debug, clap::Args)]
@@ -115,7 +118,10 @@ async fn forward(accepted: Accepted, remotes: Arc<Remotes>) {
     // The gateway cannot know when a request arrives. Without this, it would close old connections for new ones.
     client.first_request().arrived();
     let Some(mut member) = remotes.connect().await else { return };
-    if let Err(error) = copy_bidirectional(&mut client, &mut member).await {
+    if let Err(error) =
+        copy_bidirectional_with_sizes(&mut client, &mut member, REQUEST_BUFFER_BYTES, RESPONSE_BUFFER_BYTES)
+            .await
+    {
         debug!(%error, "a connection ended early");
     }
 }

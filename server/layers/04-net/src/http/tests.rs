@@ -172,6 +172,21 @@ async fn metrics_are_on_both_ports() {
 }
 
 #[tokio::test]
+async fn metrics_are_compressed_if_the_scraper_accepts_that() {
+    let context = context(Port::Metrics, &[], Member::default());
+    for (accepted, is_compressed) in
+        [("gzip", true), ("br, gzip;q=0.5", true), ("gzip; q=0", false), ("br", false)]
+    {
+        let request =
+            Request::builder().uri("/metrics").header("accept-encoding", accepted).body(()).unwrap();
+        let response = handle(request, &context, &Visitor::default()).await;
+        assert_eq!(response.headers().contains_key("content-encoding"), is_compressed, "{accepted}");
+        let body = response.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(body.starts_with(b"\x1f\x8b"), is_compressed, "{accepted}");
+    }
+}
+
+#[tokio::test]
 async fn variables_are_on_the_client_port() {
     let context = context(Port::Client, &[], Member::default());
     let (_, _, text) = ask("GET", "/debug/vars", &context).await;
