@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    Compare, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchResponse, request_op::Request,
+    CompactionRequest, Compare, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchProgressRequest,
+    WatchRequest, WatchResponse, request_op::Request,
 };
 use tests::{Client, Member, Options};
 use tokio::sync::mpsc;
@@ -294,6 +294,27 @@ async fn a_watch_from_the_past_gets_etcds_responses() -> Result<()> {
             let got = (response.events.len(), response.header.context("a header")?.revision);
             ensure!(got == (events, revision), "{key}: {got:?} instead of {events} events at {revision}");
         }
+    }
+    Ok(())
+}
+
+/// Regression: the watch ended as compacted after 8 MiB of events. etcd's buffer has room for all of them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_client_gets_a_burst_that_was_compacted() -> Result<()> {
+    let member = Member::start(program()).await?;
+    let mut writer = member.connect().await?;
+    let mut stream = Stream::open(&member.connect().await?, watch("import")).await?;
+    ensure!(stream.next().await?.created);
+    let mut revision = 0;
+    for _ in 0..40 {
+        revision = writer.put("import", vec![0; 500_000]).await?.revision;
+    }
+    writer.kv.compact(CompactionRequest { revision, physical: true }).await?;
+    let mut events = 0;
+    while events < 40 {
+        let response = stream.next().await?;
+        ensure!(!response.canceled, "the watch ends after {events} events");
+        events += response.events.len();
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ pub mod index;
 pub mod matcher;
 pub mod previous;
 pub mod store;
+pub mod uncompacted;
 
 use bytes::Bytes;
 use encoding::{created_at, deleted, encode};

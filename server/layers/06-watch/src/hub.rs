@@ -3,6 +3,7 @@
 pub mod catch_up;
 pub mod direct;
 pub mod dispatch;
+pub mod grace;
 mod inbox;
 mod request;
 pub mod shared;
@@ -19,7 +20,7 @@ use shared::Shared;
 use state::Block;
 use stream::Stream;
 
-use super::changes::store::Store;
+use super::changes::store::{Store, View};
 use super::settings::Options;
 use super::table::Counts;
 use super::table::listeners::Listeners;
@@ -57,6 +58,11 @@ impl Hub {
             "revisions come in order"
         );
         direct::publish(&self.shared, blocks);
+    }
+
+    /// Takes a view from before the store's last compaction. The future holds it while lagging watchers need its events.
+    pub fn keep(&self, uncompacted: Box<dyn View>) -> impl Future<Output = ()> + Send + 'static {
+        grace::keep(self.shared.clone(), uncompacted)
     }
 
     /// The store was replaced by a newer one with the same history, and views show it. Watchers read the events that

@@ -42,7 +42,8 @@
 //! ```
 //!
 //! A watcher that catches up also goes to *lagging* and *sending*, for the same reasons. A watcher in any state goes to
-//! *lagging* when its events are taken back (`table/stalled.rs`).
+//! *lagging* when its events are taken back (`table/stalled.rs`). A compaction ends a live watcher only if it stays behind for long
+//! (`hub/grace.rs`).
 //!
 //! Each folder uses only those before it: `changes` encodes changes and finds their watchers, `queue` holds the responses
 //! of a stream, `table` has the states of the watchers, and `hub` has the threads.
@@ -58,7 +59,7 @@ pub mod test_store;
 mod tests;
 
 pub use changes::encoding::{first_event, first_revision, whole_revisions};
-pub use changes::store::Store;
+pub use changes::store::{Store, View};
 pub use hub::Hub;
 pub use hub::stream::Stream;
 pub use queue::item::Item;

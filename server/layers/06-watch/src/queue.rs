@@ -166,6 +166,11 @@ impl Queue {
         self.inner.lock().closed = true;
     }
 
+    /// When the client last took something, or when its empty queue got an item.
+    pub fn waits_since(&self) -> Instant {
+        self.inner.lock().waits_since
+    }
+
     /// True if the queue has more than this many bytes, and the client took nothing for [`STALL_MAX`].
     pub fn is_stalled(&self, bytes: usize, now: Instant) -> bool {
         let inner = self.inner.lock();

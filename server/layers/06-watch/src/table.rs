@@ -36,7 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use slotmap::SlotMap;
 use state::{Fault, KeyRange};
 use sweep::Cursor;
-use watcher::{Create, State, Watcher};
+use watcher::{AskedAt, Create, State, Watcher};
 
 use super::changes::Changes;
 use super::changes::budget::Budget;
@@ -135,6 +135,16 @@ impl Table {
         self.synced.watchers_of(key, max).filter_map(|watcher| self.watchers.get(watcher))
     }
 
+    /// True if a live watcher may need events below this revision, and `counts` returns true for its queue.
+    pub fn has_live_watcher_before(&self, revision: i64, counts: impl Fn(&Queue) -> bool) -> bool {
+        if !self.watchers.is_empty() && self.dispatched + 1 < revision {
+            return true;
+        }
+        let streams = self.streams.values().filter(|open| open.unsynced > 0 && counts(&open.queue));
+        let mut watchers = streams.flat_map(|open| open.ids.values()).map(|key| &self.watchers[*key]);
+        watchers.any(|watcher| watcher.is_live() && watcher.is_behind(revision))
+    }
+
     // Requests of a stream.
 
     pub fn open(&mut self, queue: Arc<Queue>) -> StreamKey {
@@ -164,9 +174,15 @@ impl Table {
 
     /// Creates a watch or refuses it. True if the watch has to catch up.
     ///
-    /// The watch begins at the store's revision `asked_at`, unless later changes are dispatched already.
-    pub fn create(&mut self, stream: StreamKey, origin: &Arc<Origin>, create: Create, asked_at: i64) -> bool {
-        let now = asked_at.max(self.dispatched);
+    /// The watch begins at the store's revision in `asked_at`, unless later changes are dispatched already.
+    pub fn create(
+        &mut self,
+        stream: StreamKey,
+        origin: &Arc<Origin>,
+        create: Create,
+        asked_at: AskedAt,
+    ) -> bool {
+        let now = asked_at.revision.max(self.dispatched);
         let Some(open) = self.streams.get_mut(stream) else { return false };
         let empty = match &create.range {
             KeyRange::Span { start, end } => start >= end,
@@ -220,11 +236,14 @@ impl Table {
         }
         if synced {
             self.sync(key);
+        } else if next < asked_at.compacted {
+            // A sweep might still find these events, which are kept for other watchers.
+            self.end_compacted(key, asked_at.compacted);
         } else {
             self.waiting.entry(next).or_default().push(key);
         }
         self.update_metrics();
-        !synced
+        self.watchers[key].state == State::CatchingUp
     }
 
     /// Ends a watch because its client cancels it. There is no response if the watch does not exist.
@@ -353,6 +372,13 @@ impl Table {
     /// The queues of all streams.
     pub fn queues(&mut self) -> Vec<Arc<Queue>> {
         self.streams.values_mut().map(|open| open.queue.clone()).collect()
+    }
+
+    /// Ends a watcher that is not synced, because it needs compacted revisions.
+    fn end_compacted(&mut self, key: WatcherKey, compact_revision: i64) {
+        let watcher = &mut self.watchers[key];
+        watcher.state = State::Compacted;
+        self.streams[watcher.stream].queue.push(Item::Compacted { id: watcher.id, compact_revision });
     }
 
     /// Makes a watcher synced.

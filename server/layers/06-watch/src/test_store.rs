@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -16,11 +16,13 @@ use super::changes::store::{Record, Store, View};
 #[derive(Default)]
 pub struct TestStore(pub(super) Mutex<History>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct History {
     pub(super) revision: i64,
     pub(super) compacted: i64,
     rows: BTreeMap<Revision, (bool, KeyValue)>,
+    /// A copy of the store from before the last compaction.
+    uncompacted: Weak<TestStore>,
     /// All changes since the start. Compactions do not remove them.
     pub(super) changes: Vec<PastEvent>,
     /// The number of records that views have read.
@@ -41,6 +43,7 @@ struct TestStoreView {
     store: Arc<TestStore>,
     revision: i64,
     compacted: i64,
+    uncompacted: Weak<TestStore>,
 }
 
 /// Gives the hub views of the store.
@@ -53,6 +56,7 @@ impl Store for Source {
             store: self.0.clone(),
             revision: history.revision,
             compacted: history.compacted,
+            uncompacted: history.uncompacted.clone(),
         })
     }
 }
@@ -64,6 +68,10 @@ impl View for TestStoreView {
 
     fn compacted(&self) -> i64 {
         self.compacted
+    }
+
+    fn before_compaction(&self) -> Option<Box<dyn View>> {
+        Some(Source(self.uncompacted.upgrade()?).view())
     }
 
     fn scan(&self, from: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault> {
@@ -158,12 +166,14 @@ impl TestStore {
         Some(Block { revision: main, events })
     }
 
-    /// Compacts up to this revision.
-    pub fn compact(&self, revision: i64) {
+    /// Compacts up to this revision. Returns a view from before, unless nothing changes.
+    pub fn compact(&self, revision: i64) -> Option<Box<dyn View>> {
         let mut history = self.0.lock();
         if revision <= history.compacted || revision > history.revision {
-            return;
+            return None;
         }
+        let copy = Arc::new(Self(Mutex::new(history.clone())));
+        history.uncompacted = Arc::downgrade(&copy);
         history.compacted = revision;
         let mut newest: HashMap<Bytes, Revision> = HashMap::new();
         for (at, (_, kv)) in history.rows.iter().filter(|(at, _)| at.main <= revision) {
@@ -172,5 +182,6 @@ impl TestStore {
         history.rows.retain(|at, (tombstone, kv)| {
             at.main > revision || newest[&kv.key] == *at && (!*tombstone || at.main == revision)
         });
+        Some(Source(copy).view())
     }
 }

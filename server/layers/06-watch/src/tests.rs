@@ -3,6 +3,7 @@
 mod client;
 mod cost;
 mod examples;
+mod grace;
 mod history;
 mod previous;
 mod prompts;

@@ -4,7 +4,9 @@ use mutants::Mutant;
 use observe::metrics::METRICS;
 use raft::ApplySink;
 use state::auth::TokenChange;
+use state::mvcc::View;
 use state::{Block, LeaseChange, LogId, Reader};
+use tokio::runtime::Handle;
 use watch::Hub;
 
 use crate::Prefixes;
@@ -19,12 +21,14 @@ pub struct Sink {
     auth: Auth,
     reader: Reader,
     prefixes: Prefixes,
+    runtime: Handle,
 }
 
 impl Sink {
     /// Creates a sink. When the state is replaced, `reader` provides the new leases. `prefixes` count their changes.
+    /// Call this on a runtime with timers.
     pub fn new(hub: Hub, lessor: Lessor, auth: Auth, reader: Reader, prefixes: Prefixes) -> Self {
-        Self { hub, lessor, auth, reader, prefixes }
+        Self { hub, lessor, auth, reader, prefixes, runtime: Handle::current() }
     }
 }
 
@@ -46,6 +50,10 @@ impl ApplySink for Sink {
 
     fn tokens_changed(&mut self, changes: Vec<TokenChange>) {
         self.auth.tokens.apply(changes);
+    }
+
+    fn compacted(&mut self, uncompacted: View) {
+        self.runtime.spawn(self.hub.keep(Box::new(uncompacted)));
     }
 
     fn replaced(&mut self, _applied: LogId) {

@@ -26,6 +26,7 @@ use raft::{ApplySink, Checkpointer, Fence, Machine, Opened, Persistent, Raft, Ra
 use recovery::Usable;
 use start::{Census, Facts, Heard, Intent, List, Memory, Step, Survey};
 use state::auth::TokenChange;
+use state::mvcc::View;
 use state::{Applied, Awaited, Block, Fault, LeaseChange, LogId, Reader, Reply};
 use watch::Hub;
 
@@ -307,6 +308,10 @@ impl<W: ApplyObserver> ApplySink for ObservedSink<W> {
 
     fn tokens_changed(&mut self, changes: Vec<TokenChange>) {
         self.sink.tokens_changed(changes);
+    }
+
+    fn compacted(&mut self, uncompacted: View) {
+        self.sink.compacted(uncompacted);
     }
 
     fn replaced(&mut self, applied: LogId) {

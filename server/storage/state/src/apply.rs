@@ -28,7 +28,7 @@ use crate::directories::Directories;
 use crate::error::Stop;
 use crate::fingerprint::{Digest, is_written_by_each_founder};
 use crate::lease::{self, LeaseChange};
-use crate::mvcc::Mvcc;
+use crate::mvcc::{Mvcc, View};
 use crate::reader::{self, Reader, Source};
 use crate::storage::Storage;
 use crate::{
@@ -80,6 +80,8 @@ pub struct Applied {
     pub replies: Vec<Reply>,
     /// The changes of the key space, ordered by revision.
     pub blocks: Vec<Block>,
+    /// For each compaction: a view that still has the compacted history. Its rows stay on disk until it is dropped.
+    pub uncompacted: Vec<View>,
     /// The changes of leases, in order.
     pub lease_changes: Vec<LeaseChange>,
     /// The changes of tokens, in order.
@@ -248,6 +250,7 @@ impl State {
         if staged > 0 {
             self.mvcc.commit(self.applied, self.entry_hash)?;
         }
+        done.uncompacted = self.mvcc.take_uncompacted();
         // Also if all entries were skipped: the caller always learns the current fingerprint.
         if done.fingerprints.last().is_none_or(|(index, _)| *index != self.applied.index) {
             done.fingerprints.push((self.applied.index, self.fingerprint()));

@@ -26,6 +26,7 @@ use observe::metrics::METRICS;
 use openraft::storage::ApplyResponder;
 use raftlog::Log;
 use state::auth::TokenChange;
+use state::mvcc::View;
 use state::{Block, Fault, LeaseChange, LogId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -56,6 +57,9 @@ pub trait ApplySink: Send + 'static {
     /// Called before [`applied`](Self::applied) if the same entries have changed tokens.
     fn tokens_changed(&mut self, _changes: Vec<TokenChange>) {}
 
+    /// Called before [`applied`](Self::applied) for each compaction of the same entries, with a view that lacks it.
+    fn compacted(&mut self, _uncompacted: View) {}
+
     /// The state was replaced by a newer one from another member. All changes reported before are out of date.
     fn replaced(&mut self, applied: LogId);
 }
@@ -67,6 +71,10 @@ impl ApplySink for Box<dyn ApplySink> {
 
     fn tokens_changed(&mut self, changes: Vec<TokenChange>) {
         (**self).tokens_changed(changes);
+    }
+
+    fn compacted(&mut self, uncompacted: View) {
+        (**self).compacted(uncompacted);
     }
 
     fn replaced(&mut self, applied: LogId) {
@@ -410,6 +418,9 @@ impl<M: Machine, S: ApplySink> Worker<M, S> {
         self.status.fingerprints.applied(&applied.fingerprints);
         if !applied.token_changes.is_empty() {
             self.sink.tokens_changed(applied.token_changes);
+        }
+        for view in applied.uncompacted {
+            self.sink.compacted(view);
         }
         self.sink.applied(applied.blocks, applied.lease_changes, last);
         if membership {

@@ -22,6 +22,14 @@ pub trait View: Send + Sync {
     /// Records below this revision may be gone; -1 when nothing was ever compacted.
     fn compacted(&self) -> i64;
 
+    /// The first revision whose records this view has.
+    fn readable_from(&self) -> i64 {
+        self.compacted()
+    }
+
+    /// A view that lacks this view's last compaction, if somebody still holds one.
+    fn before_compaction(&self) -> Option<Box<dyn View>>;
+
     /// Visits all records from the revision `from` on, ascending, until `visit` breaks.
     ///
     /// # Errors
@@ -68,6 +76,10 @@ impl View for mvcc::View {
 
     fn compacted(&self) -> i64 {
         self.compacted()
+    }
+
+    fn before_compaction(&self) -> Option<Box<dyn View>> {
+        Some(Box::new(self.before_compaction()?))
     }
 
     fn scan(&self, from: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault> {

@@ -17,8 +17,9 @@ use state::Fault;
 
 use super::shared::Shared;
 use crate::changes::store::View;
+use crate::changes::uncompacted;
 use crate::table::Table;
-use crate::table::sweep::{Gap, REVISIONS_PER_STEP, Step, Sweep};
+use crate::table::sweep::{Cause, Gap, REVISIONS_PER_STEP, Step, Sweep};
 
 /// About how many watchers become synced in one step, because the mutex is held meanwhile.
 const JOINS_PER_STEP: usize = if cfg!(test) { 2 } else { 4096 };
@@ -87,7 +88,7 @@ impl CatchUp {
         self.turn = (self.turn + 1) % self.sweeps.len();
         let sweep = &mut self.sweeps[self.turn].sweep;
         // Created after `add_waiting`, so that it shows all revisions that the watchers' clients have seen in headers.
-        let view = self.shared.store.view();
+        let view = uncompacted::view(&*self.shared.store);
         let read = sweep.read(&*view, &self.shared.options);
         let mut table = self.shared.table.lock();
         advance(&self.shared, &mut table, sweep, read, &*view, false)?;
@@ -98,7 +99,7 @@ impl CatchUp {
 
     fn step_own(&self) -> Result<bool, Fault> {
         let Some(mut own) = self.shared.table.lock().take_own_sweep() else { return Ok(false) };
-        let view = self.shared.store.view();
+        let view = uncompacted::view(&*self.shared.store);
         let read = match own.paused.take() {
             None => own.sweep.read(&*view, &self.shared.options),
             paused => Ok(paused),
@@ -145,9 +146,12 @@ fn advance(
     pauses: bool,
 ) -> Result<Option<Step>, Fault> {
     let (step, gap) = match read {
-        Err(fault) if fault.is_bad_block() => (None, Gap { end: view.revision() + 1, is_damage: true }),
+        Err(fault) if fault.is_bad_block() => (None, Gap { end: view.revision() + 1, cause: Cause::Damage }),
         // A compaction since the read also ends the sweep: the previous records of its changes may be gone.
-        read => (read?, Gap { end: shared.store.view().compacted(), is_damage: false }),
+        read => {
+            let newest = uncompacted::view(&*shared.store);
+            (read?, Gap { end: newest.readable_from(), cause: Cause::Compaction(newest.compacted()) })
+        }
     };
     if gap.end > sweep.position {
         table.end_sweep(sweep, gap);

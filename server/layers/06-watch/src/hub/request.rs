@@ -8,15 +8,14 @@ use std::sync::Arc;
 
 use crate::changes::matcher::WatcherKey;
 use crate::table::listeners::Origin;
-use crate::table::watcher::Create;
+use crate::table::watcher::{AskedAt, Create};
 
 /// A call of a [`Stream`](crate::Stream) that needs the table.
 pub enum Request {
     Open,
-    /// `asked_at` is the store's revision at the time of the call.
     Create {
         create: Create,
-        asked_at: i64,
+        asked_at: AskedAt,
     },
     Refuse(String),
     Cancel(i64),

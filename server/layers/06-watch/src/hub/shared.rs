@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use super::grace::VIEWS_MAX;
 use super::inbox::Inbox;
 use super::request::{Deferred, Request};
 use crate::changes::budget::Budget;
@@ -34,6 +35,8 @@ pub struct Shared {
     pub counts: Arc<Mutex<Counts>>,
     /// Wakes the thread `watch-catchup` when a watcher has to catch up.
     pub behind: Notify,
+    /// Has a permit for each further view that may be kept from before a compaction.
+    pub kept_views: Arc<Semaphore>,
     /// When clients that read nothing were last searched.
     stuck_checked: Mutex<Instant>,
     ended: AtomicBool,
@@ -52,6 +55,7 @@ impl Shared {
             budget,
             counts,
             behind: Notify::new(),
+            kept_views: Arc::new(Semaphore::new(VIEWS_MAX)),
             stuck_checked: Mutex::new(Instant::now()),
             ended: AtomicBool::new(false),
         }

@@ -11,7 +11,7 @@ use crate::queue::item::Item;
 use crate::queue::postponed::Postponed;
 use crate::queue::{Popped, Queue};
 use crate::table::listeners::{Listeners, Origin};
-use crate::table::watcher::Create;
+use crate::table::watcher::{AskedAt, Create};
 
 /// An open watch stream. Dropping it ends its watches.
 pub struct Stream {
@@ -30,7 +30,8 @@ impl Stream {
 
     /// Creates a watch or refuses it. The response is queued.
     pub fn create(&self, create: &Create) {
-        let asked_at = self.shared.store.view().revision();
+        let view = self.shared.store.view();
+        let asked_at = AskedAt { revision: view.revision(), compacted: view.compacted() };
         self.send(Request::Create { create: create.clone(), asked_at });
     }
 

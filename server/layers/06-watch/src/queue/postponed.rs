@@ -9,10 +9,10 @@ use std::ops::ControlFlow;
 use bytes::BytesMut;
 use state::{Fault, KeyRange, Revision};
 
-use crate::changes::Changes;
 use crate::changes::encoding::key_of;
 use crate::changes::matcher::{Form, WatcherKey};
 use crate::changes::store::{Record, Store, View};
+use crate::changes::{Changes, uncompacted};
 use crate::settings::RESPONSE_REVISIONS_MAX;
 
 /// The usual size of the events of one read, in bytes.
@@ -129,13 +129,13 @@ impl Postponed {
         bytes: usize,
     ) -> Result<Option<i64>, Fault> {
         let Some(first) = self.unread() else { return Ok(None) };
-        let view = store.view();
+        let view = uncompacted::view(store);
         while self.spans.front().is_some_and(|span| self.goes_on(events, bytes, span.first)) {
             self.scan(&*view, events, bytes)?;
         }
         // Checked after the read, because a compaction also deletes records that older views show.
-        let compacted = store.view().compacted();
-        Ok((compacted > first).then_some(compacted))
+        let newest = uncompacted::view(store);
+        Ok((newest.readable_from() > first).then(|| newest.compacted()))
     }
 
     /// True if a read that has these events must also take the record at `next`.

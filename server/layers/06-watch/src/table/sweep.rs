@@ -77,8 +77,15 @@ pub struct OwnSweep {
 pub struct Gap {
     /// The first revision after them.
     pub end: i64,
-    /// False: they are compacted.
-    pub is_damage: bool,
+    pub cause: Cause,
+}
+
+/// The reason for a gap.
+#[derive(Clone, Copy)]
+pub enum Cause {
+    /// The store is compacted up to this revision. The gap ends earlier if a part of that history is kept.
+    Compaction(i64),
+    Damage,
 }
 
 impl Sweep {
@@ -105,7 +112,7 @@ impl Sweep {
 
     /// Reads the next part of the history, up to the limits of a step. None if the current position is compacted.
     pub fn read(&mut self, view: &dyn View, options: &Options) -> Result<Option<Step>, Fault> {
-        if view.compacted() > self.position {
+        if view.readable_from() > self.position {
             return Ok(None);
         }
         let mut changes = Changes::default();

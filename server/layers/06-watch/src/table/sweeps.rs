@@ -8,7 +8,7 @@ use super::Table;
 use super::delivery::{Delivery, SweepState};
 use super::listeners::StreamKey;
 use super::open_stream::Sweeping;
-use super::sweep::{Gap, OwnSweep, Step, Sweep};
+use super::sweep::{Cause, Gap, OwnSweep, Step, Sweep};
 use super::watcher::State;
 use crate::changes::matcher::WatcherKey;
 use crate::changes::store::View;
@@ -169,12 +169,14 @@ impl Table {
                     self.wait_for_sweep(key);
                     continue;
                 }
-                watcher.state = State::Compacted;
                 let stream = watcher.stream;
-                let id = watcher.id;
-                let open = &self.streams[stream];
-                let compacted = Item::Compacted { id, compact_revision: gap.end };
-                open.queue.push(if gap.is_damage { Item::Unreadable } else { compacted });
+                match gap.cause {
+                    Cause::Compaction(revision) => self.end_compacted(key, revision),
+                    Cause::Damage => {
+                        watcher.state = State::Compacted;
+                        self.streams[stream].queue.push(Item::Unreadable);
+                    }
+                }
                 self.wake_later(stream);
             }
         }

@@ -33,6 +33,13 @@ pub struct Create {
     pub small_responses: bool,
 }
 
+/// The store at the time of a client's request.
+#[derive(Debug, Clone, Copy)]
+pub struct AskedAt {
+    pub revision: i64,
+    pub compacted: i64,
+}
+
 /// One watch.
 pub struct Watcher {
     pub stream: StreamKey,
@@ -68,6 +75,16 @@ impl Watcher {
 
     pub fn is_live(&self) -> bool {
         self.live_from.is_some()
+    }
+
+    /// True if the watcher may have to read events below this revision from the store.
+    pub fn is_behind(&self, revision: i64) -> bool {
+        match self.state {
+            State::Synced(_) | State::Compacted => false,
+            State::CatchingUp | State::Lagging => self.next < revision,
+            // Its position is after the events that it still has to read.
+            State::Sending => true,
+        }
     }
 
     /// The events that the watcher needs of a matched range.

@@ -176,9 +176,7 @@ fn compaction_ends_only_watches_that_need_compacted_revisions() {
     bench.dispatcher.step().unwrap();
     bench.catch_up();
     let mut items: Vec<Item> = std::iter::from_fn(|| client.next()).collect();
-    assert!(matches!(&items[..3], [Item::Created { .. }, Item::Created { .. }, Item::Created { .. }]));
-    items.drain(..3);
-    items.sort_by_key(|item| matches!(item, Item::Events { .. }));
+    assert_eq!(items.extract_if(.., |item| matches!(item, Item::Created { .. })).count(), 3);
     assert_eq!(items[0], Item::Compacted { id: 1, compact_revision: 8 });
     assert!(matches!(items[1], Item::Events { id: 2, count: 4, .. }));
     assert_eq!(items.len(), 2);

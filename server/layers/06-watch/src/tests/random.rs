@@ -63,6 +63,7 @@ fn random_history(seed: u64, steps: usize) {
     let mut clients: Vec<Client> = Vec::new();
     let mut unpublished = Vec::new();
     let mut replaced = false;
+    let mut kept = Vec::new();
     for _ in 0..steps {
         let one = rng.random_range(0..clients.len().max(1));
         let now = store.0.lock().revision;
@@ -91,8 +92,9 @@ fn random_history(seed: u64, steps: usize) {
                 clients.swap_remove(one);
             }
             67 if rng.random_bool(0.5) => {
-                store.compact(now - rng.random_range(0..30));
+                kept.extend(store.compact(now - rng.random_range(0..30)));
             }
+            67 if !kept.is_empty() => drop(kept.remove(rng.random_range(0..kept.len()))),
             68..75 if !clients.is_empty() => clients[one].create(create(&mut rng, now)),
             75..77 if !clients.is_empty() => clients[one].stream.cancel(rng.random_range(-1..8)),
             77..80 if !clients.is_empty() => clients[one].stream.ask_progress(),

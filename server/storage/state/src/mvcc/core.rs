@@ -26,6 +26,8 @@ pub(super) struct Core {
     pub epoch: Arc<Epoch>,
     /// The epochs before the last compaction, until the compaction worker takes them.
     pub earlier: Vec<Arc<Epoch>>,
+    /// The state of the last commit without its compaction, until the writer takes it.
+    pub uncompacted: Option<Arc<Snapshot>>,
 }
 
 impl Core {
@@ -54,7 +56,21 @@ impl Core {
         shared.storage.write(batch)?;
         self.next = shared.storage.batch();
         shared.index.apply_in_memory(&mut self.next, &mut self.table, changes)?;
-        shared.current.store(Arc::new(Snapshot {
+        let last = shared.current.load();
+        if last.compacted < self.compacted {
+            // Linked before readers see the compaction. The worker has deleted nothing yet, so the index has all records.
+            let epoch = last.epoch.clone();
+            let uncompacted = Arc::new(Snapshot { compacted: last.compacted, epoch, ..self.snapshot() });
+            self.epoch.uncompacted.get_or_init(|| Arc::downgrade(&uncompacted));
+            self.uncompacted = Some(uncompacted);
+        }
+        drop(last);
+        shared.current.store(Arc::new(self.snapshot()));
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Snapshot {
             table: self.table.clone(),
             revision: self.revision,
             compacted: self.compacted,
@@ -62,8 +78,7 @@ impl Core {
             entry_hash: self.entry_hash,
             in_use: self.in_use,
             epoch: self.epoch.clone(),
-        }));
-        Ok(())
+        }
     }
 
     /// Reads the records of the last commit.

@@ -9,8 +9,9 @@
 //! So a view never delays a compaction for long, and never misses a row. The rows that it can still read stay on disk
 //! until it is dropped.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
+use super::view::Snapshot;
 use crate::storage::{DbSnapshot, OwnedDbSnapshot};
 
 /// The views that were created between two compactions.
@@ -18,6 +19,8 @@ use crate::storage::{DbSnapshot, OwnedDbSnapshot};
 pub(super) struct Epoch {
     /// A snapshot of the database from before the first row of these views was deleted.
     before: OnceLock<Arc<OwnedDbSnapshot>>,
+    /// The first state of this epoch, as it would be without the compaction. It belongs to the epoch before.
+    pub uncompacted: OnceLock<Weak<Snapshot>>,
 }
 
 impl Epoch {

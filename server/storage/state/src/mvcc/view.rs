@@ -1,5 +1,6 @@
 //! A consistent view: the key space at one revision.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -62,7 +63,7 @@ pub struct Views {
 impl Views {
     /// The newest committed state.
     pub fn view(&self) -> View {
-        View { snapshot: self.shared.current.load_full(), shared: self.shared.clone() }
+        View::of(self.shared.current.load_full(), &self.shared)
     }
 
     /// The readers that need each record.
@@ -108,7 +109,23 @@ pub struct View {
     pub(super) shared: Arc<Shared>,
 }
 
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the view of revision {}", self.revision())
+    }
+}
+
 impl View {
+    pub(super) fn of(snapshot: Arc<Snapshot>, shared: &Arc<Shared>) -> Self {
+        Self { snapshot, shared: Arc::clone(shared) }
+    }
+
+    /// The view from [`Applied::uncompacted`](crate::Applied::uncompacted) for this view's last compaction, while somebody holds it.
+    pub fn before_compaction(&self) -> Option<Self> {
+        let snapshot = self.snapshot.epoch.uncompacted.get()?.upgrade()?;
+        Some(Self::of(snapshot, &self.shared))
+    }
+
     /// The main revision.
     pub fn revision(&self) -> i64 {
         self.snapshot.revision

@@ -29,7 +29,7 @@ use super::rows::Hit;
 use super::sort_filter::{Choice, choose};
 use super::state_row::{StateRow, finished};
 use super::usage::Usages;
-use super::view::{Shared, Snapshot, Views, check_revision};
+use super::view::{Shared, Snapshot, View, Views, check_revision};
 use crate::storage::{Batch, Column, Storage};
 use crate::{Block, EntryHash, Event, Fault, KeyRange, LogId, Options, Refusal, Revision};
 
@@ -51,6 +51,8 @@ pub struct Mvcc {
     /// The number of keys in the last commit, up to [`RESERVED_MAX`].
     group_len: usize,
     pub(super) usages: Usages,
+    /// See [`Mvcc::take_uncompacted`].
+    uncompacted: Vec<View>,
 }
 
 impl Mvcc {
@@ -73,6 +75,7 @@ impl Mvcc {
             next: storage.batch(),
             epoch: epoch.clone(),
             earlier: Vec::new(),
+            uncompacted: None,
         };
         let shared = Arc::new(Shared {
             storage: storage.clone(),
@@ -107,6 +110,7 @@ impl Mvcc {
             events: Default::default(),
             group_len: Default::default(),
             usages: Default::default(),
+            uncompacted: Vec::new(),
         };
         Ok((mvcc, views))
     }
@@ -299,6 +303,11 @@ impl Mvcc {
         Ok(())
     }
 
+    /// For each commit with a compaction since the last call: a view of its state without that compaction.
+    pub(crate) fn take_uncompacted(&mut self) -> Vec<View> {
+        std::mem::take(&mut self.uncompacted)
+    }
+
     /// Drops the staged changes, and ends the compaction worker. After a fault, the index in memory may be half changed,
     /// so the worker must write nothing more.
     pub(crate) fn stop(&mut self) {
@@ -352,7 +361,9 @@ impl Mvcc {
         let data_bytes = usize::try_from(core.in_use).unwrap_or(0);
         self.shared.rows.add_commit(rows, data_bytes);
         self.shared.storage.fit_write_buffers(data_bytes);
-        core.commit(&self.shared, batch, &changes)
+        core.commit(&self.shared, batch, &changes)?;
+        self.uncompacted.extend(core.uncompacted.take().map(|snapshot| View::of(snapshot, &self.shared)));
+        Ok(())
     }
 
     fn next_revision(&self) -> Revision {
