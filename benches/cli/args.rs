@@ -50,7 +50,8 @@ pub struct Args {
     /// Each turn of `--kubernetes` is preceded by one without calls.
     #[arg(long, requires = "kubernetes")]
     pub idle: bool,
-    /// Instead of the cases: kills the leader this many times, and measures the time until the next write.
+    /// Instead of the cases: kills the leader this many times, and measures the time until the next write. `--tls`
+    /// and `--only` apply.
     #[arg(long)]
     pub failover: Option<usize>,
     /// Instead of the cases: saves and restores the loaded data while this many clients put. Tools: `ETCDCTL_BIN`,

@@ -50,7 +50,7 @@ async fn main() -> Result<()> {
         return drills(etcd, megabytes, &args).await;
     }
     if let Some(rounds) = args.failover {
-        return failovers(etcd, args.members, rounds).await;
+        return failovers(etcd, &args, rounds).await;
     }
     if let Some(clients) = args.backup {
         return backups(etcd, data, clients, args.pairs).await;

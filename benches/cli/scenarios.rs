@@ -6,9 +6,9 @@ use anyhow::{Context, Result, ensure};
 use benches::archive;
 use benches::backup::{Side as Tools, backup, options};
 use benches::cases::Data;
-use benches::cluster::failover;
 use benches::compaction::compaction;
 use benches::comparison::{Comparison, OURS};
+use benches::failover::failover;
 use benches::growth::{self, Growth};
 use benches::report::{mib, ratios};
 use benches::stress::{self, Scenario};
@@ -36,17 +36,30 @@ async fn compare<const N: usize>(
 }
 
 /// Measures the time without a leader, on both sides in turns.
-pub async fn failovers(etcd: Program, members: usize, rounds: usize) -> Result<()> {
-    ensure!(members >= 3, "--failover needs --members 3 or more");
-    let mut ours = Cluster::start(shape(Program::ours(), members)).await?;
-    let mut theirs = Cluster::start(shape(etcd.clone(), members)).await?;
-    compare(etcd, rounds, async |program| {
-        let took = failover(if program.is_ours() { &mut ours } else { &mut theirs }).await?;
-        Ok([("seconds until the next write succeeds", took.as_secs_f64())])
-    })
-    .await?;
-    ours.finish().await?;
-    theirs.finish().await
+pub async fn failovers(etcd: Program, args: &Args, rounds: usize) -> Result<()> {
+    ensure!(args.members >= 3, "--failover needs --members 3 or more");
+    let mut sides = Vec::new();
+    for (name, program) in args.servers(etcd)? {
+        sides.push((name, Cluster::start(args.shape(program)).await?, Vec::new()));
+    }
+    for _ in 0..rounds {
+        for (name, cluster, kills) in &mut sides {
+            let kill = failover(cluster).await.context(*name)?;
+            eprintln!("{name}: {kill:?}");
+            kills.push(kill);
+        }
+    }
+    let mut table = Comparison::default();
+    for (name, cluster, kills) in sides {
+        let pauses = kills.iter().map(|kill| kill.pause.as_secs_f64() * 1e3);
+        table.add(name, pauses.clone().map(|pause| ("pause of the writes, median, ms", pause)));
+        table.add(name, [("longest pause, ms", pauses.fold(0.0, f64::max))]);
+        let failed: usize = kills.iter().map(|kill| kill.failed_calls).sum();
+        table.add(name, [("failed calls at the other members, in all kills", failed as f64)]);
+        cluster.finish().await?;
+    }
+    println!("{table}");
+    Ok(())
 }
 
 /// Measures the cost of a backup.

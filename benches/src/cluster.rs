@@ -1,45 +1,14 @@
-//! The time without a leader, and clients that put during other measurements.
+//! Clients that put during other measurements.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_client::KvClient;
-use tests::{Client, Cluster};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
-
-/// After this time without a response, a writer uses another member.
-const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// Kills the leader, and returns the time until the next write was acknowledged. Starts the killed member again before
-/// it returns.
-///
-/// # Errors
-/// When the cluster does not recover.
-pub async fn failover(cluster: &mut Cluster) -> Result<Duration> {
-    let leader = cluster.leader().await?;
-    let survivors: Vec<Client> = cluster.others(&[leader]).into_iter().map(|at| cluster.client(at)).collect();
-    for client in &survivors {
-        client.put("failover", "warm").await?;
-    }
-    let killed = Instant::now();
-    cluster[leader].kill().await?;
-    let took = 'tries: loop {
-        for client in &survivors {
-            if let Ok(Ok(_)) = tokio::time::timeout(WRITE_TIMEOUT, client.put("failover", "")).await {
-                break 'tries killed.elapsed();
-            }
-        }
-        anyhow::ensure!(killed.elapsed() < Duration::from_secs(60), "no write for a minute");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    };
-    cluster[leader].start_again().await?;
-    cluster.leader().await?;
-    Ok(took)
-}
 
 /// The beginning of the keys that [`Writers`] put.
 const WRITERS_PREFIX: &str = "beside/";

@@ -15,6 +15,7 @@ pub mod compaction;
 pub mod comparison;
 pub mod database_file;
 pub mod drill;
+pub mod failover;
 pub mod growth;
 pub mod kubernetes;
 pub mod load;

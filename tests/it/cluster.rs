@@ -5,6 +5,7 @@ mod basics;
 mod bootstrap;
 pub mod catch_up;
 mod changes;
+mod crashed_leader;
 mod data_check;
 mod dialling;
 mod disaster;

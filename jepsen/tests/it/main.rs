@@ -6,6 +6,8 @@ mod common;
 mod disk;
 #[cfg(feature = "faults")]
 mod faults;
+#[cfg(feature = "faults")]
+mod firewalls;
 mod matrix;
 mod porcupine;
 mod runs;

@@ -68,6 +68,8 @@ pub struct Dialer {
     timeouts: Timeouts,
     connection_errors: ConnectionErrors,
     last_addresses: LastAddresses,
+    /// True: a host's name stands for the address of the last connection to it, if there was one.
+    keeps_addresses: bool,
     #[cfg(feature = "simulation")]
     network: Option<Arc<dyn Network>>,
 }
@@ -242,6 +244,12 @@ impl Dialer {
         Dialer { limits: None, ..self }
     }
 
+    /// A dialer that tests the hosts which this one has reached, whatever DNS says now. It has no errors yet, and keeps its own.
+    #[must_use]
+    pub fn to_known_addresses(&self) -> Dialer {
+        Dialer { keeps_addresses: true, connection_errors: ConnectionErrors::default(), ..self.clone() }
+    }
+
     /// Opens a connection for HTTP/1.1.
     ///
     /// # Errors
@@ -308,6 +316,11 @@ impl Dialer {
 
     async fn connect_tcp(&self, url: &Url) -> io::Result<TcpStream> {
         let port: u16 = url.port().parse().map_err(|_| io::Error::other("the port is not a number"))?;
+        if self.keeps_addresses
+            && let Some(address) = self.last_addresses.last_dialed(url.host())
+        {
+            return dns::connect(&address.to_string(), port, self.local).await;
+        }
         let stream =
             dns::connect_or(url.host(), self.last_addresses.of(url.host()), port, self.local).await?;
         self.last_addresses.dialed(url.host(), stream.peer_addr()?.ip());

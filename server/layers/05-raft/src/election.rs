@@ -125,9 +125,14 @@ impl Elections {
         forged::vote_despite_lease(&core, own, candidate.vote, candidate.last_log_id).await
     }
 
-    /// Answers whether the candidate would get this member's vote. This changes nothing.
+    /// Answers whether the candidate would get this member's vote. This changes at most the time of its own next campaign.
     pub fn pre_vote(&self, candidate: &Candidate) -> VoteResponse<TypeConfig> {
-        self.vote_response(self.ask(|engine, facts| engine.would_vote(facts, candidate)))
+        let facts = facts(&self.consensus);
+        let granted = self.engine.lock().answer_pre_vote(&facts, candidate);
+        if facts.has_leader_ended() {
+            self.consensus.status.check_again.notify_one();
+        }
+        self.vote_response(granted)
     }
 
     /// The answer to a candidate, with this member's vote and the end of its log.
@@ -202,6 +207,7 @@ fn facts(consensus: &Consensus) -> Facts {
         is_storing_vote: status.is_storing_vote(),
         last_log_id: last_log_id(log),
         heard_at: status.last_contact(),
+        leader_end: *status.leader_end.evidence.lock(),
         longer_logs: status.longer_logs.load(Ordering::Relaxed),
         log_write: status.log_write_time(),
         disk_hangs: status.disk_hangs(),

@@ -4,6 +4,7 @@ mod append;
 mod detour;
 pub(super) mod fetch;
 pub(super) mod keepalive;
+mod leader_check;
 mod lend;
 mod probes;
 pub(super) mod service;
@@ -18,6 +19,7 @@ use base::error::Unavailable;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use histories::Standing;
+pub(super) use leader_check::check_after_each_stream;
 use numbering::LogIndex;
 use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,

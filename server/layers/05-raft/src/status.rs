@@ -5,6 +5,7 @@ pub(super) mod delays;
 pub(super) mod divergence;
 pub(super) mod fence;
 pub(super) mod forwarded;
+pub(super) mod leader_end;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use crate::status::delays::Delays;
 use crate::status::divergence::Fingerprints;
 use crate::status::fence::Fence;
 use crate::status::forwarded::Forwarded;
+use crate::status::leader_end::LeaderEnd;
 use crate::types::Vote;
 use crate::types::timeouts::Timeouts;
 
@@ -73,6 +75,9 @@ pub(crate) struct Shared {
     flushed: Mutex<Option<(Instant, Duration)>>,
     /// When this member last heard from the leader.
     last_contact: Mutex<Option<Instant>>,
+    pub leader_end: LeaderEnd,
+    /// The term of the vote that this process has found on disk.
+    pub start_term: AtomicU64,
     /// This member's newest vote. No peer learns of a vote before it is here.
     vote: Mutex<Vote>,
     /// True while that vote is being written.
@@ -119,6 +124,8 @@ impl Shared {
             waiters: Mutex::new(Vec::new()),
             flushing: Mutex::new(None),
             last_contact: Mutex::new(None),
+            leader_end: LeaderEnd::default(),
+            start_term: AtomicU64::new(0),
             flushed: Mutex::new(None),
             vote: Mutex::new(Vote::new(0, 0)),
             storing_vote: AtomicBool::new(false),

@@ -82,7 +82,7 @@ fn too_short(timing: Timing) -> Option<Finding> {
     );
     if timing.sync.is_some_and(|sync| sync > timing.round_trip) {
         advice.push_str(
-            " If only one disk is so slow, fix that disk instead: each failover takes an election timeout.",
+            " If only one disk is so slow, fix that disk instead: the loss of a host costs an election timeout.",
         );
     }
     (timing.fitting() != timing.flags).then(|| Finding::warning("timing", fact, &advice).see(SITES))

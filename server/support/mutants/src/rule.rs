@@ -2,7 +2,7 @@
 
 use crate::{Simulated, simulated};
 
-/// A rule of the decisions 0007 and 0030 to 0035 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
+/// A rule of the decisions 0007 and 0030 to 0037 in `server/docs/internals/decisions`. The variable [`VARIABLE`](crate::VARIABLE) has its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// A start opens the state for writing only after it has read the log.
@@ -53,6 +53,8 @@ pub enum Rule {
     LoneGivesWay,
     /// A repeated `--force-new-cluster` is ignored beside a majority.
     ForceOnce,
+    /// A voter gives up a leader that it hears only on its own evidence, and not on a candidate's word.
+    OwnRefusal,
 }
 
 /// Returns true if this process runs the mutant for this rule.

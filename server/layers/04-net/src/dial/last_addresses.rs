@@ -58,6 +58,11 @@ impl LastAddresses {
         self.hosts.lock().get(host)?.usable()
     }
 
+    /// The address of this member's last connection to the host.
+    pub fn last_dialed(&self, host: &str) -> Option<IpAddr> {
+        self.hosts.lock().get(host)?.dialed
+    }
+
     /// This member has connected to the host at this address.
     pub fn dialed(&self, host: &str, address: IpAddr) {
         self.change(host, |known| known.dialed = Some(address.to_canonical()));

@@ -3,7 +3,7 @@
 //! ```text
 //!   Facts, with the time ──► Engine::step ──► the leader for the rest of the server, heartbeats on or off,
 //!                                             and campaign, hand over or step down
-//!   Facts, Candidate ──► Engine::is_loyal, Engine::would_vote ──► refuse a vote
+//!   Facts, Candidate ──► Engine::is_loyal, Engine::answer_pre_vote ──► refuse a vote
 //! ```
 //!
 //! The rules affect only liveness. The safety of reads, lease renewals and commits does not depend on them, so they may use
@@ -12,6 +12,7 @@
 
 mod check_quorum;
 pub(super) mod facts;
+mod quick_turn;
 mod step_down;
 #[cfg(test)]
 mod tests;
@@ -21,9 +22,10 @@ use std::time::{Duration, Instant};
 
 use check_quorum::{Condition, Verdict, verdict};
 use facts::Facts;
-use mutants::Simulated;
+use mutants::{Rule, Simulated};
+use quick_turn::QuickTurn;
 use step_down::{Cause, Heartbeats, StepDown};
-use timer::{First, Timer};
+use timer::{First, Timer, own_rank};
 
 use crate::types::preference::Preference;
 use crate::types::{Candidate, is_quorum};
@@ -93,6 +95,7 @@ impl Reason {
 /// The memory of the rules between two steps.
 pub(super) struct Engine {
     timer: Timer,
+    quick_turn: QuickTurn,
     /// The last output's `leader` and `is_quiet`.
     leader: Option<u64>,
     is_quiet: bool,
@@ -124,6 +127,7 @@ impl Engine {
     pub fn new(facts: &Facts, advances: bool) -> Self {
         Self {
             timer: Timer::new(facts, advances && !facts.is_fenced && facts.preference != Preference::NEVER),
+            quick_turn: QuickTurn::default(),
             leader: None,
             is_quiet: false,
             led_since: None,
@@ -139,9 +143,10 @@ impl Engine {
     /// Decides from the newest facts.
     pub fn step(&mut self, facts: &Facts) -> Output {
         let has_turn = self.timer.step(facts, self.preference(facts));
+        let has_quick_turn = self.quick_turn.step(facts, self.quick_rank(facts));
         let action = match facts.leads() {
             true => self.lead(facts),
-            false => self.follow(facts, has_turn),
+            false => self.follow(facts, has_turn || has_quick_turn),
         };
         debug_assert!(
             !self.is_quiet || facts.leads() && self.leader.is_none(),
@@ -152,7 +157,14 @@ impl Engine {
             action.is_none_or(|action| action.is_possible(facts)),
             "{action:?} does not fit the facts"
         );
-        Output { leader: self.leader, is_quiet: self.is_quiet, action, pause: self.timer.pause }
+        let pause = self.timer.pause.min(self.quick_turn.pause(facts));
+        Output { leader: self.leader, is_quiet: self.is_quiet, action, pause }
+    }
+
+    /// This member's place among the quick turns. A member that should not lead leaves them to the others.
+    fn quick_rank(&self, facts: &Facts) -> Option<u32> {
+        let preference = self.preference(facts);
+        (facts.has_leader_ended() && preference != Preference::NEVER).then(|| own_rank(facts, preference))
     }
 
     fn follow(&mut self, facts: &Facts, has_turn: bool) -> Option<Action> {
@@ -274,14 +286,29 @@ impl Engine {
         }
         match own.voted_for == facts.me {
             true => self.leader == Some(facts.me),
+            false if facts.has_leader_ended() || mutants::breaks(Rule::OwnRefusal) => false,
             false => facts.has_heard_within(facts.timeouts.loyalty()),
         }
     }
 
-    /// The answer to a pre-vote.
-    pub fn would_vote(&self, facts: &Facts, candidate: &Candidate) -> bool {
-        let is_current = candidate.vote >= facts.vote && candidate.last_log_id >= facts.last_log_id;
-        is_current && !self.is_loyal(facts, candidate) && !facts.disk_hangs
+    /// Returns true if the candidate would get this member's vote.
+    pub fn answer_pre_vote(&mut self, facts: &Facts, candidate: &Candidate) -> bool {
+        if candidate.last_log_id < facts.last_log_id {
+            // The candidate cannot use its turn. This member may have spent its own before the candidate had evidence.
+            let rank = self.quick_rank(facts).map(|rank| rank.saturating_sub(1));
+            self.quick_turn.begin(facts, rank);
+            return false;
+        }
+        // Two pre-votes may cross. If both were granted, the two candidates would split the votes.
+        let comes_first = self.quick_turn.is_campaigning(facts)
+            && candidate.last_log_id == facts.last_log_id
+            && facts.me < candidate.vote.leader_id.voted_for;
+        let is_current = candidate.vote >= facts.vote;
+        let grants = is_current && !comes_first && !self.is_loyal(facts, candidate) && !facts.disk_hangs;
+        if grants {
+            self.quick_turn.give_way(facts);
+        }
+        grants
     }
 
     /// The preference that this member reports, and by which it takes its turn.

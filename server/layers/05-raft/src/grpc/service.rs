@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use base::error::Unavailable;
@@ -26,6 +27,7 @@ use tonic::{Status, Streaming};
 
 use crate::consensus::{Consensus, Openraft};
 use crate::election::Elections;
+use crate::grpc::leader_check::ReportsEnd;
 use crate::grpc::wire;
 use crate::grpc::{probes, tunnel};
 use crate::requests::Requests;
@@ -63,7 +65,7 @@ impl Service {
         Ok(wire::vote_response(&self.elections.vote(wire::to_candidate(request)?).await.map_err(ended)?))
     }
 
-    /// Another member asks whether it would get this member's vote. The answer changes nothing.
+    /// Another member asks whether it would get this member's vote. The answer changes no vote.
     ///
     /// # Errors
     /// When the request is malformed.
@@ -85,8 +87,8 @@ impl Service {
         // the response.
         let pending = Arc::new(Mutex::new(VecDeque::new()));
         let added = Arc::clone(&pending);
-        let hearing = Arc::clone(&self.consensus.status);
-        let requests = requests.scan((), move |(), request| {
+        let stream = ReportsEnd(Arc::clone(&self.consensus.status));
+        let requests = requests.scan(stream, move |ReportsEnd(hearing), request| {
             let request = request.and_then(|mut request| {
                 received.inc_by(request.encoded_len() as u64);
                 added.lock().push_back((std::mem::take(&mut request.fingerprints), request.omit_response));
@@ -131,7 +133,9 @@ impl Service {
         let sent = METRICS.network.peer_sent_bytes.with_label_values(&[from]);
         let service = self.clone();
         let room = Arc::new(Semaphore::new(HEARTBEATS_WAITING_MAX));
+        let stream = ReportsEnd(Arc::clone(&self.consensus.status));
         let answers = requests.and_then(move |request| {
+            let _open = &stream;
             received.inc_by(request.encoded_len() as u64);
             service.clone().on_heartbeat(request, Arc::clone(&room))
         });
@@ -203,6 +207,7 @@ impl Service {
             cannot_call_back,
             is_fenced: status.fence.finding().is_some(),
             committed: status.status().committed.get(),
+            start_term: status.start_term.load(Relaxed),
         }
     }
 

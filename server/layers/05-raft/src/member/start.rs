@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use base::shutdown::fatal;
 use base::threads;
@@ -21,7 +22,7 @@ use crate::consensus::{Consensus, Current};
 use crate::election::Elections;
 use crate::etcd::{self, Etcd};
 use crate::grpc::service::Service;
-use crate::grpc::{Grpc, probe_all};
+use crate::grpc::{Grpc, check_after_each_stream, probe_all};
 use crate::lineage::Ancestry;
 use crate::replication::heartbeats::Heartbeats;
 use crate::requests::{self, Requests, begin, reads};
@@ -183,6 +184,7 @@ fn assemble(
     if let Some(vote) = log.vote() {
         let vote = codec::decode_vote(&vote)?;
         status.set_vote(vote, false);
+        status.start_term.store(vote.leader_id.term, Ordering::Relaxed);
         // Otherwise the status would have term 0 until the first regular check.
         status.set_leader(Leader { id: 0, term: vote.leader_id.term });
     }
@@ -280,6 +282,10 @@ async fn run(
             None => drop(machine),
         }
         tokio::spawn(probe_all(consensus.peers.clone()));
+        // Without pre-votes, a firewall at one voter would depose the leader.
+        if consensus.config.pre_vote {
+            tokio::spawn(check_after_each_stream(Arc::clone(&consensus.status), consensus.peers.clone()));
+        }
         supervise(&service).await
     };
     let config = &consensus.config;

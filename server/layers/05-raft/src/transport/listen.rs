@@ -42,6 +42,9 @@ use tracing::{debug, error, info};
 
 use super::http::PeerHttp;
 
+/// The refusal of each call while the member starts.
+pub(crate) const STARTING: &str = "the member is starting";
+
 /// The bytes that a peer may send on a connection, or on one stream, before this member reads them.
 const WINDOW: u32 = 8 << 20;
 /// The maximum length of an HTTP/2 frame in bytes.
@@ -318,7 +321,7 @@ async fn route<G: Grpc>(
     if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
         let Some(mut grpc) = grpc else {
             http.note_early_call(request.into_parts().0.headers);
-            return Ok(Status::unavailable("the member is starting").into_http());
+            return Ok(Status::unavailable(STARTING).into_http());
         };
         std::future::poll_fn(|context| grpc.poll_ready(context)).await?;
         let answer = grpc.call(request);

@@ -29,6 +29,8 @@ pub(crate) struct Probed {
     pub answered: Instant,
     /// The last answer.
     pub last: Option<Answer>,
+    /// True if the last answer to a regular probe came from one of the peer's URLs, and not over a detour.
+    pub has_answered_at_url: bool,
     /// The last round trips, the newest first. Zero stands for those before the first one.
     round_trips: [Duration; 7],
 }
@@ -60,6 +62,7 @@ impl Default for Probed {
             first_answer: Default::default(),
             answered: Instant::now(),
             last: Default::default(),
+            has_answered_at_url: false,
             round_trips: Default::default(),
         }
     }
@@ -157,8 +160,8 @@ impl Peers {
     /// Records and logs whether a peer has answered at this URL. `None`: the probe took a detour, and says nothing about
     /// the peer's URLs.
     pub(crate) fn record_probe(&self, link: &Link, url: Option<String>, answer: Result<Answer, Status>) {
-        if let Some(url) = url {
-            self.dialer().connection_errors().probed(&url, answer.as_ref().map(drop));
+        if let Some(url) = &url {
+            self.dialer().connection_errors().probed(url, answer.as_ref().map(drop));
         }
         let answer = match answer {
             Ok(answer) => answer,
@@ -171,6 +174,7 @@ impl Peers {
         let was_active = {
             let mut probed = link.probed.lock();
             probed.answered = Instant::now();
+            probed.has_answered_at_url = url.is_some();
             let since = probed.note_answer();
             probed.active_since.replace(since).is_some()
         };

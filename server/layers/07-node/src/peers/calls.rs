@@ -22,7 +22,7 @@ use proto::etcdserverpb as pb;
 use proto::insight::HealthRequest;
 use proto::peer::Method;
 use proto::refusal::NOT_LEADER;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::lessor::keep_alive;
@@ -227,7 +227,8 @@ where
             };
             match answer {
                 Err(failure) if is_not_leader(&failure) || repeats && failure == Failure::ConnectionLost => {
-                    sleep(node.raft().timeouts().retry_pause() / 2).await;
+                    let pause = node.raft().timeouts().retry_pause() / 2;
+                    timeout(pause, status.wait_for(|now| now.leader != leader)).await.ok();
                 }
                 answer => return answer,
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::check_quorum::Condition;
+use crate::status::leader_end::Evidence;
 use crate::transport::probes::Answer;
 use crate::types::preference::Preference;
 use crate::types::timeouts::Timeouts;
@@ -34,6 +35,8 @@ pub(crate) struct Facts {
     pub last_log_id: Option<OpenraftLogId>,
     /// When this member last heard from a leader.
     pub heard_at: Option<Instant>,
+    /// This member's newest evidence that a leader has ended.
+    pub leader_end: Option<Evidence>,
     /// How often a voter with a longer log has refused this member, in all elections.
     pub longer_logs: u64,
     /// The time of a recent write of the log.
@@ -73,6 +76,11 @@ impl Facts {
 
     pub fn has_heard_within(&self, time: Duration) -> bool {
         self.heard_at.is_some_and(|at| self.now - at < time)
+    }
+
+    /// Returns true if this member has evidence that its present leader has ended, and has not heard from it since.
+    pub fn has_leader_ended(&self) -> bool {
+        self.leader_end.is_some_and(|end| end.vote == self.vote && self.heard_at <= Some(end.at))
     }
 
     /// The last answers of the peers that answer.

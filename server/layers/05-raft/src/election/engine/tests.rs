@@ -7,6 +7,7 @@ use numbering::LogPosition;
 
 use super::facts::Peer;
 use super::*;
+use crate::status::leader_end::Evidence;
 use crate::transport::probes::Answer;
 use crate::types::timeouts::Timeouts;
 use crate::types::{Membership, StoredMembership, Vote, new_log_id};
@@ -47,6 +48,7 @@ impl World {
             is_storing_vote: false,
             last_log_id: Some(new_log_id(TERM, LogPosition::new(9))),
             heard_at: None,
+            leader_end: None,
             longer_logs: 0,
             log_write: Duration::ZERO,
             disk_hangs: false,
@@ -72,6 +74,20 @@ impl World {
     fn lose(&mut self, ids: &[u64]) {
         self.silent.extend(ids);
         ids.iter().for_each(|id| self.peer(*id).answering = None);
+    }
+
+    /// The leader's process ends, and this member has the evidence.
+    fn crash(&mut self) {
+        self.lose(&[self.facts.vote.leader_id.voted_for]);
+        self.facts.leader_end = Some(Evidence { vote: self.facts.vote, at: self.facts.now });
+    }
+
+    /// The other follower asks for a pre-vote, with a log that ends at this position.
+    fn ask_pre_vote(&mut self, last: u64) {
+        let other = 5 - self.facts.vote.leader_id.voted_for;
+        let last_log_id = Some(new_log_id(TERM, LogPosition::new(last)));
+        let candidate = Candidate { vote: Vote::new(TERM + 1, other), last_log_id, is_heir: false };
+        self.engine.answer_pre_vote(&self.facts, &candidate);
     }
 
     /// Lets time pass, with the messages of the peers that are not silent.
@@ -148,6 +164,34 @@ fn a_follower_campaigns_in_its_turn_and_reports_a_leader_that_it_can_use() {
         ("but does if another one hangs too", |w| { w.facts.disk_hangs = true; w.answer(2).log_write = LONG }, Some(3), None),
         ("it reports no leader that it cannot call", |w| w.peer(3).is_undialable = true, None, None),
         ("unless the leader's connection carries its calls", |w| { w.peer(3).is_undialable = true; w.peer(3).has_stream = true }, Some(3), None),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_follower_with_evidence_of_a_crash_takes_one_quick_turn() {
+    fn use_turn(w: &mut World) {
+        w.crash();
+        w.step(ms(0));
+        w.step(ms(10));
+    }
+    check(3, &[
+        ("the first voter campaigns at once, and still reports the leader", World::crash, Some(3), campaign(0)),
+        ("it repeats that", |w| { w.crash(); w.step(ms(0)); }, Some(3), campaign(10)),
+        ("but only once", use_turn, Some(3), campaign(990)),
+        ("also if it checks the leader again", |w| { use_turn(w); w.crash() }, Some(3), campaign(990)),
+        ("it takes another turn after it has refused a shorter log", |w| { use_turn(w); w.ask_pre_vote(8) }, Some(3), campaign(0)),
+        ("but not without evidence", |w| w.ask_pre_vote(8), Some(3), None),
+        ("a message of the leader voids the evidence", |w| { w.crash(); w.silent.clear(); w.facts.now += ms(1) }, Some(3), None),
+        ("so does a new term of that leader", |w| { w.crash(); w.facts.vote = Vote::new_committed(TERM + 2, 3) }, Some(3), campaign(1_000)),
+        ("a member with `never` takes no quick turn", |w| { w.crash(); w.facts.preference = Preference::NEVER }, None, campaign(3_100)),
+        ("nor does one without a quorum", |w| { w.crash(); w.lose(&[2]) }, None, None),
+    ]);
+    check(2, &[
+        ("the second voter leaves the first one its turn", World::crash, Some(2), campaign(30)),
+        ("a slow link lengthens that turn", |w| { w.crash(); w.answer(3).round_trip = ms(100) }, Some(2), campaign(230)),
+        ("it does not wait for a voter with a shorter log", |w| { w.crash(); w.step(ms(0)); w.ask_pre_vote(8) }, Some(2), campaign(0)),
+        ("it gives way to a late candidate", |w| { w.crash(); w.step(ms(0)); w.step(ms(29)); w.ask_pre_vote(9) }, Some(2), campaign(30)),
     ]);
 }
 
@@ -235,9 +279,13 @@ fn a_member_refuses_its_vote_while_its_leader_is_alive() {
         w.lose(&[3]);
         w.step(ms(900));
     }
-    let rows: [Row; 11] = [
+    let rows: [Row; 15] = [
         ("a follower hears its leader", 3, |_, _| {}, true, false),
         ("the leader is silent", 3, |w, _| lose_leader(w), false, true),
+        ("its process has ended", 3, |w, _| w.crash(), false, true),
+        ("but its own pre-vote is under way, and it has the lower id", 3, |w, _| { w.crash(); w.step(ms(0)); }, false, false),
+        ("unless the candidate's log is longer", 3, |w, c| { w.crash(); w.step(ms(0)); c.last_log_id = Some(new_log_id(TERM, LogPosition::new(10))) }, false, true),
+        ("the leader only seemed to have ended", 3, |w, _| { w.crash(); w.silent.clear(); w.step(ms(1)); }, true, false),
         ("the candidate is the heir", 3, |_, c| c.is_heir = true, false, true),
         ("of another term", 3, |_, c| (c.is_heir, c.vote) = (true, Vote::new(TERM + 2, 2)), true, false),
         ("the leader itself campaigns", 3, |_, c| c.vote = Vote::new(TERM + 1, 3), false, true),
@@ -252,8 +300,8 @@ fn a_member_refuses_its_vote_while_its_leader_is_alive() {
         let mut world = World::new(leader);
         let mut candidate = Candidate { vote: Vote::new(TERM + 1, 2), last_log_id: world.facts.last_log_id, is_heir: false };
         change(&mut world, &mut candidate);
-        let World { engine, facts, .. } = &world;
-        assert_eq!((engine.is_loyal(facts, &candidate), engine.would_vote(facts, &candidate)), (is_loyal, would_vote), "{rule}");
+        let World { engine, facts, .. } = &mut world;
+        assert_eq!((engine.is_loyal(facts, &candidate), engine.answer_pre_vote(facts, &candidate)), (is_loyal, would_vote), "{rule}");
     }
 }
 

@@ -164,9 +164,7 @@ impl Timer {
     }
 
     fn turn(&self, facts: &Facts, preference: Preference) -> Turn {
-        let of_peers = facts.answers().map(|(id, answer)| (id, answer.preference));
-        let preferences = of_peers.chain([(facts.me, preference)]).collect();
-        let rank = rank(facts.me, facts.members.voter_ids().collect(), &preferences, &self.vote);
+        let rank = own_rank(facts, preference);
         Turn { rank, failures: self.failures, voting: facts.voting_time(), chance: self.chance }
     }
 
@@ -176,6 +174,13 @@ impl Timer {
             if preference == Preference::NEVER { facts.timeouts.silence() } else { Duration::ZERO };
         self.turn(facts, preference).patience(facts.timeouts) + second_attempt
     }
+}
+
+/// The [`rank`] of this member, which has this preference.
+pub(super) fn own_rank(facts: &Facts, preference: Preference) -> u32 {
+    let of_peers = facts.answers().map(|(id, answer)| (id, answer.preference));
+    let preferences = of_peers.chain([(facts.me, preference)]).collect();
+    rank(facts.me, facts.members.voter_ids().collect(), &preferences, &facts.vote)
 }
 
 /// The number of voters whose turn comes before that of `me`. A higher preference comes first, and the leader that has
