@@ -286,7 +286,8 @@ impl Engine {
         }
         match own.voted_for == facts.me {
             true => self.leader == Some(facts.me),
-            false if facts.has_leader_ended() || mutants::breaks(Rule::OwnRefusal) => false,
+            false if facts.has_leader_ended() || self.quick_turn.has_promised(facts, candidate.vote) => false,
+            false if mutants::breaks(Rule::OwnRefusal) => false,
             false => facts.has_heard_within(facts.timeouts.loyalty()),
         }
     }
@@ -306,7 +307,7 @@ impl Engine {
         let is_current = candidate.vote >= facts.vote;
         let grants = is_current && !comes_first && !self.is_loyal(facts, candidate) && !facts.disk_hangs;
         if grants {
-            self.quick_turn.give_way(facts);
+            self.quick_turn.give_way(facts, candidate.vote);
         }
         grants
     }

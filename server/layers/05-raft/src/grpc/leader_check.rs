@@ -44,33 +44,45 @@ enum Outcome {
     Unknown,
 }
 
-/// Checks the leader after each end of a stream. Entries may still arrive after the end of the heartbeats, and void the first
-/// evidence. The end of their own stream then causes another check.
+/// Checks the leader after each end of a stream. Entries may still arrive after the end of the heartbeats, and would void the
+/// evidence. So the end of their own stream begins the check anew.
 pub(crate) async fn check_after_each_stream(status: Arc<Shared>, peers: Peers) -> Infallible {
-    let timeouts = peers.timeouts();
+    let stream_ended = &status.leader_end.stream_ended;
     loop {
-        status.leader_end.stream_ended.notified().await;
-        let vote = status.vote();
-        let Ok(link) = peers.link(vote.leader_id.voted_for) else { continue };
-        if !vote.is_committed() {
-            continue;
+        tokio::select! {
+            () = check_leader(&status, &peers) => stream_ended.notified().await,
+            () = stream_ended.notified() => {}
         }
-        for _ in 0..ATTEMPTS_MAX {
-            let at = Instant::now();
-            let checked = timeout(timeouts.election, check(peers.dialer(), &link, vote.leader_id.term)).await;
-            match checked {
-                Ok(Outcome::Unknown) => sleep(timeouts.linger()).await,
-                Ok(Outcome::Runs) | Err(_) => break,
-                Ok(Outcome::Refused | Outcome::Restarted) => {
-                    record(&status, &link, Evidence { vote, at });
-                    break;
-                }
+    }
+}
+
+async fn check_leader(status: &Shared, peers: &Peers) {
+    let timeouts = peers.timeouts();
+    let vote = status.vote();
+    let Ok(link) = peers.link(vote.leader_id.voted_for) else { return };
+    if !vote.is_committed() || status.last_contact().is_none() {
+        return;
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let at = Instant::now();
+        match timeout(timeouts.election, connect(peers.dialer(), &link, vote.leader_id.term)).await {
+            Ok(Outcome::Unknown) => sleep(timeouts.linger()).await,
+            Ok(Outcome::Runs) | Err(_) => return,
+            Ok(Outcome::Restarted) => return record(status, &link, Evidence { vote, at }),
+            Ok(Outcome::Refused) => {
+                // A leader behind a firewall may still connect to this member, which takes two further round trips.
+                let round_trip = link.probed.lock().usual_round_trip();
+                sleep(2 * (round_trip + timeouts.linger())).await;
+                return record(status, &link, Evidence { vote, at });
             }
         }
     }
 }
 
 fn record(status: &Shared, leader: &Link, evidence: Evidence) {
+    if status.last_contact() > Some(evidence.at) {
+        return;
+    }
     let before = status.leader_end.evidence.lock().replace(evidence);
     if before.is_none_or(|before| before.vote != evidence.vote) {
         tracing::warn!(leader = leader.name(), "the leader refuses connections, or has restarted");
@@ -79,7 +91,7 @@ fn record(status: &Shared, leader: &Link, evidence: Evidence) {
 }
 
 /// Connects to all URLs of the leader of `term`. One answer decides, but a refusal counts only if all URLs refuse.
-async fn check(dialer: &Dialer, leader: &Link, term: u64) -> Outcome {
+async fn connect(dialer: &Dialer, leader: &Link, term: u64) -> Outcome {
     let urls = leader.connections.urls();
     let mut outcomes: FuturesUnordered<_> = urls.iter().map(|url| ask(dialer, leader, url, term)).collect();
     let mut all_refuse = true;

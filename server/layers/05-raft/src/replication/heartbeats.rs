@@ -80,8 +80,8 @@ impl Heartbeats {
     /// Sends a heartbeat of openraft. Returns the newest answer that openraft has not seen, which may belong to an earlier
     /// heartbeat. `None`: none came within `wait`.
     pub async fn beat(
-        &self,
-        transports: &Transports,
+        self: &Arc<Self>,
+        transports: &Arc<Transports>,
         to: u64,
         request: Append,
         wait: Duration,
@@ -111,7 +111,12 @@ impl Heartbeats {
 
     /// Returns when a quorum has accepted heartbeats with this vote that were sent after this call began. So no leader of
     /// a later term had been elected when the call began. The caller limits the time.
-    pub async fn confirm(&self, transports: &Transports, vote: &Vote, membership: &Membership) {
+    pub async fn confirm(
+        self: &Arc<Self>,
+        transports: &Arc<Transports>,
+        vote: &Vote,
+        membership: &Membership,
+    ) {
         let me = self.peers.member_id();
         let term = vote.leader_id().term;
         debug_assert!(
@@ -151,7 +156,12 @@ impl Heartbeats {
     }
 
     /// Sends these members a heartbeat that contains only the vote.
-    pub fn send_empty(&self, transports: &Transports, vote: &Vote, members: impl IntoIterator<Item = u64>) {
+    pub fn send_empty(
+        self: &Arc<Self>,
+        transports: &Arc<Transports>,
+        vote: &Vote,
+        members: impl IntoIterator<Item = u64>,
+    ) {
         for to in members {
             let request = Append { vote: *vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
             self.send(transports, to, request, Vec::new());
@@ -202,8 +212,8 @@ impl Heartbeats {
     }
 
     fn send(
-        &self,
-        transports: &Transports,
+        self: &Arc<Self>,
+        transports: &Arc<Transports>,
         to: u64,
         request: Append,
         fingerprints: Vec<(LogIndex, state::Fingerprint)>,
@@ -216,25 +226,47 @@ impl Heartbeats {
         let sent = *awaited.insert(Sent { term, round, at: Instant::now() });
         let transport = transports.current();
         stream.take_if(|stream| !stream.is_open() || !stream.goes_over(transport, &link));
-        let stream = stream.get_or_insert_with(|| self.open(Arc::clone(transport), link));
+        let stream = stream.get_or_insert_with(|| self.open(transports, Arc::clone(transport), link));
         // If the stream has just failed, a later heartbeat opens a new one.
         stream.heartbeats.try_send(Heartbeat { request, fingerprints, sent }).ok();
     }
 
-    fn open(&self, transport: Arc<dyn Transport>, link: Arc<Link>) -> Stream {
+    fn open(
+        self: &Arc<Self>,
+        transports: &Arc<Transports>,
+        transport: Arc<dyn Transport>,
+        link: Arc<Link>,
+    ) -> Stream {
         let (heartbeats, receiver) = mpsc::channel(WAITING_MAX);
-        let peers = self.peers.clone();
+        let this = Arc::clone(self);
+        let transports = Arc::clone(transports);
         let its_link = Arc::clone(&link);
         let its_transport = Arc::downgrade(&transport);
         let sending = self.peers.runtime().spawn(async move {
-            if let Err(status) = transport.heartbeats(&its_link, receiver).await {
-                peers.failed(&its_link, ConnectionKind::Control, &status);
+            let opened = Instant::now();
+            let Err(status) = transport.heartbeats(&its_link, receiver).await else { return };
+            this.peers.failed(&its_link, ConnectionKind::Control, &status);
+            if !this.reopen(&transports, its_link.id, opened) {
                 // The stream counts as open until this task ends. Without the pause, each read would open a new stream to
                 // a peer that is down.
-                sleep(peers.timeouts().retry_pause() / 2).await;
+                sleep(this.peers.timeouts().retry_pause() / 2).await;
             }
         });
         Stream { link, transport: its_transport, heartbeats, sending }
+    }
+
+    /// Replaces a broken stream at once, if it has worked since `opened`. The follower has seen its end too, and may take that
+    /// for a crash (`grpc/leader_check.rs`). Returns false if the next heartbeat must do that.
+    fn reopen(self: &Arc<Self>, transports: &Arc<Transports>, to: u64, opened: Instant) -> bool {
+        let vote = self.status.vote();
+        let leads = vote.is_committed() && vote.leader_id.voted_for == self.peers.member_id();
+        let has_worked = |sent: Sent| sent.term == vote.leader_id.term && sent.at >= opened;
+        match self.followers.lock().get_mut(&to) {
+            Some(follower) if leads && follower.accepted.is_some_and(has_worked) => follower.stream = None,
+            _ => return false,
+        }
+        self.send_empty(transports, &vote, [to]);
+        true
     }
 }
 

@@ -10,6 +10,7 @@
 use std::time::{Duration, Instant};
 
 use super::facts::Facts;
+use crate::types::Vote;
 
 /// The campaigns of one turn.
 const CAMPAIGNS: u32 = 2;
@@ -23,6 +24,8 @@ pub(super) struct QuickTurn {
     next: Option<(Instant, u32)>,
     /// The time of the last campaign.
     last: Option<Instant>,
+    /// The last pre-vote that this member has granted on its evidence, and when.
+    granted: Option<(Vote, Instant)>,
 }
 
 impl QuickTurn {
@@ -51,10 +54,19 @@ impl QuickTurn {
     }
 
     /// This member has granted a pre-vote. That candidate gets a whole turn, so that the two do not split the votes.
-    pub fn give_way(&mut self, facts: &Facts) {
+    pub fn give_way(&mut self, facts: &Facts, candidate: Vote) {
+        if facts.has_leader_ended() {
+            self.granted = Some((candidate, facts.now));
+        }
         if let Some((due, _)) = &mut self.next {
             *due = (*due).max(facts.now + turn_time(facts));
         }
+    }
+
+    /// Returns true if this candidate has just begun its term because of this member's pre-vote. That term deposes the leader anyway.
+    /// So the candidate gets the vote even if the leader is back.
+    pub fn has_promised(&self, facts: &Facts, candidate: Vote) -> bool {
+        self.granted.is_some_and(|(to, at)| to == candidate && facts.now - at < facts.timeouts.election)
     }
 
     /// The time until the next campaign.

@@ -279,13 +279,14 @@ fn a_member_refuses_its_vote_while_its_leader_is_alive() {
         w.lose(&[3]);
         w.step(ms(900));
     }
-    let rows: [Row; 15] = [
+    let rows: [Row; 16] = [
         ("a follower hears its leader", 3, |_, _| {}, true, false),
         ("the leader is silent", 3, |w, _| lose_leader(w), false, true),
         ("its process has ended", 3, |w, _| w.crash(), false, true),
         ("but its own pre-vote is under way, and it has the lower id", 3, |w, _| { w.crash(); w.step(ms(0)); }, false, false),
         ("unless the candidate's log is longer", 3, |w, c| { w.crash(); w.step(ms(0)); c.last_log_id = Some(new_log_id(TERM, LogPosition::new(10))) }, false, true),
         ("the leader only seemed to have ended", 3, |w, _| { w.crash(); w.silent.clear(); w.step(ms(1)); }, true, false),
+        ("but the candidate has got a pre-vote before that was clear", 3, |w, _| { w.crash(); w.ask_pre_vote(9); w.silent.clear(); w.step(ms(1)); }, false, true),
         ("the candidate is the heir", 3, |_, c| c.is_heir = true, false, true),
         ("of another term", 3, |_, c| (c.is_heir, c.vote) = (true, Vote::new(TERM + 2, 2)), true, false),
         ("the leader itself campaigns", 3, |_, c| c.vote = Vote::new(TERM + 1, 3), false, true),
