@@ -27,6 +27,8 @@ pub(super) struct History {
     pub(super) changes: Vec<PastEvent>,
     /// The number of records that views have read.
     pub(super) reads: usize,
+    /// The number of scans that views have begun.
+    pub(super) scans: usize,
     /// Runs before each read of a previous record.
     pub(super) before_previous: Option<Arc<dyn Fn() + Send + Sync>>,
 }
@@ -76,7 +78,8 @@ impl View for TestStoreView {
 
     fn scan(&self, from: Revision, visit: &mut dyn FnMut(Record) -> ControlFlow<()>) -> Result<(), Fault> {
         let rows: Vec<_> = {
-            let history = self.store.0.lock();
+            let mut history = self.store.0.lock();
+            history.scans += 1;
             history.rows.range(from..).map(|(revision, row)| (*revision, row.clone())).collect()
         };
         for (revision, (tombstone, kv)) in rows {

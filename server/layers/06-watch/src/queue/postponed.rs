@@ -17,6 +17,10 @@ use crate::settings::RESPONSE_REVISIONS_MAX;
 
 /// The usual size of the events of one read, in bytes.
 const READ_BYTES: usize = if cfg!(test) { 300 } else { 256 << 10 };
+/// A scan steps over the records between two spans, if they are at most this many revisions apart. A new scan costs more …
+const GAP_REVISIONS_MAX: i64 = 16;
+/// … unless those records have this many bytes.
+const GAP_BYTES_MAX: usize = 8 << 10;
 
 /// How the events of a postponed response are divided into messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +62,10 @@ struct Span {
 impl Span {
     fn contains(self, record: Revision) -> bool {
         (self.first..=self.last).contains(&record)
+    }
+
+    fn begins_soon_after(self, record: Revision) -> bool {
+        record < self.first && self.first.main - record.main < GAP_REVISIONS_MAX
     }
 }
 
@@ -143,19 +151,24 @@ impl Postponed {
         events.len() < bytes || self.division != Division::Fragments && next.main == self.last_read
     }
 
-    /// Appends the events of the next span, and of further spans that follow it in the store without a gap. Stops when
+    /// Appends the events of the next span, and of further spans that follow it closely in the store. Stops when
     /// `events` has this many bytes.
     fn scan(&mut self, view: &dyn View, events: &mut BytesMut, bytes: usize) -> Result<(), Fault> {
         let Some(mut span) = self.spans.pop_front() else { return Ok(()) };
         let from = span.first;
         let mut changes = Changes::default();
         let mut result = Ok(());
+        let mut gap_bytes = 0;
         let mut visit = |record: Record| {
             if !span.contains(record.revision) {
-                let Some(next) = self.spans.front().filter(|next| next.contains(record.revision)) else {
-                    return ControlFlow::Break(());
-                };
-                span = *next;
+                let Some(&next) = self.spans.front() else { return ControlFlow::Break(()) };
+                if !next.contains(record.revision) {
+                    gap_bytes += record.kv.len();
+                    let is_near = gap_bytes < GAP_BYTES_MAX && next.begins_soon_after(record.revision);
+                    return if is_near { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
+                }
+                span = next;
+                gap_bytes = 0;
                 self.spans.pop_front();
             }
             let key = match key_of(&record.kv) {

@@ -138,6 +138,25 @@ fn a_postponed_response_reads_no_more_than_the_next_fragment() {
     assert_eq!(WatchResponse::decode(events).unwrap().events.len(), 2);
 }
 
+/// Regression: a watch with a filter began a new scan after each event that its filter had removed.
+#[test]
+fn a_postponed_response_steps_over_short_gaps() {
+    let mut bench = Bench::new(Options::default());
+    for _ in 0..20 {
+        bench.apply(&put("k", "v"));
+        bench.apply(&[("k".into(), None)]);
+    }
+    let mut client = Client::new(&bench.shared);
+    client.create(Create { no_delete: true, ..watch(all(), 1) });
+    take_all(&bench, &mut client);
+    bench.catch_up();
+    let Some(Item::Postponed { response: mut postponed, .. }) = client.next() else { panic!("the puts") };
+    bench.store.0.lock().scans = 0;
+    postponed.read(&*client.stream.store(), &mut BytesMut::new(), 2000).unwrap();
+    assert!(postponed.is_read() && postponed.events() > 1);
+    assert_eq!(bench.store.0.lock().scans, 1);
+}
+
 /// Regression: after a revision that was larger than the inbox, all watchers of the member had to catch up.
 #[test]
 fn a_large_revision_costs_nothing_for_watches_of_other_keys() {
