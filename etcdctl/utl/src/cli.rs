@@ -142,7 +142,7 @@ fn command() -> Command {
 /// Parses the command line and runs the command.
 ///
 /// # Errors
-/// Those of the command. Errors about the command line are already on stderr.
+/// If the command fails. Errors about the command line are already on stderr.
 pub fn run(args: Vec<OsString>) -> Result<(), Failure> {
     let (matches, _) = args::read(&TOOL, args)?;
     let path = args::path_of(&matches);

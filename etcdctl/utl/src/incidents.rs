@@ -135,6 +135,12 @@ impl Deletion {
     pub fn has_pause_until(&self, later: &Self) -> bool {
         self.time.zip(later.time).is_some_and(|(time, later)| later > time + PAUSE_MAX)
     }
+
+    /// The place of a Pod or a Job without an owner. Nothing makes such an object again.
+    pub fn bare_place(&self, layout: &Layout) -> Option<Place<'_>> {
+        let place = layout.place(&self.key)?;
+        (matches!(place.resource, "pods" | "jobs") && self.owners.is_empty()).then_some(place)
+    }
 }
 
 impl Incident {
@@ -148,7 +154,7 @@ impl Incident {
         self.deletions.iter().filter(|deletion| !deletion.is_routine)
     }
 
-    /// Those of them whose object has not come back.
+    /// The deletions that are not routine, and whose objects have not come back.
     pub fn missing(&self) -> impl Iterator<Item = &Deletion> {
         self.objects().filter(|deletion| deletion.is_missing)
     }
@@ -172,13 +178,11 @@ impl Incident {
         modified < self.revision() && !has_paused
     }
 
-    /// Returns true for a Pod or a Job without an owner, in a namespace of this incident. Nothing makes it again.
+    /// Returns true for a [bare](Deletion::bare_place) object in a namespace of this incident.
     fn takes_bare(&self, layout: &Layout, deletion: &Deletion) -> bool {
-        let Some(Place { resource: "pods" | "jobs", namespace, .. }) = layout.place(&deletion.key) else {
-            return false;
-        };
-        let is_beside =
-            |other: &Deletion| layout.place(&other.key).is_some_and(|place| place.namespace == namespace);
-        deletion.owners.is_empty() && self.objects().any(is_beside)
+        let Some(bare) = deletion.bare_place(layout) else { return false };
+        self.objects()
+            .filter_map(|other| layout.place(&other.key))
+            .any(|place| place.namespace == bare.namespace)
     }
 }

@@ -64,7 +64,7 @@ impl Group {
     /// Runs the command that was given.
     ///
     /// # Errors
-    /// Those of the command.
+    /// If the command fails.
     pub fn run(self) -> Result<(), Failure> {
         match self.verb {
             None => help::show(&TOOL, &["pki".to_owned()]),

@@ -120,7 +120,7 @@ impl Tracker for Objects<'_> {
     fn end_section(&mut self) -> Vec<Mistake> {
         let mut section = std::mem::replace(&mut self.section, Recorder::new(self.layout, Some(self.name)));
         let mut deletions = section.finish().deletions;
-        // Those without a time are in the history of the base backup. An older section has them.
+        // Deletions without a time are in the history of the base backup. An older section has them.
         deletions.retain(|deletion| deletion.time.is_some());
         if let Some(newest) = &self.newest {
             let deleted_again: HashSet<&Bytes> = self.later.iter().map(|deletion| &deletion.key).collect();

@@ -42,7 +42,7 @@ pub struct Reset {
     staging: Vec<PathBuf>,
 }
 
-/// What has happened in a directory before.
+/// The earlier restores and joins of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Past {
     /// The note of the last reset.

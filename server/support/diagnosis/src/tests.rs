@@ -264,10 +264,9 @@ fn each_trouble_has_its_finding() {
         ),
         (
             |c| {
-                let (begin_unix_seconds, end_unix_seconds) = (NOW - 300 * DAY, NOW + DAY);
                 let app = proto::insight::Certificate {
-                    begin_unix_seconds,
-                    end_unix_seconds,
+                    begin_unix_seconds: NOW - 300 * DAY,
+                    end_unix_seconds: NOW + DAY,
                     ..Default::default()
                 };
                 let app =

@@ -126,6 +126,14 @@ impl<'a> Survey<'a> {
         shorten(all.iter().filter_map(summarize).collect())
     }
 
+    /// The first deletion of the incident after this revision. A single object is no incident.
+    fn first_of_incident(&self, subject: &Subject, past_revision: i64) -> Option<&Deletion> {
+        if matches!(subject.target, Target::Object(_)) {
+            return None;
+        }
+        self.deletions().find(|deletion| deletion.begin > past_revision)
+    }
+
     /// Says so if the incident after this revision may have begun before the history. The text is the end of a sentence.
     pub fn compacted_beginning(
         &self,
@@ -133,11 +141,10 @@ impl<'a> Survey<'a> {
         subject: &Subject,
         past_revision: i64,
     ) -> Option<String> {
-        let first = self.deletions().find(|deletion| deletion.begin > past_revision)?;
+        let first = self.first_of_incident(subject, past_revision)?;
         let is_at_edge = past_revision == self.oldest || self.record.is_near_beginning(first);
         let is_compacted = context.file.is_none() && self.oldest > 1;
-        let is_incident = !matches!(subject.target, Target::Object(_));
-        (is_at_edge && is_compacted && is_incident).then(|| {
+        (is_at_edge && is_compacted).then(|| {
             format!(
                 "the deletions may have begun before the compaction at revision {}, and earlier ones need --from with a snapshot",
                 self.oldest
@@ -147,17 +154,15 @@ impl<'a> Survey<'a> {
 
     /// Names the Pods and Jobs without an owner that went just before the incident. They begin none, but nothing makes them again.
     pub fn bare_objects_before(&self, subject: &Subject, plan: &Plan) -> Option<String> {
-        let is_incident = !matches!(subject.target, Target::Object(_));
-        let first = self.deletions().find(|deletion| is_incident && deletion.begin > plan.past_revision)?;
+        let first = self.first_of_incident(subject, plan.past_revision)?;
         let namespace = self.layout.place(&first.key)?.namespace;
         let near = self
             .deletions()
             .filter(|deletion| deletion.begin < first.begin && !deletion.has_pause_until(first));
-        let bare = near.filter(|deletion| deletion.is_missing && deletion.owners.is_empty());
-        let places = bare.filter_map(|deletion| self.layout.place(&deletion.key));
-        let places = Vec::from_iter(
-            places.filter(|it| matches!(it.resource, "pods" | "jobs") && it.namespace == namespace),
-        );
+        let bare = near
+            .filter(|deletion| deletion.is_missing)
+            .filter_map(|deletion| deletion.bare_place(self.layout));
+        let places = Vec::from_iter(bare.filter(|place| place.namespace == namespace));
         Some(format!(
             "the plan lacks the Pods and Jobs without a controller that were deleted just before: {}, such as --k8s-object={}",
             places.len(),

@@ -22,7 +22,7 @@ const NEED_CONTENT: [&str; 10] = [
 ];
 /// The built-in resources of the whole cluster that may be written directly, if their UIDs matter.
 const DIRECT_IF_NEEDED: [&str; 3] = ["clusterrolebindings", "clusterroles", Place::DEFINITIONS];
-/// Those that only the API server may create. It checks them against each other, as for a second default.
+/// The resources that only the API server may create. It checks them against each other, as for a second default.
 const CREATED: [&str; 4] = ["ingressclasses", "priorityclasses", "runtimeclasses", "storageclasses"];
 
 const GENERATED: &str = "Kubernetes makes such objects when it needs them";

@@ -13,7 +13,7 @@ use super::{PeerFiles, non_empty};
 /// A file with certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFile {
-    /// What it is used for.
+    /// Its purpose.
     pub used_for: &'static str,
     /// Its path.
     pub path: PathBuf,
