@@ -70,8 +70,13 @@ pub struct Args {
     /// Instead of the cases: puts on our server with and without its copy at `member/snap/db`, and on etcd.
     #[arg(long)]
     pub database_file: bool,
-    /// Instead of the cases: runs each operation on our server at its usual size and at ten times that size. Fails
-    /// if the CPU time or the memory of an operation grows faster than its result.
+    /// Instead of the cases: runs each feature through each interface on both servers, at its usual size and at ten times
+    /// that size. Prints the CPU time, the memory and the growth, worst first. `SEED` decides the sizes and keys. `--scale`
+    /// multiplies the sizes: with 10, the restore of large values has 1 GB. Tools: as for `--backup`.
+    #[arg(long, conflicts_with = "growth")]
+    pub breadth: bool,
+    /// Instead of the cases: runs the direct gRPC calls of `--breadth` with small values, on our server only. Fails if the
+    /// CPU time or the memory of an operation grows faster than its result.
     #[arg(long)]
     pub growth: bool,
     /// Instead of the cases: restarts three members of etcd one at a time, replaces them by ours, and goes back.

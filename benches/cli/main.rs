@@ -1,6 +1,7 @@
 //! `side-by-side`: runs the same load on our server and on etcd in turns, with one member or a cluster.
 
 mod args;
+mod breadth;
 mod full_load;
 mod scenarios;
 
@@ -11,19 +12,22 @@ use clap::Parser;
 use tests::Program;
 
 use self::args::Args;
-use self::scenarios::{archives, backups, compactions, drills, failovers, growths, stresses, uptimes};
+use self::scenarios::{archives, backups, compactions, drills, failovers, stresses, uptimes};
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let args = Args::parse();
     if args.growth {
-        return growths(&args).await;
+        return breadth::guard_growth(&args).await;
     }
     if args.archive {
         return archives(&args).await;
     }
     let data = Data { keys: args.keys, value: args.value, shuffled: args.shuffled };
     let etcd = Program::etcd().context("REAL_ETCD_BIN names no etcd to compare with")?;
+    if args.breadth {
+        return breadth::compare(etcd, &args).await;
+    }
     if let Some(nodes) = args.kubernetes {
         let plan = Plan {
             nodes: nodes.get(),

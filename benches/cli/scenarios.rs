@@ -9,7 +9,6 @@ use benches::cases::Data;
 use benches::cluster::failover;
 use benches::compaction::compaction;
 use benches::comparison::{Comparison, OURS};
-use benches::growth::{self, Growth};
 use benches::report::{mib, ratios};
 use benches::stress::{self, Scenario};
 use benches::uptime::Uptime;
@@ -104,23 +103,6 @@ pub async fn archives(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Measures how the cost of each operation grows. Fails if a cost grows faster than the result.
-pub async fn growths(args: &Args) -> Result<()> {
-    println!("{}", Growth::HEAD);
-    let mut all = 0;
-    let mut too_fast = 0;
-    for operation in growth::operations().filter(|operation| args.selects(operation.name)) {
-        let growth = Growth::measure(&Program::ours(), operation).await?;
-        println!("{growth}");
-        all += 1;
-        too_fast += usize::from(growth.is_too_fast());
-    }
-    ensure!(all > 0, "--only selects no operation");
-    ensure!(too_fast == 0, "{too_fast} of {all} operations grow faster than their result");
-    println!("\nNone of {all} operations grows faster than its result.");
-    Ok(())
-}
-
 /// Looks for resources that grow with the uptime, on both servers.
 pub async fn uptimes(etcd: Program, minutes: u64, args: &Args) -> Result<()> {
     for (name, program) in args.servers(etcd)? {
@@ -144,7 +126,7 @@ pub async fn drills(etcd: Program, megabytes: u64, args: &Args) -> Result<()> {
 }
 
 /// A server with its own `etcdctl` and `etcdutl`.
-fn tools_of(server: Program) -> Result<Tools> {
+pub fn tools_of(server: Program) -> Result<Tools> {
     if server.is_ours() {
         return Ok(Tools { server, etcdctl: Program::etcdctl(), etcdutl: Program::etcdutl() });
     }

@@ -9,7 +9,8 @@ use tests::{Caller, Client, Member};
 pub(crate) const USERS: usize = 24;
 /// The password of all users.
 pub(crate) const PASSWORD: &str = "secret";
-const ROOT: &str = "root";
+/// The user with all permissions, and its role.
+pub(crate) const ROOT: &str = "root";
 
 /// The users of a member.
 pub(crate) struct Accounts {

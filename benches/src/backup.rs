@@ -1,21 +1,20 @@
 //! The cost of a backup: saving, restoring, and the latency of puts during the save.
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use tests::{Member, Options, Program};
 
 use crate::cases::{Data, load};
 use crate::cluster::{Writers, percentile};
 use crate::load::connect;
 use crate::process::{pid, reset_peak, usage};
+use crate::tool::{Ran, run};
 
 /// How long puts are measured before the snapshot is taken.
 const BASELINE: Duration = Duration::from_secs(5);
-/// How often to read the memory of a tool.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The programs of one side: ours or etcd's.
 #[derive(Debug, Clone)]
@@ -26,15 +25,6 @@ pub struct Side {
     pub etcdctl: PathBuf,
     /// The tool that restores a snapshot.
     pub etcdutl: PathBuf,
-}
-
-/// The time and the memory that a tool needed.
-#[derive(Debug, Clone, Copy)]
-pub struct Ran {
-    /// From its start to its end.
-    pub took: Duration,
-    /// The peak of its resident memory, in bytes.
-    pub rss_peak: u64,
 }
 
 /// The measurements of a backup.
@@ -103,21 +93,4 @@ pub async fn backup(side: &Side, data: Data, clients: usize) -> Result<Backup> {
 /// The options of a member with a quota of 16 GiB.
 pub fn options(server: &Program) -> Options {
     Options::new(server.clone()).arg("--quota-backend-bytes=17179869184")
-}
-
-/// Runs a tool, and measures its time and memory. The kernel reports the peak of its memory only while it runs.
-async fn run(mut command: Command) -> Result<Ran> {
-    let began = Instant::now();
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
-    let mut rss_peak = 0;
-    let status = loop {
-        if let Some(status) = child.try_wait()? {
-            break status;
-        }
-        // If the tool has ended since the last poll, there is no usage any more.
-        rss_peak = usage(child.id()).map_or(rss_peak, |usage| usage.rss_peak.max(rss_peak));
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
-    ensure!(status.success(), "{command:?}: {status}");
-    Ok(Ran { took: began.elapsed(), rss_peak })
 }

@@ -9,6 +9,7 @@
 pub mod accounts;
 pub mod archive;
 pub mod backup;
+pub mod breadth;
 pub mod cases;
 pub mod cluster;
 pub mod compaction;
@@ -24,4 +25,5 @@ pub mod process;
 pub mod repair;
 pub mod report;
 pub mod stress;
+pub mod tool;
 pub mod uptime;

@@ -1,11 +1,13 @@
 //! The resources that a process uses, from `/proc`: CPU, memory, bytes written to disk.
 
 use std::collections::BTreeMap;
+use std::ffi::c_int;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use rustix::time::Timespec;
 use tests::Member;
 
 /// The resources that a process has used until now.
@@ -52,12 +54,7 @@ pub fn usage(pid: u32) -> Result<Usage> {
         let path = format!("/proc/{pid}/{file}");
         std::fs::read_to_string(&path).with_context(|| path)
     };
-    let stat = read("stat")?;
-    let fields: Vec<&str> =
-        stat.rsplit_once(')').context("stat without a name")?.1.split_whitespace().collect();
-    let ticks = |at: usize| -> Result<f64> { Ok(fields.get(at).context("short stat")?.parse::<f64>()?) };
-    // Fields 14 and 15 of proc(5), in ticks of 1/100 s on every Linux in use.
-    let cpu_s = (ticks(11)? + ticks(12)?) / 100.0;
+    let cpu_s = cpu_time(pid)?.as_secs_f64();
     let status = read("status")?;
     let io = read("io").unwrap_or_default();
     Ok(Usage {
@@ -67,6 +64,25 @@ pub fn usage(pid: u32) -> Result<Usage> {
         rss_peak: number(&status, "VmHWM:")? * 1024,
         disk: number(&io, "write_bytes:").unwrap_or(0),
     })
+}
+
+/// The CPU time of a process, including its ended threads. The clock counts nanoseconds, and `/proc` only steps of 10 ms.
+/// An ended child keeps its clock until its status is read.
+///
+/// # Errors
+/// When there is no such process.
+#[expect(unsafe_code, reason = "rustix cannot name the CPU clock of another process")]
+pub fn cpu_time(pid: u32) -> Result<Duration> {
+    // SAFETY: these are the signatures on 64-bit Linux. Each function writes only through its reference.
+    unsafe extern "C" {
+        safe fn clock_getcpuclockid(pid: c_int, clock: &mut c_int) -> c_int;
+        safe fn clock_gettime(clock: c_int, time: &mut Timespec) -> c_int;
+    }
+    let mut clock = 0;
+    ensure!(clock_getcpuclockid(pid.cast_signed(), &mut clock) == 0, "there is no process {pid}");
+    let mut time = Timespec::default();
+    ensure!(clock_gettime(clock, &mut time) == 0, "the process {pid} has ended");
+    Ok(time.try_into()?)
 }
 
 /// The CPU time of the running threads of a process, by name.

@@ -4,5 +4,5 @@
 run() {
     server/build etcd
     # Only the server is measured, so the client needs no optimization.
-    ETCD_BIN=${UNDER_TEST:-${target:?}/release/etcd} check "growth of each operation" "$target/debug/side-by-side" --growth
+    ETCD_BIN=${UNDER_TEST:-${target:?}/release/etcd} check "growth of each operation" "$target/debug/side-by-side" --growth --scale 10
 }
