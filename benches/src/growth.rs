@@ -68,6 +68,7 @@ impl Growth {
     fn of_result(&self) -> f64 {
         match self.case.result {
             Yield::Grows | Yield::Scans => FACTOR as f64,
+            Yield::Accumulates => (FACTOR * FACTOR) as f64,
             Yield::Stays => 1.0,
         }
     }

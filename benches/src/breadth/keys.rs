@@ -31,8 +31,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .large_values(500),
         operation!("Range of 500 of N keys", 5_000, Stays, |p, n| range(p, n, page())),
         operation!("Range of 500 of N keys, at an old revision", 5_000, Stays, old_page),
-        operation!("Range of N often changed keys, in 10 pages at an old revision", 1_000, Grows, old_pages)
-            .large_values(100),
+        operation!("Range of N often changed keys, in 10 pages at an old revision", 100, Grows, old_pages),
         operation!("Range of 500 keys behind N deleted keys", 5_000, Stays, page_behind_deleted),
         operation!("Range that counts N keys", 5_000, Stays, |p, n| range(p, n, count())),
         operation!("Range of N keys, sorted by value", 1_000, Grows, |p, n| range(p, n, sorted()))
@@ -167,11 +166,11 @@ async fn old_page(probe: &Probe, keys: u64) -> Result<Cost> {
     read(probe, keys, pb::RangeRequest { revision, ..page() }).await
 }
 
-/// A whole list, after each key has changed five times.
+/// A whole list, after each key has changed 80 times. Our index keeps only 64 versions in the row of a key.
 async fn old_pages(probe: &Probe, keys: u64) -> Result<Cost> {
     probe.fill(0..keys).await?;
     let revision = probe.revision().await?;
-    for _ in 0..5 {
+    for _ in 0..80 {
         probe.fill(0..keys).await?;
     }
     let limit = keys.div_ceil(10);

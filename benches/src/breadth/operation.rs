@@ -20,6 +20,8 @@ pub(crate) enum Yield {
     Grows,
     /// The result stays, but the operation visits all data of this size, as in etcd.
     Scans,
+    /// Each of N steps visits the results of the earlier steps, as in etcd.
+    Accumulates,
     /// The size is that of data beside the operation.
     Stays,
 }

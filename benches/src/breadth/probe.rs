@@ -13,7 +13,7 @@ use tests::{Client, Member};
 
 use super::check::{expect, expect_text};
 use super::draw::Draw;
-use super::operation::{Case, SMALL_BUDGET, Variant};
+use super::operation::{Case, Interface, SMALL_BUDGET, Variant};
 use super::proxy::Proxy;
 use super::turn::Turn;
 use crate::backup::{Side, options};
@@ -65,6 +65,10 @@ impl Probe {
             .arg("--max-txn-ops=100000")
             .arg("--bcrypt-cost=4")
             .arg("--election-timeout=500");
+        // A sync costs both stores the same, and that cost depends on the disk. But it is a real part of a start.
+        if case.interface != Interface::Start {
+            options = options.arg("--unsafe-no-fsync");
+        }
         if case.variant == Variant::SmallBudget && side.server.is_ours() {
             options = options.arg(SMALL_BUDGET);
         }

@@ -27,8 +27,8 @@ pub(super) fn operations() -> Vec<Operation> {
         operation!("RoleGrantPermission and its revocation beside N permissions", 30, Scans, permission),
         operation!("Put and Range by a user with N permissions", 30, Stays, many_permissions)
             .also_through(GrpcProxy),
-        // Each request looks for the role `root` among the roles of its user.
-        operation!("Put and Range by a user with N roles", 10, Scans, many_roles),
+        operation!("UserGrantRole of N roles to one user", 10, Accumulates, new_roles),
+        operation!("Put and Range by a user with N roles", 10, Stays, many_roles),
         operation!(
             "UserRevokeRole, UserGrantRole, Put and Range for a user with N roles",
             10,
@@ -174,18 +174,40 @@ fn grant_role(number: u64) -> pb::AuthUserGrantRoleRequest {
     pb::AuthUserGrantRoleRequest { user: own_name(), role: other(number) }
 }
 
-/// Enables authentication, and logs in as a user with this many further roles.
-async fn with_roles(probe: &Probe, roles: u64) -> Result<Caller> {
-    let accounts = Accounts::create(&probe.member).await?;
+/// Adds roles that no user has.
+async fn add_roles(probe: &Probe, roles: u64) -> Result<()> {
     let add = async |role| {
         let mut auth = probe.client.auth.clone();
         auth.role_add(pb::AuthRoleAddRequest { name: other(role) }).await?;
         for number in role * PERMISSIONS_PER_ROLE..(role + 1) * PERMISSIONS_PER_ROLE {
             auth.role_grant_permission(grant(probe, other(role), number)).await?;
         }
-        Ok(auth.user_grant_role(grant_role(role)).await?)
+        Ok(())
     };
-    several(roles, add).await?;
+    several(roles, add).await
+}
+
+async fn grant_roles(probe: &Probe, roles: u64) -> Result<()> {
+    let mut auth = probe.client.auth.clone();
+    for role in 0..roles {
+        auth.user_grant_role(grant_role(role)).await?;
+    }
+    let user = auth.user_get(pb::AuthUserGetRequest { name: own_name() }).await?.into_inner();
+    // Each user of the accounts begins with one role.
+    expect("roles", user.roles.len(), roles + 1)
+}
+
+async fn new_roles(probe: &Probe, roles: u64) -> Result<Cost> {
+    Accounts::create(&probe.member).await?;
+    add_roles(probe, roles).await?;
+    probe.once(grant_roles(probe, roles)).await
+}
+
+/// Enables authentication, and logs in as a user with this many further roles.
+async fn with_roles(probe: &Probe, roles: u64) -> Result<Caller> {
+    let accounts = Accounts::create(&probe.member).await?;
+    add_roles(probe, roles).await?;
+    grant_roles(probe, roles).await?;
     accounts.enable().await
 }
 

@@ -17,6 +17,9 @@ use crate::cases::{create_watch, put_all};
 /// The keys of one watch, where a stream has a watch for each group of keys.
 const GROUP: u64 = 25;
 
+/// The watches of a stream that catch up on the same history.
+const CATCHING_UP: u64 = 60;
+
 pub(super) fn operations() -> Vec<Operation> {
     vec![
         operation!("Watch: create N watches", 2_000, Grows, create),
@@ -57,6 +60,8 @@ pub(super) fn operations() -> Vec<Operation> {
         operation!("Watch: 60 watches with fragments catch up on N revisions", 100, Grows, |p, n| {
             catch_up(p, n, Create { fragment: true, ..Default::default() })
         }),
+        operation!("Watch: 60 watches for deletes catch up on N puts", 500, Scans, only_deletes)
+            .large_values(100),
         // A watch reads each revision from its start on.
         operation!("Watch: one of N past revisions", 500, Scans, |p, n| history(p, n, 1)),
     ]
@@ -264,11 +269,22 @@ fn only_puts() -> Create {
 
 /// Watches of one stream read the same history.
 async fn catch_up(probe: &Probe, revisions: u64, like: Create) -> Result<Cost> {
-    const WATCHES: usize = 60;
     probe.write_history(revisions, |number| number).await?;
+    replayed(probe, CATCHING_UP * revisions, of_history(like)).await
+}
+
+/// The filter of these watches removes all events but the last one.
+async fn only_deletes(probe: &Probe, puts: u64) -> Result<Cost> {
+    probe.write_history(puts, |_| 0).await?;
+    probe.delete_all(1, false).await?;
+    let like = Create { filters: vec![FilterType::Noput.into()], ..Default::default() };
+    replayed(probe, CATCHING_UP, of_history(like)).await
+}
+
+/// Equal watches for the whole history of all keys.
+fn of_history(like: Create) -> impl Iterator<Item = Create> {
     let pb::RangeRequest { key, range_end, .. } = all_keys();
-    let watch = Create { key, range_end, start_revision: 1, ..like };
-    replayed(probe, WATCHES as u64 * revisions, std::iter::repeat_n(watch, WATCHES)).await
+    std::iter::repeat_n(Create { key, range_end, start_revision: 1, ..like }, CATCHING_UP as usize)
 }
 
 /// One watch for the keys of the last `watched` revisions reads the whole history.
