@@ -21,8 +21,9 @@ use crate::cases::put_all;
 use crate::process::{Usage, cpu_time, pid, reset_peak, usage};
 use crate::tool;
 
-/// A short operation is repeated for this time.
+/// A short operation is repeated for this time, and a long one [`CALLS_MIN`] times.
 const REPEATED: Duration = Duration::from_millis(200);
+const CALLS_MIN: u32 = 2;
 /// A member is idle if it uses less than [`IDLE_CPU`] within this time. etcd commits its writes every 100 ms.
 const IDLE: Duration = Duration::from_millis(110);
 const IDLE_CPU: Duration = Duration::from_millis(5);
@@ -121,25 +122,44 @@ impl Probe {
     }
 
     /// The average cost of an operation that can be repeated.
+    ///
+    /// The first call counts only for the memory. It fills the caches, and its CPU time would weigh more among the few
+    /// calls at the larger size. That would look like growth.
     pub(super) async fn repeated(
         &self,
         mut operation: impl AsyncFnMut(&mut Client) -> Result<()>,
     ) -> Result<Cost> {
         let mut client = self.client.clone();
         let mut calls = 0;
+        let mut warm_up = Cost::default();
         let all = self.once(async {
+            let cold = self.cpu_so_far()?;
+            operation(&mut client).await?;
+            let warm = self.cpu_so_far()?;
+            warm_up.cpu_s = warm.cpu_s - cold.cpu_s;
+            warm_up.front_cpu_s = warm.front_cpu_s - cold.front_cpu_s;
+
             let began = Instant::now();
-            // The first call fills the caches, so it must not be the only one.
-            while calls < 2 || began.elapsed() < REPEATED {
+            while calls < CALLS_MIN || began.elapsed() < REPEATED {
                 operation(&mut client).await?;
                 calls += 1;
             }
             Ok(())
         });
         let all = all.await?;
-        let cpu_s = all.cpu_s / f64::from(calls);
-        let front_cpu_s = all.front_cpu_s / f64::from(calls);
+        let cpu_s = (all.cpu_s - warm_up.cpu_s) / f64::from(calls);
+        let front_cpu_s = (all.front_cpu_s - warm_up.front_cpu_s) / f64::from(calls);
         Ok(Cost { cpu_s, front_cpu_s, calls, ..all })
+    }
+
+    /// The readings of the CPU clocks.
+    fn cpu_so_far(&self) -> Result<Cost> {
+        let front_cpu_s = match &self.proxy {
+            Some(proxy) => cpu_time(proxy.pid)?.as_secs_f64(),
+            None => self.tools.get().cpu_s,
+        };
+        let member_cpu_s = cpu_time(pid(&self.member)?)?.as_secs_f64();
+        Ok(Cost { cpu_s: member_cpu_s + front_cpu_s, front_cpu_s, ..Cost::default() })
     }
 
     /// Runs a tool, and adds its resources to the measurement. Returns its output. A tool that does not end by itself is

@@ -183,7 +183,7 @@ async fn put_beside(probe: &Probe, watches: u64) -> Result<Cost> {
     let _stream = Stream::open(probe, of_groups(probe, watches, Create::default())).await?;
     let cost = probe.repeated(async |client| Ok(client.put("other", "v").await.map(drop)?)).await?;
     let last = probe.client.get("other").await?.context("the key is missing")?;
-    expect("versions", last.version, cost.calls.into())?;
+    ensure!(last.version >= cost.calls.into(), "a put has made no version");
     Ok(cost)
 }
 
