@@ -39,8 +39,8 @@ use crate::backup::Side;
 
 /// The second size, as a multiple of the usual one.
 pub(crate) const FACTOR: u64 = 10;
-/// A case that takes this long hangs. A restore of 1 GB needs a few minutes.
-const CASE_MAX: Duration = Duration::from_mins(15);
+/// A case that takes longer than this hangs. A scale above 1 multiplies it.
+const CASE_MAX: Duration = Duration::from_mins(4);
 
 /// All cases. Changes of the membership and of the version are missing, because they have no size.
 pub fn cases() -> impl Iterator<Item = Case> {
@@ -83,7 +83,8 @@ pub(crate) async fn measure(sides: &[Side], case: Case, seed: &Seed) -> Result<V
         Ok(Costs { usual, larger })
     };
     let all = try_join_all(sides.iter().map(on_side));
-    tokio::time::timeout(CASE_MAX, all).await.with_context(|| format!("no end within {CASE_MAX:?}"))?
+    let limit = CASE_MAX.mul_f64(seed.scale.max(1.0));
+    tokio::time::timeout(limit, all).await.with_context(|| format!("no end within {limit:?}"))?
 }
 
 async fn measure_at(

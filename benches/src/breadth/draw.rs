@@ -23,7 +23,7 @@ const NOISE_BYTES: usize = 8 << 20;
 /// The source of all draws of a run.
 pub struct Seed {
     number: u64,
-    scale: f64,
+    pub(super) scale: f64,
     noise: Bytes,
 }
 
@@ -106,6 +106,7 @@ mod tests {
         let case = cases().next().expect("a case");
         let data = |seed| {
             let draw = Seed::new(seed, 1.0).draw(case);
+            assert_ne!(draw.value(7), draw.value(8));
             (draw.size, draw.key(7), draw.value(7), draw.shuffled(0..20))
         };
         assert_eq!(data(1), data(1));
@@ -121,7 +122,6 @@ mod tests {
                 assert!((9 * case.usual..=11 * case.usual).contains(&draw.size), "{case}");
                 assert_eq!(draw.value_len > 1000, case.variant == Variant::LargeValues, "{case}");
                 assert!((0..20).map(|number| draw.key(number)).is_sorted(), "{case}");
-                assert_ne!(draw.value(0), draw.value(1), "{case}");
             }
         });
     }

@@ -22,7 +22,8 @@ pub(super) fn operations() -> Vec<Operation> {
     vec![
         operation!("LeaseGrant and LeaseRevoke beside N leases", 500, Stays, grant_and_revoke)
             .also_through(GrpcProxy),
-        operation!("LeaseKeepAlive beside N leases", 500, Stays, keep_alive).also_through(GrpcProxy),
+        // etcd's gRPC proxy can leave a quickly repeated keep-alive without a response, so it has no case here.
+        operation!("LeaseKeepAlive beside N leases", 500, Stays, keep_alive),
         operation!("LeaseLeases of N leases", 500, Grows, list),
         operation!("LeaseTimeToLive of a lease with N keys", 1_000, Stays, |p, n| time_to_live(p, n, false)),
         operation!("LeaseTimeToLive with its N keys", 1_000, Grows, |p, n| time_to_live(p, n, true)),
