@@ -133,9 +133,3 @@ impl Printer {
         }
     }
 }
-
-/// A byte in the format of `--hex`: `\x66`.
-fn hex_escaped(byte: u8) -> [u8; 4] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    [b'\\', b'x', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]
-}

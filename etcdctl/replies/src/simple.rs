@@ -6,7 +6,7 @@ use proto::authpb::permission::Type;
 use proto::etcdserverpb::{AlarmType, response_op::Response};
 use proto::mvccpb::{KeyValue, event::EventType};
 
-use super::{Reply, Unsupported, eprint_line, hex_escaped, line, table};
+use super::{Reply, Unsupported, eprint_line, line, table};
 use crate::range::prefix_end;
 
 /// Appends the reply to `out`. Unhealthy endpoints go to stderr instead.
@@ -203,7 +203,7 @@ fn keys(out: &mut Vec<u8>, permission: &Permission) {
 fn pair(out: &mut Vec<u8>, kv: &KeyValue, hex: bool, value_only: bool) {
     for text in [&kv.key, &kv.value].into_iter().skip(usize::from(value_only)) {
         if hex {
-            out.extend(text.iter().flat_map(|byte| hex_escaped(*byte)));
+            out.extend(text.iter().flat_map(|byte| gotext::hex_escaped(*byte)));
         } else {
             out.extend_from_slice(text);
         }

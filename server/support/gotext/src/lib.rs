@@ -30,11 +30,17 @@ pub fn quote(text: &[u8]) -> String {
             push_quoted(&mut out, c);
         }
         for byte in chunk.invalid() {
-            push(&mut out, format_args!("\\x{byte:02x}"));
+            out.extend(hex_escaped(*byte).map(char::from));
         }
     }
     out.push('"');
     out
+}
+
+/// The escape of a byte, as in a quoted string and with `--hex`: `\x66`.
+pub fn hex_escaped(byte: u8) -> [u8; 4] {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    [b'\\', b'x', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]
 }
 
 fn push(out: &mut String, text: std::fmt::Arguments<'_>) {
@@ -53,7 +59,7 @@ fn push_quoted(out: &mut String, c: char) {
         '\t' => out.push_str("\\t"),
         '\x0b' => out.push_str("\\v"),
         c if printable(c) => out.push(c),
-        c if c < ' ' || c == '\x7f' => push(out, format_args!("\\x{:02x}", c as u32)),
+        c if c < ' ' || c == '\x7f' => out.extend(hex_escaped(c as u8).map(char::from)),
         c if (c as u32) < 0x10000 => push(out, format_args!("\\u{:04x}", c as u32)),
         c => push(out, format_args!("\\U{:08x}", c as u32)),
     }
