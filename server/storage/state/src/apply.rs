@@ -343,12 +343,12 @@ impl State {
         check: impl FnOnce(&Users, FirstLeaseKey<'_>) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
         let Self { auth, mvcc, storage, applied, entry_hash, .. } = self;
-        check(auth.users(), &mut |lease, from| {
+        check(auth.users(), &mut |lease, keys| {
             if mvcc.has_staged_keys_of(lease) {
                 // Keys that earlier commands attached or detached may only be staged. The scan reads committed rows.
                 mvcc.commit(*applied, *entry_hash)?;
             }
-            lease::first_attached(storage, lease, from)
+            lease::seek(storage, lease, keys)
         })
     }
 

@@ -144,8 +144,8 @@ pub(crate) struct Store {
     published: Published,
 }
 
-/// Finds the first key that is attached to a lease and not less than another key.
-pub(crate) type FirstLeaseKey<'a> = &'a mut dyn FnMut(LeaseId, &[u8]) -> Result<Option<Bytes>, Fault>;
+/// Finds the first key of a range that is attached to a lease, like [`lease::seek`](crate::lease::seek).
+pub(crate) type FirstLeaseKey<'a> = &'a mut dyn FnMut(LeaseId, &KeyRange) -> Result<Option<Bytes>, Fault>;
 
 impl Store {
     /// Reads users and roles. `applied`: the log index of the last applied entry.
@@ -216,7 +216,7 @@ impl Users {
     /// # Errors
     /// When the caller may not.
     pub fn check_command(&self, caller: &Caller, op: &Op) -> Result<(), AuthError> {
-        match self.check_with_leases(caller, op, &mut |_lease, _from| Ok(None)) {
+        match self.check_with_leases(caller, op, &mut |_lease, _keys| Ok(None)) {
             Err(Stop::Refused(crate::Refusal::Auth(error))) => Err(error),
             _ => Ok(()),
         }
@@ -492,7 +492,7 @@ impl Rights<'_> {
             return Ok(());
         }
         let first_key = &mut self.first_key;
-        Ok(self.users.check_lease(self.caller, Access::Write, |from| first_key(LeaseId::new(id), from))??)
+        Ok(self.users.check_lease(self.caller, Access::Write, |keys| first_key(LeaseId::new(id), keys))??)
     }
 }
 

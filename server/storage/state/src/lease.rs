@@ -21,14 +21,16 @@ use proto::raftpb::alignment;
 
 use crate::cancel::is_wanted;
 use crate::fingerprint::row_hash;
-use crate::storage::{Batch, Column, Read, Storage};
-use crate::{Fault, Refusal};
+use crate::storage::{Batch, Column, Peeked, Read, Storage};
+use crate::{Fault, KeyRange, Refusal};
 
 /// etcd's limit for the time to live, in seconds.
 pub const TTL_MAX: i64 = 9_000_000_000;
 
 const RECORD: u8 = b'l';
 const ATTACHED: u8 = b'k';
+/// A step over so many deleted rows costs about as much as a new search.
+const DELETED_ROWS_MAX: u64 = 16;
 
 /// A lease as the log defines it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,16 +217,43 @@ pub(crate) fn first_attached(storage: &Storage, id: LeaseId, from: &[u8]) -> Res
     attached_from(storage, id, from).next().transpose()
 }
 
+/// The first key of a range that is attached to a lease. If the range has none, the result is a key behind the range at
+/// which a search can continue, or `None` if no later key is attached either. Rows that are not committed yet are missing.
+///
+/// Each key that a lease has lost leaves a deleted row until RocksDB merges it away. A search steps over only a few such
+/// rows behind its range.
+pub(crate) fn seek(storage: &Storage, id: LeaseId, keys: &KeyRange) -> Result<Option<Bytes>, Fault> {
+    let KeyRange::Span { start, end } = keys else { return first_attached(storage, id, keys.start()) };
+    let first = attached_key(id, start);
+    match storage.peek(Column::Lease, &first, &attached_end(id), DELETED_ROWS_MAX)? {
+        Peeked::Key(row) => Ok(Some(key_in(&row))),
+        Peeked::End => Ok(None),
+        Peeked::TooFar => {
+            let mut rows = storage.scan(Column::Lease, &first, Some(&attached_key(id, end)));
+            let found = rows.next().transpose()?;
+            Ok(Some(found.map_or_else(|| end.clone(), |(row, _)| key_in(&row))))
+        }
+    }
+}
+
 fn attached_from(storage: &Storage, id: LeaseId, from: &[u8]) -> impl Iterator<Item = Result<Bytes, Fault>> {
-    // Without an upper bound, RocksDB would step over the deleted rows of all later leases. The rows of lease -1 are the
-    // last ones.
-    let end = if id.get() == -1 {
+    let rows = storage.scan(Column::Lease, &attached_key(id, from), Some(&attached_end(id)));
+    rows.map(|row| Ok(key_in(&row?.0)))
+}
+
+/// The upper bound for the rows of a lease's keys. Without it, RocksDB would step over the deleted rows of all later leases.
+fn attached_end(id: LeaseId) -> Vec<u8> {
+    // The rows of lease -1 are the last ones.
+    if id.get() == -1 {
         vec![ATTACHED + 1]
     } else {
         attached_key(LeaseId::new(id.get().wrapping_add(1)), &[])
-    };
-    let rows = storage.scan(Column::Lease, &attached_key(id, from), Some(&end));
-    rows.map(|row| Ok(row?.0.slice(1 + size_of::<i64>()..)))
+    }
+}
+
+/// The client's key in an [`attached_key`].
+fn key_in(row: &Bytes) -> Bytes {
+    row.slice(1 + size_of::<i64>()..)
 }
 
 /// The rows of etcd's lease bucket, in order: `BE64(id)` and the encoded lease. `with_grants`: also with the log index
@@ -379,6 +408,30 @@ mod tests {
         for id in ids {
             assert_eq!(attached(&state.storage, LeaseId::new(id)).expect("read"), [id.to_string()]);
             assert_eq!(first_attached(&state.storage, LeaseId::new(id), b"z").expect("read"), None);
+        }
+    }
+
+    /// Regression: each check of a user's rights stepped over the rows of all keys that the lease had ever had.
+    #[test]
+    fn a_search_does_not_step_over_many_deleted_rows_behind_its_range() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (state, _reader) = State::open(Options::new(dir.path().join("db"))).expect("open");
+        let id = LeaseId::new(7);
+        let mut batch = state.storage.batch();
+        for number in 0..100 {
+            attach(&mut batch, format!("c{number}").as_bytes(), id, LeaseId::NONE);
+        }
+        attach(&mut batch, b"f", LeaseId::NONE, id);
+        state.storage.write(batch).expect("written");
+        for (start, end, expected) in [
+            ("a", "b", Some("b")),
+            ("a", "g", Some("f")),
+            ("a", "\0", Some("f")),
+            ("d", "e", Some("f")),
+            ("g", "h", None),
+        ] {
+            let keys = KeyRange::parse(start.into(), end.into());
+            assert_eq!(seek(&state.storage, id, &keys).expect("read"), expected.map(Bytes::from), "{keys:?}");
         }
     }
 }

@@ -18,7 +18,9 @@ use crate::lease::{self, Lease};
 use crate::mvcc::{self, View, Views};
 use crate::snapshot::Image;
 use crate::storage::{Column, Storage};
-use crate::{Checkpoint, Fault, LogId, PinnedRows, Refusal, alarm, archived, members, prefix_quota, quota};
+use crate::{
+    Checkpoint, Fault, KeyRange, LogId, PinnedRows, Refusal, alarm, archived, members, prefix_quota, quota,
+};
 
 /// A flush is repeated up to this many times, with a pause of [`FLUSH_RETRY`] after each: ten seconds in total.
 const FLUSH_ATTEMPTS_MAX: u32 = 10_000;
@@ -126,6 +128,15 @@ impl Reader {
     /// If RocksDB cannot read.
     pub fn first_lease_key(&self, id: LeaseId, from: &[u8]) -> Result<Option<Bytes>, Fault> {
         lease::first_attached(&self.source.load_full().storage, id, from)
+    }
+
+    /// The first key of a range that is attached to a lease. If the range has none, the result is a key behind the range at
+    /// which a search can continue, or `None` if no later key is attached either.
+    ///
+    /// # Errors
+    /// If RocksDB cannot read.
+    pub fn seek_lease_key(&self, id: LeaseId, keys: &KeyRange) -> Result<Option<Bytes>, Fault> {
+        lease::seek(&self.source.load_full().storage, id, keys)
     }
 
     /// The active alarms.

@@ -26,7 +26,7 @@ use rocksdb::{
 };
 
 pub(crate) use self::bulk::Bulk;
-pub(crate) use self::read::{Cursor, DbSnapshot, OwnedDbSnapshot, Read};
+pub(crate) use self::read::{Cursor, DbSnapshot, OwnedDbSnapshot, Peeked, Read};
 pub use self::write_stall::Shortage;
 use crate::fingerprint::row_hash;
 use crate::{Activity, Fault, Observer, Options, directories};

@@ -237,7 +237,7 @@ impl Node {
         users.check_identified(&caller)?;
         let reader = self.reader().clone();
         let check = move || {
-            users.check_lease(&caller, access, |from| reader.first_lease_key(LeaseId::new(lease), from))
+            users.check_lease(&caller, access, |keys| reader.seek_lease_key(LeaseId::new(lease), keys))
         };
         Ok(blocking(check).await.map_err(read_failure)??)
     }

@@ -69,11 +69,17 @@ impl Ranges {
         }
     }
 
-    /// The end of the range that contains a key: all keys before it are in the set. `None`: the range has no end, or no
-    /// range contains the key.
-    pub(super) fn end_after(&self, key: &Bytes) -> Option<&Bytes> {
-        let after = self.0.partition_point(|range| range.start <= *key);
-        self.0[..after].last()?.end.as_ref()
+    /// The first keys from `from` on that are not in the set. `None`: the set contains all keys from there on.
+    pub(super) fn gap_from(&self, from: Bytes) -> Option<KeyRange> {
+        let after = self.0.partition_point(|range| range.start <= from);
+        let start = match self.0[..after].last() {
+            Some(before) => before.end.clone()?.max(from),
+            None => from,
+        };
+        Some(match self.0.get(after) {
+            Some(next) => KeyRange::Span { start, end: next.start.clone() },
+            None => KeyRange::From(start),
+        })
     }
 }
 
@@ -113,6 +119,16 @@ mod tests {
         assert!(ranges(&[("a", "c"), ("b", "\0")]).contain(&range("a", "\0")));
         assert!(!ranges(&[("a", "\u{ff}")]).contain(&range("b", "\0")));
         assert!(!ranges(&[("b", "\0")]).contain(&range("a", "\0")));
+    }
+
+    #[test]
+    fn a_gap_lies_between_two_ranges() {
+        let set = ranges(&[("b", "d"), ("f", ""), ("h", "\0")]);
+        let gaps = ["a", "b", "e", "f", "h"].map(|from| set.gap_from(from.into()));
+        let expected = [range("a", "b"), range("d", "f"), range("e", "f"), range("f\0", "h")].map(Some);
+        assert_eq!(gaps[..4], expected);
+        assert_eq!(gaps[4], None);
+        assert_eq!(ranges(&[("b", "d")]).gap_from("c".into()), Some(range("d", "\0")));
     }
 
     fn key() -> impl Strategy<Value = Vec<u8>> {

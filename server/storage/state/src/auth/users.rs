@@ -1,7 +1,7 @@
 //! The users and roles at one auth revision, and the checks of their rights.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use numbering::LogIndex;
@@ -30,19 +30,20 @@ pub struct Users {
 }
 
 /// A user, with the merged ranges of all its roles.
+///
+/// The first check merges the ranges. Otherwise each grant would merge all permissions of the user again. A change of a role
+/// replaces the `User`, so all [`Users`] that share it have the same permissions for it.
 pub(super) struct User {
     pub(super) record: authpb::User,
     has_root: bool,
-    read: Ranges,
-    write: Ranges,
+    read: OnceLock<Ranges>,
+    write: OnceLock<Ranges>,
 }
 
 impl User {
-    fn ranges(&self, access: Access) -> &Ranges {
-        match access {
-            Access::Read => &self.read,
-            Access::Write => &self.write,
-        }
+    fn new(record: authpb::User) -> Self {
+        let has_root = record.roles.iter().any(|role| role == ROOT);
+        Self { record, has_root, read: OnceLock::new(), write: OnceLock::new() }
     }
 }
 
@@ -165,59 +166,61 @@ impl Users {
         if !self.enabled || caller.member {
             return Ok(());
         }
-        if caller.revision == 0 {
-            return Err(AuthError::NoUser);
-        }
-        if caller.revision < self.revision {
-            return Err(AuthError::OldRevision);
-        }
-        let user = self.named(&caller.name).ok_or(AuthError::Denied)?;
-        match user.has_root || user.ranges(access).contain(keys) {
+        let user = self.current_user(caller)?;
+        match user.has_root || self.ranges(user, access).contain(keys) {
             true => Ok(()),
             false => Err(AuthError::Denied),
         }
     }
 
-    /// Checks that the caller may access all keys that are attached to a lease. `first_key` finds the first of them that is
-    /// not less than its argument. A lease can have many keys, so this looks only at one key for each range of the user.
+    /// Checks that the caller may access all keys that are attached to a lease. A lease can have many keys, so this searches
+    /// only the gaps between the ranges of the user. `seek` works like
+    /// [`Reader::seek_lease_key`](crate::Reader::seek_lease_key).
     ///
     /// # Errors
-    /// Those of `first_key`. The inner `Result` is an error if the caller may not access a key.
+    /// Those of `seek`. The inner `Result` is an error if the caller may not access a key.
     pub fn check_lease<E>(
         &self,
         caller: &Caller,
         access: Access,
-        mut first_key: impl FnMut(&[u8]) -> Result<Option<Bytes>, E>,
+        mut seek: impl FnMut(&KeyRange) -> Result<Option<Bytes>, E>,
     ) -> Result<Result<(), AuthError>, E> {
-        if self.check_root(caller).is_ok() || self.allows_all(caller, access) {
+        if self.check_root(caller).is_ok() {
             return Ok(Ok(()));
         }
-        let ranges = self.named(&caller.name).map(|user| user.ranges(access));
-        let mut from = Bytes::new();
-        while let Some(key) = first_key(&from)? {
-            if let Err(error) = self.check_keys(caller, access, &KeyRange::Single(key.clone())) {
-                return Ok(Err(error));
-            }
-            match ranges.and_then(|ranges| ranges.end_after(&key)) {
-                Some(end) => from = end.clone(),
+        let no_keys = Ranges::default();
+        let allowed = self.current_user(caller).map_or(&no_keys, |user| self.ranges(user, access));
+        let mut from = FIRST_KEY;
+        while let Some(gap) = allowed.gap_from(from) {
+            match seek(&gap)? {
+                Some(key) if gap.contains(&key) => {
+                    return Ok(self.check_keys(caller, access, &KeyRange::Single(key)));
+                }
+                Some(later) => from = later,
                 None => break,
             }
         }
         Ok(Ok(()))
     }
 
-    /// Whether the caller may access all keys.
-    fn allows_all(&self, caller: &Caller, access: Access) -> bool {
-        self.check_keys(caller, access, &KeyRange::From(FIRST_KEY)).is_ok()
+    /// The user of a caller that was identified at the current auth revision.
+    fn current_user(&self, caller: &Caller) -> Result<&Arc<User>, AuthError> {
+        if caller.revision == 0 {
+            return Err(AuthError::NoUser);
+        }
+        if caller.revision < self.revision {
+            return Err(AuthError::OldRevision);
+        }
+        self.named(&caller.name).ok_or(AuthError::Denied)
     }
 
     /// Adds a user or replaces its record.
     pub(super) fn insert(&mut self, record: authpb::User) {
-        let user = self.with_rights(record);
+        let user = User::new(record);
         self.users.insert(user.record.name.clone(), Arc::new(user));
     }
 
-    /// Computes the rights of all users with this role again.
+    /// Forgets the merged ranges of all users with this role.
     pub(super) fn role_changed(&mut self, role: &[u8]) {
         let has = |user: &&Arc<User>| user.record.roles.iter().any(|name| name == role);
         let records: Vec<_> = self.users.values().filter(has).map(|user| user.record.clone()).collect();
@@ -248,10 +251,33 @@ impl Users {
         roles.flat_map(|role| &role.key_permission).filter(move |one| types.contains(&one.perm_type))
     }
 
-    fn with_rights(&self, record: authpb::User) -> User {
-        let [read, write] =
-            [Access::Read, Access::Write].map(|access| Ranges::merge(self.granted(&record, access)));
-        let has_root = record.roles.iter().any(|role| role == ROOT);
-        User { record, has_root, read, write }
+    /// The keys that a user may access through its roles.
+    fn ranges<'a>(&self, user: &'a User, access: Access) -> &'a Ranges {
+        let merged = match access {
+            Access::Read => &user.read,
+            Access::Write => &user.write,
+        };
+        merged.get_or_init(|| Ranges::merge(self.granted(&user.record, access)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: each grant merged all permissions of the user again. So 100 roles cost 66 times as much as 10.
+    #[test]
+    fn only_a_check_merges_the_ranges_of_a_user() {
+        let permission = authpb::Permission { key: "k".into(), ..Default::default() };
+        let role = authpb::Role { name: "reader".into(), key_permission: vec![permission] };
+        let user = authpb::User { name: "alice".into(), roles: vec!["reader".into()], ..Default::default() };
+        let mut users = Users::new(true, 1, [role], [user]);
+        let is_merged = |users: &Users| users.named("alice").expect("added").read.get().is_some();
+        assert!(!is_merged(&users));
+        let caller = Caller { name: "alice".into(), revision: 1, member: false };
+        assert_eq!(users.check_keys(&caller, Access::Read, &KeyRange::Single("k".into())), Ok(()));
+        assert!(is_merged(&users));
+        users.role_changed(b"reader");
+        assert!(!is_merged(&users));
     }
 }

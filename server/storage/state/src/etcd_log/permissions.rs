@@ -40,7 +40,7 @@ pub(crate) fn check(
             return check_with_tree(rules, users, caller, &Op::Txn(checked), first_key);
         }
         Op::LeaseRevoke(lease) if !rules.trusts_old_root() => {
-            if let Some(key) = first_key(LeaseId::new(lease.id), &[])? {
+            if let Some(key) = first_key(LeaseId::new(lease.id), &KeyRange::From(Bytes::new()))? {
                 users.check_keys(caller, Access::Write, &KeyRange::Single(key))?;
             }
         }
@@ -56,10 +56,8 @@ pub fn depends_on_release(
     txn: &Op,
     leased: &HashMap<i64, BTreeSet<Bytes>>,
 ) -> bool {
-    let mut first_key = |lease: LeaseId, from: &[u8]| {
-        Ok(leased
-            .get(&lease.get())
-            .and_then(|keys| keys.range(Bytes::copy_from_slice(from)..).next().cloned()))
+    let mut first_key = |lease: LeaseId, range: &KeyRange| {
+        Ok(leased.get(&lease.get()).and_then(|keys| keys.range(range.start().clone()..).next().cloned()))
     };
     let [oldest, newest] =
         [Rules::OLDEST, Rules::NEWEST].map(|rules| check(rules, users, caller, txn, &mut first_key).is_ok());
@@ -157,13 +155,13 @@ impl Search<'_, '_> {
     }
 
     fn lease(&mut self, id: i64) -> Result<(), Stop> {
-        let mut from = Vec::new();
+        let mut rest = KeyRange::From(Bytes::new());
         while id != 0
             && self.write.has_backward
-            && let Some(key) = (self.first_key)(LeaseId::new(id), &from)?
+            && let Some(key) = (self.first_key)(LeaseId::new(id), &rest)?
         {
             self.write.find(&key, &[])?;
-            from = [&key, &[0][..]].concat();
+            rest.begin_after(&key);
         }
         Ok(())
     }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use rocksdb::{
-    DB, DBIteratorWithThreadMode, DBRawIteratorWithThreadMode, Direction, IteratorMode, ReadOptions,
-    ReadTier, Snapshot,
+    DB, DBIteratorWithThreadMode, DBRawIteratorWithThreadMode, Direction, ErrorKind, IteratorMode,
+    ReadOptions, ReadTier, Snapshot,
 };
 
 use super::{Column, Storage};
@@ -47,12 +47,41 @@ impl Storage {
         Scan { rows: self.db().iterator_cf_opt(self.handle(column), options_up_to(to), mode), storage: self }
     }
 
+    /// Looks for the first row with `from` ≤ key < `to`, and steps over at most `deleted_max` deleted rows.
+    pub(crate) fn peek(
+        &self,
+        column: Column,
+        from: &[u8],
+        to: &[u8],
+        deleted_max: u64,
+    ) -> Result<Peeked, Fault> {
+        let mut options = options_up_to(Some(to));
+        options.set_max_skippable_internal_keys(deleted_max);
+        let mut rows = self.db().raw_iterator_cf_opt(self.handle(column), options);
+        rows.seek(from);
+        match rows.status() {
+            Ok(()) => Ok(rows.key().map_or(Peeked::End, |key| Peeked::Key(Bytes::copy_from_slice(key)))),
+            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Peeked::TooFar),
+            Err(error) => Err(self.fault(error)),
+        }
+    }
+
     /// A cursor over a whole column, which may live for some seconds. The rows are not added to the block cache.
     pub(crate) fn cursor_over(&self, column: Column) -> Cursor<'_> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         self.cursor_with(column, options)
     }
+}
+
+/// The result of [`Storage::peek`].
+pub(crate) enum Peeked {
+    /// The key of the first row.
+    Key(Bytes),
+    /// There is no row.
+    End,
+    /// The search has ended among deleted rows.
+    TooFar,
 }
 
 /// Read access, either to the current database or to a snapshot.

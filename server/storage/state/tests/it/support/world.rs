@@ -292,8 +292,8 @@ impl World {
             let expected = model.users.check_keys(&caller, &[(access, key.clone(), end.clone())]);
             assert_eq!(users.check_keys(&caller, access, &keys), expected, "{caller:?} {access:?} {keys:?}");
             for lease in model.leases.keys() {
-                let first_key = |from: &[u8]| self.reader().first_lease_key(LeaseId::new(*lease), from);
-                let found = users.check_lease(&caller, access, first_key).expect("read");
+                let seek = |keys: &KeyRange| self.reader().seek_lease_key(LeaseId::new(*lease), keys);
+                let found = users.check_lease(&caller, access, seek).expect("read");
                 let attached = model.lease_keys(*lease).into_iter().map(|key| (access, key, Bytes::new()));
                 let expected = match model.users.check_root(&caller) {
                     Ok(()) => Ok(()),
