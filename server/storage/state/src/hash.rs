@@ -21,7 +21,7 @@ use snapshot::schema::{Bucket, CONSISTENT_INDEX, QUOTA, STORAGE_VERSION, TERM};
 use crate::cancel::is_wanted;
 use crate::mvcc::{Query, Rows, View};
 use crate::snapshot::{ExportError, Image};
-use crate::storage::Storage;
+use crate::storage::{Cursor, Storage};
 use crate::{Fault, KeyRange, Refusal, Revision};
 
 /// The answer to a HashKV request.
@@ -39,6 +39,8 @@ pub struct HashKv {
 
 /// How many bytes of rows are read at once.
 const CHUNK: usize = 1 << 20;
+/// A step over so many records costs about as much as a new search.
+const STEPS_MAX: i64 = 8;
 
 /// Hashes the records up to a revision; 0 means the current one.
 pub(crate) fn kv(view: &View, revision: i64) -> Result<Result<HashKv, Refusal>, Fault> {
@@ -52,30 +54,14 @@ pub(crate) fn kv(view: &View, revision: i64) -> Result<Result<HashKv, Refusal>, 
     }
     let revision = if revision == 0 { current } else { revision };
     let mut crc = crc32c::crc32c(b"key");
-    let mut add = |(revision, tombstone, row): &Row| {
-        crc = crc32c::crc32c_append(crc, revision.to_key(*tombstone).as_ref());
+    let mut add = |key: &[u8], row: &[u8]| {
+        crc = crc32c::crc32c_append(crc, key);
         crc = crc32c::crc32c_append(crc, row);
     };
-    let mut rows = view
-        .scan_revisions(0)
-        .take_while(|row| is_wanted() && !matches!(row, Ok((at, ..)) if at.main > revision));
-    let mut next = rows.next().transpose()?;
-    if matches!(&next, Some((at, ..)) if at.main <= compacted) {
-        let kept = Kept::at(view, revision)?;
-        // The records of one command are handled together: it puts a key at most once.
-        let mut group: Vec<Row> = Vec::new();
-        while let Some(row) = next.take_if(|(at, ..)| at.main <= compacted) {
-            if group.first().is_some_and(|first| first.0.main != row.0.main) {
-                kept.filter(&std::mem::take(&mut group))?.into_iter().for_each(&mut add);
-            }
-            group.push(row);
-            next = rows.next().transpose()?;
-        }
-        kept.filter(&group)?.into_iter().for_each(&mut add);
-    }
-    while let Some(row) = next {
-        add(&row);
-        next = rows.next().transpose()?;
+    if revision > 0 {
+        let mut records = view.records_up_to(revision);
+        visit_each(&mut records, &kept(view, revision)?, &mut add)?;
+        visit_from(&mut records, compacted + 1, &mut add)?;
     }
     Ok(Ok(HashKv { hash: crc, compact_revision: compacted, hash_revision: revision, current }))
 }
@@ -90,77 +76,80 @@ impl View {
     }
 }
 
-/// A record: its revision, whether it is a delete, and its encoded form.
-type Row = (Revision, bool, Bytes);
-
-/// Decides which records up to the compacted revision are hashed: the newest one of each key, unless it is a delete.
-struct Kept<'a> {
-    view: &'a View,
-    /// "Newest" means the newest one at this revision.
-    at: i64,
-    /// The main revisions of the hashed records up to the compacted revision, sorted.
-    mains: Vec<i64>,
+/// The records up to the compacted revision that a hash at `revision` covers, sorted: the newest one of each key, unless it
+/// is a delete.
+fn kept(view: &View, revision: i64) -> Result<Vec<Revision>, Fault> {
+    if view.compacted() <= 0 {
+        return Ok(Vec::new());
+    }
+    // Without a live key, etcd hashes all records that its compaction has not deleted.
+    let newest_at = if has_live_key(view, revision)? { revision } else { view.compacted() };
+    view.live_since_compaction(newest_at)
 }
 
-impl<'a> Kept<'a> {
-    fn at(view: &'a View, revision: i64) -> Result<Self, Fault> {
-        // The range includes the empty key. Clients cannot write it, but a restore that raises the revision does.
-        let everything = || KeyRange::From(Bytes::new());
-        let range = |at| {
-            let query = Query { revision: at, keys_only: true, ..Query::all(everything()) };
-            view.range(&query)?.map_err(|refusal| Fault::Corrupt {
-                what: "hash",
-                detail: format!("revision {at} is refused: {refusal}"),
-            })
+/// Whether a key is live at a revision. For etcd, a key that this revision has deleted and put again is not live.
+fn has_live_key(view: &View, revision: i64) -> Result<bool, Fault> {
+    let deleted = deleted_at(view, revision)?;
+    // The range includes the empty key. Clients cannot write it, but a restore that raises the revision does.
+    let everything = Query::all(KeyRange::From(Bytes::new()));
+    let query = Query { revision, keys_only: true, limit: deleted.len() as i64 + 1, ..everything };
+    let rows = view.range(&query)?.map_err(|refusal| Fault::Corrupt {
+        what: "hash",
+        detail: format!("revision {revision} is refused: {refusal}"),
+    })?;
+    Ok(rows.len() > deleted.len() || !keys(rows)?.is_subset(&deleted))
+}
+
+/// Visits the puts at these sorted revisions. A missing one changes the hash, so it is no fault here.
+///
+/// The other records between them are deleted, or will be. RocksDB would step over each deleted one until it has merged it
+/// away. So the cursor jumps over large gaps.
+fn visit_each(
+    records: &mut Cursor<'_>,
+    revisions: &[Revision],
+    visit: &mut impl FnMut(&[u8], &[u8]),
+) -> Result<(), Fault> {
+    let mut visited = None;
+    for &revision in revisions.iter().take_while(|_| is_wanted()) {
+        let wanted = revision.to_key(false);
+        let wanted = wanted.as_ref();
+        let mut found = match visited.take() {
+            Some(before) if are_near(before, revision) => records.next()?,
+            _ => records.at_or_after(wanted)?,
         };
-        let mut at = revision;
-        let mut rows = range(at)?;
-        // Without a live key, etcd hashes all records that its compaction has not deleted. For this rule, a key that
-        // was deleted and put again in the requested revision is not live.
-        let deleted = deleted_at(view, revision)?;
-        if rows.count <= deleted.len() as i64 && keys(range(at)?)?.is_subset(&deleted) {
-            at = view.compacted();
-            rows = range(at)?;
+        while found.is_some_and(|(key, _)| key < wanted) {
+            found = records.next()?;
         }
-        let mut mains = Vec::new();
-        while is_wanted()
-            && let Some(chunk) = rows.next_chunk(CHUNK)?
-        {
-            for row in chunk {
-                mains.extend(Some(mod_revision(row)?).filter(|main| *main <= view.compacted()));
-            }
+        if let Some((key, row)) = found.filter(|(key, _)| *key == wanted) {
+            visit(key, row);
+            visited = Some(revision);
         }
-        mains.sort_unstable();
-        Ok(Self { view, at, mains })
     }
+    Ok(())
+}
 
-    /// Returns the hashed records among the records of one command.
-    fn filter<'r>(&self, group: &'r [Row]) -> Result<Vec<&'r Row>, Fault> {
-        let Some((first, ..)) = group.first() else { return Ok(vec![]) };
-        let from = self.mains.partition_point(|main| *main < first.main);
-        let to = self.mains.partition_point(|main| *main <= first.main);
-        let puts = group.iter().filter(|(_, tombstone, _)| !tombstone);
-        if to - from == puts.clone().count() {
-            return Ok(puts.collect());
-        }
-        let mut counting = Vec::with_capacity(to - from);
-        if to > from {
-            for row in puts {
-                if self.is_newest(row)? {
-                    counting.push(row);
-                }
-            }
-        }
-        Ok(counting)
-    }
+/// True if there seem to be few records between two revisions.
+fn are_near(earlier: Revision, later: Revision) -> bool {
+    let steps = match later.main - earlier.main {
+        0 => later.sub - earlier.sub,
+        commands => commands.saturating_add(later.sub),
+    };
+    steps <= STEPS_MAX
+}
 
-    fn is_newest(&self, (revision, _, row): &Row) -> Result<bool, Fault> {
-        let kv = decode(row.clone())?;
-        let query = Query { revision: self.at, keys_only: true, ..Query::all(KeyRange::Single(kv.key)) };
-        let Ok(mut rows) = self.view.range(&query)? else { return Ok(false) };
-        let newest = rows.next_chunk(CHUNK)?.and_then(|chunk| chunk.into_iter().next());
-        Ok(newest.map(mod_revision).transpose()? == Some(revision.main))
+/// Visits all records from a main revision on.
+fn visit_from(
+    records: &mut Cursor<'_>,
+    main: i64,
+    visit: &mut impl FnMut(&[u8], &[u8]),
+) -> Result<(), Fault> {
+    let mut found = records.at_or_after(Revision { main, sub: 0 }.to_key(false).as_ref())?;
+    while let Some((key, row)) = found.filter(|_| is_wanted()) {
+        Revision::from_key(key)?;
+        visit(key, row);
+        found = records.next()?;
     }
+    Ok(())
 }
 
 /// The keys that a revision deleted, including keys that it put again afterwards.
@@ -187,10 +176,6 @@ fn keys(mut rows: Rows) -> Result<HashSet<Bytes>, Fault> {
 fn decode(row: Bytes) -> Result<proto::mvccpb::KeyValue, Fault> {
     prost::Message::decode(row)
         .map_err(|e: prost::DecodeError| Fault::Corrupt { what: "record", detail: e.to_string() })
-}
-
-fn mod_revision(row: Bytes) -> Result<i64, Fault> {
-    Ok(decode(row)?.mod_revision)
 }
 
 /// Hashes all rows of etcd's buckets, except for `consistent_index`, `term` and `storageVersion`: these differ between
@@ -225,5 +210,51 @@ impl Visitor<ExportError> for Hasher {
             self.crc = crc32c::crc32c_append(self.crc, value);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::sample::Sample;
+    use crate::storage::Column;
+
+    /// Regression: a hash read the old rows of all keys that had changed since its revision, only to learn their revisions.
+    #[test]
+    fn the_index_alone_tells_which_compacted_records_count() {
+        let mut sample = Sample::new();
+        sample.put(&["a", "b"], 1);
+        let compacted = sample.put(&["b"], 1);
+        sample.put(&["a", "b"], 1);
+        sample.mvcc.compact(compacted).expect("a known revision");
+        sample.commit();
+        sample.reopen();
+        sample.erase(Column::Rev);
+        let revisions = sample.view().live_since_compaction(compacted).expect("read");
+        assert_eq!(revisions, [2, 3].map(|main| Revision { main, sub: 0 }));
+    }
+
+    /// The check for corruption must get a hash from such a member, to compare it.
+    #[test]
+    fn a_lost_record_changes_only_the_hash() {
+        let mut sample = Sample::new();
+        let compacted = sample.put(&["a", "b"], 1);
+        sample.mvcc.compact(compacted).expect("a known revision");
+        sample.commit();
+        let hash = || kv(&sample.view(), 0).expect("read").expect("the newest revision").hash;
+        let whole = hash();
+        sample.erase(Column::Rev);
+        assert_ne!(hash(), whole);
+    }
+
+    /// Regression: just after a compaction, a hash stepped over all deleted records.
+    #[test]
+    fn the_cursor_jumps_over_large_gaps() {
+        let at = |main, sub| Revision { main, sub };
+        for (later, is_near) in
+            [(at(2, 21), true), (at(3, 1), true), (at(2, 90), false), (at(3, 90), false), (at(90, 0), false)]
+        {
+            assert_eq!(are_near(at(2, 20), later), is_near, "{later:?}");
+        }
     }
 }

@@ -38,6 +38,8 @@ mod read_ahead;
 mod read_buffer;
 mod record;
 mod rows;
+#[cfg(test)]
+pub(crate) mod sample;
 mod scales;
 mod sort_filter;
 mod state_row;

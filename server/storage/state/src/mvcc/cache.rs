@@ -3,6 +3,9 @@
 //! A row never changes, so the cache needs no invalidation. Range reads and
 //! watches use it. Written rows leave it after a short time, unless they are read
 //! again: a load that only writes needs little memory.
+//!
+//! The index has only the position and the length of a replaced record. So the cache also keeps the other fields of large
+//! replaced records, without their values. A list of names at an old revision then need not read those values.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -13,6 +16,7 @@ use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 
+use super::record::Record;
 use crate::Revision;
 
 /// The memory that a cached row needs in addition to its own bytes.
@@ -27,6 +31,13 @@ const WRITTEN_MIN: usize = 2 << 20;
 const FOLLOWED_BYTES_MAX: usize = 2 << 10;
 /// The number of long lists that are remembered.
 const LISTS_MAX: usize = 16;
+/// The fields of a replaced record are kept if its row has at least so many bytes. For a smaller row, that would be a
+/// noticeable part of a put.
+const LARGE_ROW_BYTES: usize = 4 << 10;
+/// These fields may use this part of the cache: one sixteenth.
+const REPLACED_PART: usize = 16;
+/// The memory for the fields of one record.
+const REPLACED_BYTES: usize = size_of::<Record>() + OVERHEAD / 2;
 
 #[derive(Clone)]
 struct ByBytes;
@@ -34,6 +45,15 @@ struct ByBytes;
 impl Weighter<Revision, Bytes> for ByBytes {
     fn weight(&self, _: &Revision, row: &Bytes) -> u64 {
         (row.len() + OVERHEAD) as u64
+    }
+}
+
+#[derive(Clone)]
+struct ByFields;
+
+impl Weighter<Revision, Record> for ByFields {
+    fn weight(&self, _: &Revision, _: &Record) -> u64 {
+        REPLACED_BYTES as u64
     }
 }
 
@@ -62,6 +82,8 @@ impl Hasher for RevisionHasher {
 pub(super) struct RowCache {
     /// Rows that were read from the database.
     read: Cache<Revision, Bytes, ByBytes, BuildHasherDefault<RevisionHasher>>,
+    /// The fields of large records that are no longer the newest ones of their keys.
+    replaced: Cache<Revision, Record, ByFields, BuildHasherDefault<RevisionHasher>>,
     written: Mutex<Written>,
     /// The main revision of the oldest row in `written`. Most reads of older rows need no lock.
     oldest_written: AtomicI64,
@@ -88,11 +110,18 @@ impl RowCache {
     /// A cache for up to `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Self {
         let written = bytes_max / WRITTEN_PART;
+        let replaced = bytes_max / REPLACED_PART;
+        let read = bytes_max - written - replaced;
         // The cache grows with its rows: an idle member does not need memory for a full cache.
-        let hasher = BuildHasherDefault::default();
-        let lifecycle = DefaultLifecycle::default();
         Self {
-            read: Cache::with(1024, (bytes_max - written) as u64, ByBytes, hasher, lifecycle),
+            read: Cache::with(1024, read as u64, ByBytes, Default::default(), DefaultLifecycle::default()),
+            replaced: Cache::with(
+                1024,
+                replaced as u64,
+                ByFields,
+                Default::default(),
+                DefaultLifecycle::default(),
+            ),
             written: Mutex::new(Written { commits: VecDeque::new(), bytes: 0, bytes_max: written }),
             oldest_written: AtomicI64::new(i64::MAX),
             lists: Mutex::default(),
@@ -112,6 +141,18 @@ impl RowCache {
     /// belongs to.
     pub(super) fn insert(&self, revision: Revision, row: Bytes) {
         self.read.insert(revision, row);
+    }
+
+    /// The fields of a replaced record whose row has this length.
+    pub(super) fn replaced(&self, revision: Revision, row_len: usize) -> Option<Record> {
+        if row_len < LARGE_ROW_BYTES { None } else { self.replaced.get(&revision) }
+    }
+
+    /// Adds the fields of a replaced record, if its value is large.
+    pub(super) fn add_replaced(&self, record: Record) {
+        if record.value_len as usize >= LARGE_ROW_BYTES {
+            self.replaced.insert(record.modified, record);
+        }
     }
 
     /// Removes the row of a key, and adds its next row if that is small and was just written.

@@ -10,7 +10,8 @@ use super::epoch::Epoch;
 use super::history;
 use super::index::Slot;
 use super::page::Page;
-use super::rows::{Form, Hit};
+use super::record::Record;
+use super::rows::Hit;
 use super::table::{PageRef, Table};
 use super::view::{Shared, decode_row};
 use crate::cancel::is_wanted;
@@ -41,6 +42,14 @@ pub(super) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8]);
 pub(super) enum Keep {
     Nothing,
     Rows,
+}
+
+/// The fields of a [`Hit`] that a walk must fill in. The others may be empty or zero.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fields {
+    All,
+    /// Only `revision` and `row_len`, for a caller that reads the row later. The index has them for old records too.
+    Position,
 }
 
 /// Reads records, either as a view shows them or as the writer sees them between two commits.
@@ -108,13 +117,19 @@ impl Lookup<'_> {
         Ok(found?.and_then(live))
     }
 
-    /// The record's fields for a range answer: from the index if it is the newest record, else from its row.
+    /// The record's fields for a range answer: from the index if it is the newest record, else from the cache or its row.
     pub(super) fn hit(self, key: Bytes, entry: &Entry, mark: Mark) -> Result<Hit, Fault> {
         if mark.revision == entry.modified {
             return Ok(Hit::newest(entry, key.len(), key));
         }
+        let cache = &self.shared.rows;
+        if let Some(record) = cache.replaced(mark.revision, mark.row_len as usize) {
+            return Ok(Hit::of_record(key, record));
+        }
         let row = self.fetch(&[mark.revision])?.remove(0);
-        Hit::from_row(key, mark.revision, row)
+        let hit = Hit::from_row(key, mark.revision, row)?;
+        cache.add_replaced(hit.record());
+        Ok(hit)
     }
 
     /// The rows at these revisions, in the same order.
@@ -183,10 +198,21 @@ impl Lookup<'_> {
         let page = self.page(slot)?;
         let mut count = 0;
         for at in positions(&page, range) {
-            let entry = Entry::decode_for(page.entry(at), revision)?;
-            count += u64::from(self.at_revision(&entry, revision, || page.key(at))?.is_some());
+            count += u64::from(self.is_live(&page, at, revision)?);
         }
         Ok(count)
+    }
+
+    /// Whether the key at a position of a page is live at a revision.
+    fn is_live(self, page: &Page, at: usize, revision: i64) -> Result<bool, Fault> {
+        let newest = Entry::decode_for(page.entry(at), i64::MAX)?;
+        // A key is live at all revisions since its creation. For a key that changes often, this saves a search in the
+        // history column.
+        if newest.spilled && !newest.tombstone && (1..=revision).contains(&newest.created) {
+            return Ok(true);
+        }
+        let entry = if newest.modified.main <= revision { newest } else { Entry::decode(page.entry(at))? };
+        Ok(self.at_revision(&entry, revision, || page.key(at))?.is_some())
     }
 
     /// Visits the live records of a range at a revision, in key order, until `visit` returns false.
@@ -196,15 +222,14 @@ impl Lookup<'_> {
         revision: i64,
         visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
-        // The form `KeysOnly` makes `walk_for` fill in the key of each hit.
-        self.walk_for(Form::KeysOnly, range, revision, visit).map(drop)
+        self.walk_for(Fields::All, range, revision, visit).map(drop)
     }
 
-    /// Like [`Lookup::walk`], but with `Form::Full` the key of a hit may be empty. That saves a copy: the stored row
-    /// contains the key anyway. Returns the key at which `visit` has returned false, or `None` at the end of the range.
+    /// Like [`Lookup::walk`], but a hit may have only these fields. Returns the key at which `visit` has returned false, or
+    /// `None` at the end of the range.
     pub(super) fn walk_for(
         self,
-        form: Form,
+        fields: Fields,
         range: &KeyRange,
         revision: i64,
         visit: &mut dyn FnMut(Hit) -> Result<bool, Fault>,
@@ -232,9 +257,12 @@ impl Lookup<'_> {
             for at in positions(&page, range) {
                 let entry = Entry::decode_for(page.entry(at), revision)?;
                 let Some(mark) = self.at_revision(&entry, revision, || page.key(at))? else { continue };
-                let hit = match form == Form::Full && mark.revision == entry.modified {
-                    true => Hit::newest(&entry, page.key_len(at), Bytes::new()),
-                    false => self.hit(page.key(at), &entry, mark)?,
+                let hit = match fields {
+                    Fields::All => self.hit(page.key(at), &entry, mark)?,
+                    Fields::Position if mark.revision == entry.modified => {
+                        Hit::newest(&entry, page.key_len(at), Bytes::new())
+                    }
+                    Fields::Position => Hit::at_mark(mark),
                 };
                 if !visit(hit)? {
                     return Ok(Some(page.key(at)));
@@ -367,15 +395,29 @@ impl Hit {
         Self { key, revision, created, version, lease, value_len, row_len }
     }
 
+    /// An older record, with only the fields of [`Fields::Position`].
+    fn at_mark(mark: Mark) -> Self {
+        Self { revision: mark.revision, row_len: mark.row_len as usize, ..Self::default() }
+    }
+
     /// A record as a range needs it, read from its row.
     pub(super) fn from_row(key: Bytes, revision: Revision, row: Bytes) -> Result<Self, Fault> {
         let kv = decode_row(row)?;
-        let created = kv.create_revision;
-        let version = kv.version;
-        let lease = kv.lease;
-        let value_len = kv.value.len();
+        let record = Record {
+            modified: revision,
+            created: kv.create_revision,
+            version: kv.version,
+            lease: kv.lease,
+            value_len: kv.value.len() as u32,
+        };
+        Ok(Self::of_record(key, record))
+    }
+
+    fn of_record(key: Bytes, record: Record) -> Self {
+        let Record { modified: revision, created, version, lease, value_len } = record;
+        let value_len = value_len as usize;
         let row_len = kv_len(key.len(), created, revision.main, version, value_len, lease);
-        Ok(Self { key, revision, created, version, lease, value_len, row_len })
+        Self { key, revision, created, version, lease, value_len, row_len }
     }
 }
 
@@ -394,8 +436,70 @@ fn positions(page: &Page, range: &KeyRange) -> std::ops::Range<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Options;
+    use crate::mvcc::sample::Sample;
     use crate::storage::{Memory, Storage};
+    use crate::{Options, Query};
+
+    fn list_at(revision: i64) -> Query {
+        Query { revision, ..Query::all(KeyRange::From("a".into())) }
+    }
+
+    fn rows(sample: &Sample, query: &Query) -> Vec<Bytes> {
+        let mut rows = sample.view().range(query).expect("read").expect("a known revision");
+        rows.next_chunk(usize::MAX).expect("read").unwrap_or_default()
+    }
+
+    /// Regression: a list of names at an old revision read all values.
+    #[test]
+    fn the_names_of_large_replaced_records_need_no_row() {
+        for is_reopened in [false, true] {
+            let mut sample = Sample::new();
+            sample.put(&["a"], 1);
+            let names = Query { keys_only: true, ..list_at(sample.put(&["a", "b"], 5_000)) };
+            let expected = rows(&sample, &names);
+            sample.mvcc.delete("b".into()).expect("deleted");
+            // This value pushes all written rows out of the cache.
+            sample.put(&["a"], 3 << 20);
+            if is_reopened {
+                sample.reopen();
+                assert_eq!(rows(&sample, &names), expected);
+                for sub in 0..2 {
+                    let row = Revision { main: names.revision, sub };
+                    sample.view().shared.rows.follow(row, row);
+                }
+            }
+            sample.erase(Column::Rev);
+            assert_eq!(rows(&sample, &names), expected);
+        }
+    }
+
+    /// Regression: a list at an old revision read each row singly, only to learn its length.
+    #[test]
+    fn the_length_of_an_old_list_needs_no_row() {
+        let mut sample = Sample::new();
+        let old = list_at(sample.put(&["a", "b"], 200));
+        let expected = sample.view().range(&old).unwrap().unwrap().encoded_len();
+        sample.put(&["a", "b"], 1);
+        sample.reopen();
+        sample.erase(Column::Rev);
+        assert_eq!(sample.view().range(&old).unwrap().unwrap().encoded_len(), expected);
+    }
+
+    /// Regression: each page of a list at an old revision searched the history column for all later keys, to count them.
+    #[test]
+    fn a_count_searches_no_history_of_a_key_that_is_live_since_then() {
+        let mut sample = Sample::new();
+        let first = sample.put(&["a", "b"], 1);
+        sample.mvcc.delete("b".into()).expect("deleted");
+        sample.commit();
+        for _ in 0..100 {
+            sample.put(&["a", "b", "c"], 1);
+        }
+        let count = |main| sample.view().lookup().count(&KeyRange::From("a".into()), main).expect("read");
+        assert_eq!([first - 1, first, first + 1, first + 2].map(count), [0, 2, 1, 3]);
+        sample.erase(Column::History);
+        assert_eq!(count(first + 2), 3);
+    }
 
     /// Regression: each part of a list of small values copied all the large values that were written between them.
     #[test]

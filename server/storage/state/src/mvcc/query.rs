@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
+use super::lookup::Fields;
 use super::rows::Hit;
 use crate::KeyRange;
 use crate::validate::Invalid;
@@ -132,6 +133,12 @@ impl Query {
     /// Whether the rows may be in another order than the keys.
     pub(super) fn is_sorted(&self) -> bool {
         self.sort.target != Target::Key || self.sort.order == Order::Descending
+    }
+
+    /// The fields that an unsorted result needs from a walk: for [`Query::matches`], and for rows without values.
+    pub(super) fn fields(&self) -> Fields {
+        let needs_created = self.min_create != 0 || self.max_create != 0;
+        if self.keys_only || needs_created { Fields::All } else { Fields::Position }
     }
 
     /// Whether the record's revisions are within the bounds of the query.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::lookup::{Keep, Lookup, SCANNED_AT_ONCE};
 use super::query::Query;
-use super::rows::{Form, Hit};
+use super::rows::Hit;
 use crate::cancel::is_wanted;
 use crate::helpers::together;
 use crate::{Fault, Revision};
@@ -72,7 +72,7 @@ impl Window {
         self.taken = 0;
         let mut end = 0;
         let mut fits = true;
-        lookup.walk_for(Form::Full, &query.range, query.revision, &mut |hit| {
+        lookup.walk_for(query.fields(), &query.range, query.revision, &mut |hit| {
             if query.matches(&hit) {
                 end += hit.row_len;
                 self.revisions.push(hit.revision);

@@ -30,10 +30,9 @@ const READ_AT_ONCE: usize = 1024;
 /// The field of a `RangeResponse` with the rows.
 const KVS: u32 = 2;
 
-/// A live record in a result.
-#[derive(Debug, Clone)]
+/// A live record in a result. Some fields may be missing: see [`Fields`](super::lookup::Fields).
+#[derive(Debug, Clone, Default)]
 pub(super) struct Hit {
-    /// May be empty: see [`Lookup::walk_for`](super::lookup::Lookup::walk_for).
     pub key: Bytes,
     pub revision: Revision,
     pub created: i64,
@@ -259,13 +258,14 @@ impl Rows {
             Source::Walk { query, revision, left } => {
                 let take = READ_AT_ONCE.min(*left);
                 let mut hits = Vec::with_capacity(take);
-                let end = self.view.lookup().walk_for(form, &query.range, *revision, &mut |hit| {
-                    if query.matches(&hit) {
-                        bytes += form.len(&hit);
-                        hits.push(hit);
-                    }
-                    Ok(hits.len() < take && bytes < bytes_max && is_wanted())
-                })?;
+                let end =
+                    self.view.lookup().walk_for(query.fields(), &query.range, *revision, &mut |hit| {
+                        if query.matches(&hit) {
+                            bytes += form.len(&hit);
+                            hits.push(hit);
+                        }
+                        Ok(hits.len() < take && bytes < bytes_max && is_wanted())
+                    })?;
                 match end {
                     Some(last) => query.range.begin_after(&last),
                     // The read was cancelled, so no client gets the incomplete result.
@@ -347,7 +347,7 @@ pub(super) fn select(view: &View, query: &Query, revision: i64, counted: Option<
     let mut len = 0;
     let mut bytes = 0;
     let mut more = false;
-    view.lookup().walk_for(form, &query.range, revision, &mut |hit| {
+    view.lookup().walk_for(query.fields(), &query.range, revision, &mut |hit| {
         visited += 1;
         if !query.matches(&hit) {
             return Ok(is_wanted());

@@ -12,7 +12,7 @@ use super::cache::RowCache;
 use super::core::{Core, key_cost};
 use super::epoch::Epoch;
 use super::index::Index;
-use super::lookup::Lookup;
+use super::lookup::{Fields, Lookup};
 use super::query::Query;
 use super::read_buffer::Room;
 use super::rows::{self, Rows};
@@ -20,7 +20,7 @@ use super::table::Table;
 use super::tail::Tails;
 use crate::cancel::is_wanted;
 use crate::revision::KEY_LEN;
-use crate::storage::{Column, Read, Storage};
+use crate::storage::{Column, Cursor, Read, Storage};
 use crate::{EntryHash, Fault, KeyRange, LogId, Refusal, Revision};
 
 /// The data that the writer, the readers and the compaction worker share.
@@ -205,6 +205,30 @@ impl View {
             let (revision, tombstone) = Revision::from_key(&key)?;
             Ok((revision, tombstone, value))
         })
+    }
+
+    /// A cursor over the stored records up to the main revision `last`, which the view must contain.
+    pub(crate) fn records_up_to(&self, last: i64) -> Cursor<'_> {
+        let end = Revision { main: last + 1, sub: 0 }.to_key(false);
+        let end = Some(end.as_ref());
+        self.snapshot.epoch.read(
+            || self.shared.storage.cursor_up_to(Column::Rev, end),
+            |before| before.cursor_up_to(Column::Rev, end),
+        )
+    }
+
+    /// The revisions of the records that are live at the main revision `at` and not newer than the last compaction, sorted.
+    /// Reads no record. Ends early if the result is no longer [wanted](crate::cancel::is_wanted).
+    pub(crate) fn live_since_compaction(&self, at: i64) -> Result<Vec<Revision>, Fault> {
+        let mut revisions = Vec::new();
+        self.lookup().walk_for(Fields::Position, &KeyRange::From(Bytes::new()), at, &mut |hit| {
+            if hit.revision.main <= self.compacted() {
+                revisions.push(hit.revision);
+            }
+            Ok(is_wanted())
+        })?;
+        revisions.sort_unstable();
+        Ok(revisions)
     }
 
     /// Makes the index reads that a write to these keys would make: their pages, and the `idx` row of a single key. The

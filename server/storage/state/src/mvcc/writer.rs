@@ -206,6 +206,9 @@ impl Mvcc {
     /// Writes a record. Returns the previous record of the key.
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<Option<Record>, Fault> {
         let (position, previous) = self.stage_key(&key)?;
+        if let Some(previous) = previous {
+            self.shared.rows.add_replaced(previous);
+        }
         let modified = self.next_revision();
         let (created, version) = match previous {
             Some(record) => (record.created, record.version + 1),
@@ -224,6 +227,7 @@ impl Mvcc {
     /// Deletes a key. `None`: the key did not exist, and nothing was changed.
     pub fn delete(&mut self, key: Bytes) -> Result<Option<Record>, Fault> {
         let (position, Some(previous)) = self.stage_key(&key)? else { return Ok(None) };
+        self.shared.rows.add_replaced(previous);
         let modified = self.next_revision();
         self.usages.change(&key, Some(previous.value_len), None);
         let entry = Entry { modified, tombstone: true, ..Entry::default() };
