@@ -63,4 +63,5 @@ pub use usage::Usage;
 pub use view::{View, Views};
 pub use weight::Weight;
 pub use writer::Mvcc;
-pub(crate) use writer::import::{IMPORTING, ImportedState, Run};
+pub(crate) use writer::import::{IMPORTING, ImportedState};
+pub(crate) use writer::runs::{Run, Runs};

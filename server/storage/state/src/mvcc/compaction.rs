@@ -1,6 +1,6 @@
 //! Deletes records that a compaction made unreachable, in the background.
 //!
-//! The worker walks the index pages that changed since the last compaction. It
+//! The worker walks the index pages on which keys were overwritten or deleted since the last compaction. It
 //! finds the keys with superseded records, and deletes these records. So it reads no
 //! values, and needs little memory. After a crash the worker starts again and
 //! finds the finished part done. It waits a short time for older views: see
@@ -36,8 +36,15 @@ const PAGES_AT_ONCE: usize = 64;
 /// The interval at which the worker checks whether the older views are gone.
 const POLL: Duration = Duration::from_millis(5);
 
-/// The keys of some index pages, and the first key of the next page.
-type KeysOfPages = (Vec<Bytes>, Option<Box<[u8]>>);
+/// The keys of some index pages that have records to delete.
+struct Found {
+    /// The keys in order, with their entries.
+    entries: Vec<(Bytes, Entry)>,
+    /// The entries have all changes up to this main revision.
+    read_at: i64,
+    /// The first key of the next page. `None`: there is no further page.
+    next: Option<Box<[u8]>>,
+}
 
 /// The background worker. It ends when the `Compactor` is dropped.
 pub(super) struct Compactor {
@@ -177,14 +184,14 @@ impl Worker {
         let mut next = Some(Box::default());
         let mut deleted = 0;
         while let Some(first) = next {
-            let (keys, end) = self.keys_to_compact(&first, from, to)?;
-            let mut keys = &keys[..];
+            let found = self.find(&first, from, to)?;
+            let mut keys = &found.entries[..];
             while !keys.is_empty() {
                 if deleted >= self.batch_limit {
                     self.sleep(self.pause);
                     deleted = 0;
                 }
-                let (done, records) = self.compact_keys(keys, to)?;
+                let (done, records) = self.compact_keys(keys, found.read_at, to)?;
                 keys = &keys[done..];
                 deleted += records;
                 if self.stopped() {
@@ -194,7 +201,7 @@ impl Worker {
             if self.stopped() {
                 return Ok(());
             }
-            next = end;
+            next = found.next;
         }
         // As in etcd, a pause also follows a last batch that was full.
         if deleted >= self.batch_limit {
@@ -240,33 +247,39 @@ impl Worker {
         true
     }
 
-    /// Keys with records that a compaction at the main revision `to` can delete, in order. Starts at the page of the key
-    /// `first`, and skips pages without a change since the main revision `since`. Also returns the first key of the next
-    /// page; `None` at the end.
-    fn keys_to_compact(&self, first: &[u8], since: i64, to: i64) -> Result<KeysOfPages, Fault> {
+    /// Finds keys with records that a compaction at the main revision `to` can delete. Starts at the page of the key `first`,
+    /// and skips pages on which no key was overwritten or deleted since the main revision `since`.
+    fn find(&self, first: &[u8], since: i64, to: i64) -> Result<Found, Fault> {
         // Changes after this snapshot only add records that this compaction keeps.
         let snapshot = self.shared.current.load_full();
-        let mut keys = Vec::new();
+        let mut found = Found { entries: Vec::new(), read_at: snapshot.revision, next: None };
         let mut read = 0;
         let mut place = Some(snapshot.table.locate(first));
         while let Some(at) = place {
             let slot = snapshot.table.page(at).slot;
             // A delete at the compacted revision itself stays until the next compaction, so its page counts as changed.
-            if slot.keys() > 0 && slot.newest() >= since {
-                keys.extend(self.shared.index.keys_to_compact(slot, to)?);
+            if slot.keys() > 0 && slot.replaced() >= since {
+                found.entries.extend(self.shared.index.entries_to_compact(slot, to)?);
                 read += 1;
             }
-            if keys.len() >= KEYS_A_STEP || read == PAGES_AT_ONCE {
-                return Ok((keys, slot.end.clone()));
+            if found.entries.len() >= KEYS_A_STEP || read == PAGES_AT_ONCE {
+                found.next = slot.end.clone();
+                break;
             }
             place = snapshot.table.next(at);
         }
-        Ok((keys, None))
+        Ok(found)
     }
 
     /// Deletes the records of these keys that are no longer needed, and stops before commands wait too long. Returns
-    /// the numbers of finished keys and of deleted records. A key with a long history may need several calls.
-    fn compact_keys(&self, keys: &[Bytes], compacted: i64) -> Result<(usize, usize), Fault> {
+    /// the numbers of finished keys and of deleted records. A key with a long history may need several calls. The entries
+    /// have all changes up to the main revision `read_at`.
+    fn compact_keys(
+        &self,
+        keys: &[(Bytes, Entry)],
+        read_at: i64,
+        compacted: i64,
+    ) -> Result<(usize, usize), Fault> {
         let shared = &self.shared;
         let mut core = shared.core.lock();
         if self.stopped() {
@@ -282,10 +295,15 @@ impl Worker {
         let mut trimmed = Vec::new();
         let mut done = 0;
         while done < keys.len().min(KEYS_A_STEP) && step.records < RECORDS_A_STEP.min(self.batch_limit) {
-            let key = &keys[done];
+            let (key, read) = &keys[done];
             let place = core.table.locate(key);
+            let slot = core.table.page(place).slot;
+            // The entry was read without the lock. A command that has changed it since then has also raised the newest
+            // revision of its page. This worker changes the entry only when it finishes the key.
+            let current =
+                if slot.newest() <= read_at { Some(read.clone()) } else { shared.index.entry(slot, key)? };
             let freed_before = step.freed;
-            let result = match shared.index.entry(core.table.page(place).slot, key)? {
+            let result = match current {
                 Some(entry) => step.trim(key, entry)?,
                 None => Trimmed::Unchanged,
             };
@@ -293,7 +311,7 @@ impl Worker {
                 step.freed += key_cost(key);
             }
             // A step may free a part of a key's history, and leave its index row as it is. So this is no part of a `Change`.
-            core.table.page(place).slot.add_weight(Weight::of_history(freed_before - step.freed));
+            slot.add_weight(Weight::of_history(freed_before - step.freed));
             let row = match result {
                 Trimmed::Unfinished => break,
                 Trimmed::Unchanged => None,
@@ -417,5 +435,63 @@ impl Step<'_> {
             self.freed += row_cost(key, mark);
         }
         self.records += marks.len();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::sample::Sample;
+
+    /// A worker without a thread.
+    fn worker(sample: &Sample) -> Worker {
+        Worker {
+            shared: sample.view().shared,
+            signal: Arc::default(),
+            batch_limit: usize::MAX,
+            pause: Duration::ZERO,
+            view_timeout: Duration::ZERO,
+            observer: Options::new("").observer,
+        }
+    }
+
+    /// Regression: if the index did not fit its memory, each key was read from the database a second time, under the lock.
+    #[test]
+    fn a_step_does_not_read_an_unchanged_page_again() {
+        let mut sample = Sample::new();
+        sample.put(&["a", "b"], 1);
+        let to = sample.put(&["a", "b"], 1);
+        sample.reopen();
+        let worker = worker(&sample);
+        let found = worker.find(b"", -1, to).expect("read");
+        sample.erase(Column::Idx);
+        assert_eq!(worker.compact_keys(&found.entries, found.read_at, to).expect("written"), (2, 2));
+    }
+
+    #[test]
+    fn a_step_keeps_a_put_that_follows_the_read_of_its_page() {
+        let mut sample = Sample::new();
+        sample.put(&["a"], 1);
+        let to = sample.put(&["a"], 2);
+        let worker = worker(&sample);
+        let found = worker.find(b"", -1, to).expect("read");
+        sample.put(&["a"], 3);
+        assert_eq!(worker.compact_keys(&found.entries, found.read_at, to).expect("written"), (1, 1));
+        assert_eq!(sample.view().value_len(b"a").expect("read"), Some(3));
+    }
+
+    /// Regression: a compaction read each page that had got a new key.
+    #[test]
+    fn only_a_replaced_record_makes_the_next_compaction_read_its_page() {
+        let mut sample = Sample::new();
+        sample.put(&["a"], 1);
+        let overwritten = sample.put(&["a"], 1);
+        let created = sample.put(&["b"], 1);
+        let worker = worker(&sample);
+        // The first record of `a` is still there, so the result shows whether the page was read.
+        let found = |since| worker.find(b"", since, created).expect("read").entries.len();
+        assert_eq!([overwritten, created].map(found), [1, 0]);
+        sample.mvcc.delete("b".into()).expect("deleted");
+        assert_eq!(found(sample.commit()), 1);
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::entry::Entry;
+use super::entry::{Entry, has_history};
 use super::page::{KEYS_MAX, Page};
 use super::table::{PageRef, Place, Table};
 use super::weight::{PageWeight, Weight};
@@ -29,11 +29,27 @@ pub(super) struct Slot {
     pub end: Option<Box<[u8]>>,
     /// No key on the page has changed after this main revision.
     newest: AtomicI64,
+    /// No key on the page has been overwritten or deleted after this main revision.
+    replaced: AtomicI64,
     /// The number of keys on the page, including deleted keys that still have history.
     keys: AtomicU32,
     touched: AtomicBool,
     content: Mutex<Content>,
     budget: Arc<Budget>,
+}
+
+/// The values of [`Slot::newest`] and [`Slot::replaced`] for a new slot.
+#[derive(Clone, Copy)]
+struct Ages {
+    newest: i64,
+    replaced: i64,
+}
+
+impl Ages {
+    /// For a page that may have changed in any way up to this main revision.
+    fn up_to(main: i64) -> Self {
+        Self { newest: main, replaced: main }
+    }
 }
 
 #[derive(Default)]
@@ -49,6 +65,14 @@ struct Content {
 impl Slot {
     pub(super) fn newest(&self) -> i64 {
         self.newest.load(Ordering::Acquire)
+    }
+
+    pub(super) fn replaced(&self) -> i64 {
+        self.replaced.load(Ordering::Acquire)
+    }
+
+    fn ages(&self) -> Ages {
+        Ages { newest: self.newest(), replaced: self.replaced() }
     }
 
     pub(super) fn keys(&self) -> u32 {
@@ -170,8 +194,14 @@ impl Index {
     pub(super) fn open(storage: &Storage, bytes_max: usize, revision: i64) -> Result<(Self, Table), Fault> {
         let budget = Budget { bytes: AtomicUsize::new(0), bytes_max, clock: Mutex::default() };
         let index = Self { storage: storage.clone(), budget: Arc::new(budget) };
+        let table = index.read_table(revision)?;
+        Ok((index, table))
+    }
+
+    /// Reads the page table of a key space at this main revision.
+    pub(super) fn read_table(&self, revision: i64) -> Result<Table, Fault> {
         let mut rows = Vec::new();
-        for row in storage.scan(Column::Pages, b"", None) {
+        for row in self.storage.scan(Column::Pages, b"", None) {
             let (first, counts) = row?;
             let mut bytes = &counts[..];
             let mut next = || {
@@ -187,10 +217,10 @@ impl Index {
         for (at, (first, live, keys)) in rows.iter().enumerate() {
             let end = rows.get(at + 1).map(|(end, ..)| end[..].into());
             let weight = (*keys == 0).then(Weight::default);
-            let slot = index.slot(first[..].into(), end, *keys, revision, None, weight);
+            let slot = self.slot(first[..].into(), end, *keys, Ages::up_to(revision), None, weight);
             pages.push((slot, *live));
         }
-        Ok((index, Table::new(pages)))
+        Ok(Table::new(pages))
     }
 
     /// The page of a slot, loaded if necessary. It may be newer than the caller's table, but never older.
@@ -241,13 +271,13 @@ impl Index {
         }
     }
 
-    /// The keys of a page with records that a compaction at the main revision `to` can delete. If the page is not loaded,
-    /// it is read but not kept: a compaction reads many pages, once each.
-    pub(super) fn keys_to_compact(&self, slot: &Slot, to: i64) -> Result<Vec<Bytes>, Fault> {
+    /// [`Page::entries_to_compact`] for a slot. If the page is not loaded, it is read but not kept: a compaction reads many
+    /// pages, once each.
+    pub(super) fn entries_to_compact(&self, slot: &Slot, to: i64) -> Result<Vec<(Bytes, Entry)>, Fault> {
         let page = slot.content.lock().page.clone();
         match page {
-            Some(page) => page.keys_to_compact(to),
-            None => slot.load(&self.storage)?.keys_to_compact(to),
+            Some(page) => page.entries_to_compact(to),
+            None => slot.load(&self.storage)?.entries_to_compact(to),
         }
     }
 
@@ -310,6 +340,9 @@ impl Index {
                 "a key lies within the bounds of its page"
             );
             slot.newest.fetch_max(change.main, Ordering::AcqRel);
+            if change.main > slot.replaced() && change.entry.is_some_and(has_history) {
+                slot.replaced.store(change.main, Ordering::Release);
+            }
             slot.keys.store(slot.keys().saturating_add_signed(change.keys() as i32), Ordering::Relaxed);
             let mut full = slot.keys() as usize > KEYS_MAX;
             {
@@ -374,7 +407,7 @@ impl Index {
             let keys = part.len() as u32;
             write_counts(next, &first, i64::from(live), i64::from(keys));
             let weight = Weight::of_page(&part)?;
-            let slot = self.slot(first, end, keys, slot.newest(), Some(Arc::new(part)), weight);
+            let slot = self.slot(first, end, keys, slot.ages(), Some(Arc::new(part)), weight);
             pages.push((slot, live));
         }
         table.replace(place, pages);
@@ -387,9 +420,9 @@ impl Index {
         let gone = table.page(place).slot.clone();
         let PageRef { slot: kept, live } = table.page(before);
         let page = kept.content.lock().page.clone();
-        let newest = kept.newest().max(gone.newest());
+        let ages = Ages { newest: kept.newest().max(gone.newest()), replaced: kept.replaced() };
         let weight = kept.weight().now();
-        let slot = self.slot(kept.first.clone(), gone.end.clone(), kept.keys(), newest, page, weight);
+        let slot = self.slot(kept.first.clone(), gone.end.clone(), kept.keys(), ages, page, weight);
         table.replace(place, Vec::new());
         table.replace(before, vec![(slot, live)]);
         next.delete(Column::Pages, &gone.first);
@@ -400,7 +433,7 @@ impl Index {
         first: Box<[u8]>,
         end: Option<Box<[u8]>>,
         keys: u32,
-        newest: i64,
+        ages: Ages,
         page: Option<Arc<Page>>,
         weight: Option<Weight>,
     ) -> Arc<Slot> {
@@ -408,7 +441,8 @@ impl Index {
         let slot = Arc::new(Slot {
             first,
             end,
-            newest: AtomicI64::new(newest),
+            newest: AtomicI64::new(ages.newest),
+            replaced: AtomicI64::new(ages.replaced),
             keys: AtomicU32::new(keys),
             touched: AtomicBool::new(true),
             content: Mutex::new(Content { page, weight: PageWeight::new(weight), ..Content::default() }),
@@ -432,7 +466,8 @@ fn put_counts(batch: &mut Batch, table: &Table, (place, keys, live): (Place, i64
     write_counts(batch, &page.slot.first, i64::from(page.live) + live, i64::from(page.slot.keys()) + keys);
 }
 
-fn write_counts(batch: &mut Batch, first: &[u8], live: i64, keys: i64) {
+/// Writes the row of the page that begins at the key `first`.
+pub(super) fn write_counts(batch: &mut Batch, first: &[u8], live: i64, keys: i64) {
     let mut counts = [0; 20];
     let mut rest = &mut counts[..];
     encode_varint(live as u64, &mut rest);
@@ -494,7 +529,7 @@ mod tests {
         let options = Options::new(dir.path().join("db"));
         let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
         let (index, _) = Index::open(&storage, 20 * Page::default().bytes() + 1, 1).expect("open");
-        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None, None));
+        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, Ages::up_to(1), None, None));
         let (cold, others) = slots.split_first().expect("slots");
         others.iter().for_each(|slot| drop(index.page(slot)));
         for miss in 1..=KEYS_MAX {
@@ -510,7 +545,7 @@ mod tests {
         let options = Options::new(dir.path().join("db"));
         let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
         let (index, _) = Index::open(&storage, 20 * Page::default().bytes(), 1).expect("open");
-        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, 1, None, None));
+        let slots = [(); 30].map(|()| index.slot(Box::default(), None, 1, Ages::up_to(1), None, None));
         for pass in 1..=PASSES_MAX {
             slots.iter().for_each(|slot| drop(index.page_in_passing(slot).expect("read")));
             let loaded = slots.each_ref().map(|slot| slot.content.lock().page.is_some());
@@ -531,7 +566,8 @@ mod tests {
         let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
         let (index, mut table) = Index::open(&storage, 1 << 20, 1).expect("open");
         let first = |at: usize| if at == 0 { Box::default() } else { format!("{at:03}").into_bytes().into() };
-        let pages = (0..683).map(|at| (index.slot(first(at), Some(first(at + 1)), 1, 1, None, None), 1));
+        let pages =
+            (0..683).map(|at| (index.slot(first(at), Some(first(at + 1)), 1, Ages::up_to(1), None, None), 1));
         table.replace(table.locate(b""), pages.collect());
         for removed in (1..683).rev() {
             let place = table.locate(&first(removed));

@@ -19,6 +19,11 @@ pub(super) const KEYS_MAX: usize = 128;
 /// … and so is one with more bytes than this.
 const BYTES_MAX: usize = 32 << 10;
 
+/// Whether an import adds a further key to a page with so many keys and bytes. It leaves a quarter free for later keys.
+pub(super) fn has_room(keys: usize, bytes: usize) -> bool {
+    keys < KEYS_MAX * 3 / 4 && bytes < BYTES_MAX * 3 / 4
+}
+
 /// The packed entries of neighbouring keys.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Page {
@@ -89,15 +94,16 @@ impl Page {
         self.record(at).1
     }
 
-    /// The keys with records that a compaction at the main revision `to` can delete.
-    pub(super) fn keys_to_compact(&self, to: i64) -> Result<Vec<Bytes>, Fault> {
-        let mut keys = Vec::new();
+    /// The keys with records that a compaction at the main revision `to` can delete, and their entries.
+    pub(super) fn entries_to_compact(&self, to: i64) -> Result<Vec<(Bytes, Entry)>, Fault> {
+        let mut entries = Vec::new();
         for at in (0..self.len()).filter(|at| has_history(self.entry(*at))) {
-            if Entry::decode(self.entry(at))?.can_be_compacted(to)? {
-                keys.push(self.key(at));
+            let entry = Entry::decode(self.entry(at))?;
+            if entry.can_be_compacted(to)? {
+                entries.push((self.key(at), entry));
             }
         }
-        Ok(keys)
+        Ok(entries)
     }
 
     /// The position of a key, or the position at which it would be inserted.

@@ -144,11 +144,15 @@ impl PageWeight {
     }
 }
 
-/// The bytes of a record: its revision key and its row. The row of a delete contains only the key.
-pub(super) fn row_cost(key: &[u8], mark: &Mark) -> i64 {
-    let row = match mark.tombstone {
+/// The length of a record's row. The row of a delete contains only the key.
+pub(super) fn row_len(key: &[u8], mark: &Mark) -> usize {
+    match mark.tombstone {
         true => kv_len(key.len(), 0, 0, 0, 0, 0),
         false => mark.row_len as usize,
-    };
-    (KEY_LEN + usize::from(mark.tombstone) + row) as i64
+    }
+}
+
+/// The bytes of a record: its revision key and its row.
+pub(super) fn row_cost(key: &[u8], mark: &Mark) -> i64 {
+    (KEY_LEN + usize::from(mark.tombstone) + row_len(key, mark)) as i64
 }

@@ -1,6 +1,7 @@
 //! The only writer: it stages the changes of a group of commands and commits them together.
 
 pub(crate) mod import;
+pub(crate) mod runs;
 mod staged;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,18 +1,24 @@
 //! Fills a new key space with the records of a snapshot.
 //!
-//! An imported record is staged like a put or a delete, with three differences:
-//! the caller stores its row, there is no event, and it belongs to no log entry.
-
-use std::ops::Range;
+//! The caller stores the rows of the records. The index gets the records in the order of their keys, from [`Runs`]. There are
+//! no events, and the records belong to no log entry.
+//!
+//! Each batch leaves a valid index that has the oldest records of each key, or none of them. So an import can continue after
+//! a crash.
 
 use bytes::Bytes;
 use numbering::{LeaseId, LogIndex};
-use proto::mvccpb::KeyValue;
 
+use super::runs::{Imported, Merge, Runs};
 use super::{Entry, Mvcc};
+use crate::mvcc::core::key_cost;
+use crate::mvcc::history;
+use crate::mvcc::index::write_counts;
+use crate::mvcc::page::has_room;
 use crate::mvcc::state_row::put_finished;
-use crate::storage::Batch;
-use crate::{EntryHash, Fault, LogId, Revision};
+use crate::mvcc::weight::{row_cost, row_len};
+use crate::storage::{Batch, Column};
+use crate::{EntryHash, Fault, LogId};
 
 /// The applied entry of an incomplete import. 0 would promise that the index has all stored rows, and some releases rely on that.
 pub(crate) const IMPORTING: LogId = LogId { term: u64::MAX, index: LogIndex::NONE };
@@ -20,47 +26,8 @@ pub(crate) const IMPORTING: LogId = LogId { term: u64::MAX, index: LogIndex::NON
 /// The records in one batch. A larger batch outgrows the processor's cache.
 const BATCH_RECORDS: usize = 1024;
 
-/// Consecutive records of a snapshot, without their values. They enter the index in the order of their keys, which is
-/// several times faster than a random order.
-#[derive(Default)]
-pub(crate) struct Run {
-    /// The keys of all records, one after the other.
-    keys: Vec<u8>,
-    records: Vec<Imported>,
-}
-
-struct Imported {
-    /// The place of the key in [`Run::keys`].
-    key: Range<usize>,
-    entry: Entry,
-    row_len: usize,
-}
-
-impl Run {
-    /// Adds the next record in the order of revisions. All fields of `kv` are zero for the empty record, which only raises
-    /// the revision. Its row must have the length that this release would give it.
-    pub(crate) fn push(&mut self, modified: Revision, tombstone: bool, kv: &KeyValue, row_len: usize) {
-        let entry = match tombstone {
-            true => Entry { modified, tombstone, ..Entry::default() },
-            false => Entry {
-                modified,
-                created: kv.create_revision,
-                version: kv.version,
-                lease: kv.lease,
-                value_len: kv.value.len() as u32,
-                ..Entry::default()
-            },
-        };
-        let start = self.keys.len();
-        self.keys.extend_from_slice(&kv.key);
-        self.records.push(Imported { key: start..self.keys.len(), entry, row_len });
-    }
-
-    /// The memory that the records use.
-    pub(crate) fn bytes(&self) -> usize {
-        self.keys.len() + self.records.len() * size_of::<Imported>()
-    }
-}
+/// Moves a key from one lease to another.
+type Attach<'a> = &'a dyn Fn(&mut Batch, &[u8], LeaseId, LeaseId);
 
 /// The final values of an imported key space.
 #[derive(Debug, Clone, Copy)]
@@ -78,40 +45,86 @@ pub(crate) struct ImportedState {
 }
 
 impl Mvcc {
-    /// Indexes the next run, except for the records that an interrupted import has indexed. Calls `attach` for each
-    /// record, with the previous and the new lease of its key; 0 for none.
-    pub(crate) fn import_run(
-        &mut self,
-        run: Run,
-        attach: impl Fn(&mut Batch, &[u8], LeaseId, LeaseId),
-    ) -> Result<(), Fault> {
-        let keys = Bytes::from(run.keys);
-        let mut records = run.records;
-        records.retain(|record| record.entry.modified.main >= self.revision);
-        let Some(last) = records.last().map(|record| record.entry.modified.main) else { return Ok(()) };
-        // The records of one key keep their order.
-        let all = &keys[..];
-        records.sort_by(|a, b| all[a.key.clone()].cmp(&all[b.key.clone()]));
-        for (at, Imported { key, entry, row_len }) in records.into_iter().enumerate() {
-            if at % BATCH_RECORDS == BATCH_RECORDS - 1 {
+    /// Indexes all records, except for those that an interrupted import has indexed. `attach` gets the previous and the new
+    /// lease of each key; 0 for none.
+    pub(crate) fn import(&mut self, runs: &Runs, attach: Attach<'_>) -> Result<(), Fault> {
+        let mut records = runs.merge()?;
+        if self.stage().core.table.slots().any(|slot| slot.keys() > 0) {
+            return self.complete_index(&mut records, attach);
+        }
+        let mut first = Some(Bytes::new());
+        let mut unwritten = 0;
+        while let Some(key) = first {
+            unwritten += self.stage_page(&key, &mut records, attach)?;
+            first = records.next_key().cloned();
+            if unwritten >= BATCH_RECORDS || first.is_none() {
                 self.write_imported()?;
-            }
-            let key = keys.slice(key);
-            let (position, previous) = self.stage_key(&key)?;
-            let indexed = self.stage().entries[position].committed.as_ref();
-            // The interruption can lie within a run.
-            if indexed.is_none_or(|indexed| indexed.modified < entry.modified) {
-                attach(
-                    self.batch(),
-                    &key,
-                    previous.map_or(LeaseId::NONE, |record| LeaseId::new(record.lease)),
-                    LeaseId::new(entry.lease),
-                );
-                self.stage().add(&key, position, entry, row_len);
+                unwritten = 0;
             }
         }
-        // Only now does the index have all records below this main revision.
-        self.revision = last;
+        // The rows have bypassed the index in memory.
+        let table = self.shared.index.read_table(runs.last_main())?;
+        self.stage().core.table = table;
+        Ok(())
+    }
+
+    /// Stages the rows of a new page that begins at the key `first`. Returns the number of its records.
+    fn stage_page(
+        &mut self,
+        first: &[u8],
+        records: &mut Merge<'_>,
+        attach: Attach<'_>,
+    ) -> Result<usize, Fault> {
+        let staged = self.stage();
+        let mut taken = 0;
+        let mut keys = 0;
+        let mut live = 0;
+        let mut bytes = 0;
+        let mut row = Vec::new();
+        while has_room(keys, bytes)
+            && let Some(Imported { key, mut entry }) = records.next()?
+        {
+            staged.core.in_use += key_cost(&key) + record_cost(&key, &entry);
+            taken += 1;
+            while records.next_key() == Some(&key)
+                && let Some(newer) = records.next()?
+            {
+                staged.core.in_use += record_cost(&key, &newer.entry);
+                taken += 1;
+                entry.push(key.len(), newer.entry);
+                history::spill(&mut staged.batch, &key, &mut entry)?;
+            }
+            attach(&mut staged.batch, &key, LeaseId::NONE, LeaseId::new(entry.lease));
+            row.clear();
+            entry.encode(&mut row);
+            staged.batch.put(Column::Idx, &key, &row);
+            keys += 1;
+            live += i64::from(!entry.tombstone);
+            bytes += key.len() + row.len();
+        }
+        if keys > 0 {
+            write_counts(&mut staged.batch, first, live, keys as i64);
+        }
+        Ok(taken)
+    }
+
+    /// Adds the records that the index of an interrupted import lacks. They are staged like puts and deletes.
+    fn complete_index(&mut self, records: &mut Merge<'_>, attach: Attach<'_>) -> Result<(), Fault> {
+        let mut taken: usize = 0;
+        while let Some(Imported { key, entry }) = records.next()? {
+            let (position, previous) = self.stage_key(&key)?;
+            let indexed = self.stage().entries[position].committed.as_ref();
+            if indexed.is_none_or(|indexed| indexed.modified < entry.modified) {
+                let lease_before = previous.map_or(LeaseId::NONE, |record| LeaseId::new(record.lease));
+                attach(self.batch(), &key, lease_before, LeaseId::new(entry.lease));
+                let row_len = row_len(&key, &entry.mark(key.len()));
+                self.stage().add(&key, position, entry, row_len);
+            }
+            taken += 1;
+            if taken.is_multiple_of(BATCH_RECORDS) {
+                self.write_imported()?;
+            }
+        }
         self.write_imported()
     }
 
@@ -131,62 +144,104 @@ impl Mvcc {
     }
 }
 
+/// The bytes that the newest record of an entry adds to the size in use.
+fn record_cost(key: &[u8], entry: &Entry) -> i64 {
+    row_cost(key, &entry.mark(key.len()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
     use std::collections::BTreeMap;
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
+    use proto::mvccpb::KeyValue;
+
     use super::*;
-    use crate::storage::{Column, Memory, Storage};
-    use crate::{Options, lease};
+    use crate::mvcc::{Run, marks};
+    use crate::storage::{Memory, Storage};
+    use crate::{Options, Revision, lease};
 
     const RECORDS: i64 = 9_000;
     const KEYS: i64 = 701;
 
-    /// The keys are out of order, some are deleted, and they change their leases.
+    /// The keys are out of order, some are deleted, and they change their leases. One of them changes very often.
     fn record(at: i64) -> (Revision, bool, KeyValue) {
         let modified = Revision { main: 2 + at / 7, sub: at % 7 };
-        let key = format!("{:03}", at * 31 % KEYS);
+        let key = format!("{:03}", if at % 11 == 0 { 350 } else { at * 31 % KEYS });
         let kv =
             KeyValue { key: key.into(), create_revision: 2, version: 1, lease: at % 3, ..Default::default() };
         (modified, at % 5 == 0, kv)
     }
 
-    /// Imports all records in runs of this length, and panics at the record `killed_at` among the new ones.
-    fn import(storage: &Storage, run_len: usize, killed_at: usize) -> Mvcc {
+    /// Imports the first records in runs of this length, and panics at the call `killed_at` of `attach`. Also returns the
+    /// number of these calls.
+    fn import(storage: &Storage, records: i64, run_len: usize, killed_at: usize) -> (Mvcc, usize) {
         let mut mvcc = Mvcc::open(storage, &Options::new("")).unwrap().0;
-        let left = Cell::new(killed_at);
-        for records in Vec::from_iter((0..RECORDS).map(record)).chunks(run_len) {
+        let mut runs = Runs::create(storage.dir()).unwrap();
+        for records in Vec::from_iter((0..records).map(record)).chunks(run_len) {
             let mut run = Run::default();
-            records.iter().for_each(|(modified, tombstone, kv)| run.push(*modified, *tombstone, kv, 10));
-            let attach = |batch: &mut Batch, key: &[u8], from, to| {
-                left.set(left.get().checked_sub(1).expect("killed"));
-                lease::attach(batch, key, from, to);
-            };
-            mvcc.import_run(run, attach).unwrap();
+            records.iter().for_each(|(modified, tombstone, kv)| run.push(*modified, *tombstone, kv));
+            runs.add(run).unwrap();
         }
-        mvcc
+        let calls = Cell::new(0);
+        let attach = |batch: &mut Batch, key: &[u8], from, to| {
+            assert_ne!(calls.replace(calls.get() + 1), killed_at, "killed");
+            lease::attach(batch, key, from, to);
+        };
+        mvcc.import(&runs, &attach).unwrap();
+        (mvcc, calls.get())
+    }
+
+    fn storage() -> (tempfile::TempDir, Storage) {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = Storage::open(dir.path(), true, &Memory::new(&Options::new(""))).unwrap();
+        (dir, storage)
     }
 
     #[test]
-    fn the_index_depends_neither_on_runs_nor_on_kills_within_them() {
+    fn the_index_depends_neither_on_runs_nor_on_interruptions() {
         let newest =
             BTreeMap::from_iter((0..RECORDS).map(record).map(|record| (record.2.key.clone(), record)));
-        let results = [(1, &[][..]), (4_000, &[]), (2_500, &[1_500, 3_000])].map(|(run_len, kills)| {
-            let dir = tempfile::tempdir().unwrap();
-            let storage = Storage::open(dir.path(), true, &Memory::new(&Options::new(""))).unwrap();
+        let live = newest.values().filter(|(_, tombstone, _)| !tombstone).count() as u64;
+        // An earlier release indexed the records in the order of their revisions, so it may have left the first ones.
+        let cases =
+            [(1, 0, &[][..]), (RECORDS as usize, 0, &[]), (2_500, 0, &[300, 3_000]), (4_000, 50, &[])];
+        let results = cases.map(|(run_len, indexed, kills)| {
+            let (_dir, storage) = storage();
+            import(&storage, indexed, 4_000, usize::MAX);
             for killed_at in kills {
-                assert!(catch_unwind(AssertUnwindSafe(|| import(&storage, 4_000, *killed_at))).is_err());
+                assert!(
+                    catch_unwind(AssertUnwindSafe(|| import(&storage, RECORDS, 4_000, *killed_at))).is_err()
+                );
             }
-            let mut mvcc = import(&storage, run_len, usize::MAX);
+            let (mut mvcc, _) = import(&storage, RECORDS, run_len, usize::MAX);
             for (key, (modified, tombstone, _)) in &newest {
                 let found = mvcc.lookup(key).unwrap().map(|record| record.modified);
                 assert_eq!(found, Some(*modified).filter(|_| !tombstone));
             }
+            assert_eq!(mvcc.stage().core.table.live(), live);
+            let mut records = Vec::new();
+            marks::for_each(&storage, marks::Spilled::Included, |it| {
+                records.push((it.revision, it.is_delete, it.key))
+            })
+            .unwrap();
+            records.sort();
+            assert!(
+                records
+                    .into_iter()
+                    .eq((0..RECORDS).map(record).map(|(at, tombstone, kv)| (at, tombstone, kv.key)))
+            );
             let leases = Vec::from_iter(storage.scan(Column::Lease, b"", None).map(Result::unwrap));
-            (mvcc.revision(), mvcc.bytes_in_use(), leases)
+            (mvcc.bytes_in_use(), leases)
         });
-        assert!(results.iter().all(|result| *result == results[0] && !result.2.is_empty()));
+        assert!(results.iter().all(|result| *result == results[0] && !result.1.is_empty()));
+    }
+
+    /// Regression: each run looked its keys up and wrote their rows again. So ten times the keys took 14 times as long.
+    #[test]
+    fn each_key_is_written_once() {
+        let (_dir, storage) = storage();
+        assert_eq!(import(&storage, RECORDS, 1_000, usize::MAX).1, KEYS as usize);
     }
 }

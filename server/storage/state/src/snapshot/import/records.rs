@@ -2,8 +2,10 @@
 //!
 //! ```text
 //!   the caller: reads and checks ─┬─ rows ─► `import-files`: the column `rev`
-//!                                 └─ runs ─► `import-index`: the index, and the keys of leases
+//!                                 └─ runs ─► `import-index`: sorts them by key
 //! ```
+//!
+//! Then the caller merges the runs, and writes the index and the keys of leases.
 //!
 //! Records are copied unchanged, so all hashes over them stay the same.
 
@@ -17,7 +19,7 @@ use snapshot::bbolt::Rows;
 use snapshot::schema::{Bucket, Malformed, RevisionKey};
 
 use super::{Import, ImportError, Problem, Progress, check_length};
-use crate::mvcc::Run;
+use crate::mvcc::{Run, Runs};
 use crate::storage::{Bulk, Column, Read, Storage};
 use crate::{Fault, Revision, lease};
 
@@ -30,7 +32,7 @@ const RUNS_IN_BUDGET: usize = 16;
 
 /// Reads the records, and hands them to the other threads.
 struct Reading<'a> {
-    bulk: Bulk,
+    bulk: &'a mut Bulk,
     runs: SyncSender<Run>,
     run_bytes: usize,
     /// The last row that an interrupted restore wrote.
@@ -54,25 +56,30 @@ impl Import<'_> {
         // The mark of an incomplete import must be on disk before the first row.
         mvcc.write_imported()?;
         storage.flush()?;
-        // The reader waits while the previous run is indexed.
+        let mut sorted = Runs::create(storage.dir())?;
+        let mut bulk = Bulk::start(storage, Column::Rev)?;
+        // The reader waits while the previous run is sorted.
         let (runs, queue) = sync_channel(0);
-        let bulk = Bulk::start(storage, Column::Rev)?;
-        let reading = Reading { bulk, runs, run_bytes: memory_budget / RUNS_IN_BUDGET, written, crc };
-        thread::scope(|scope| {
-            let index = || queue.into_iter().try_for_each(|run| mvcc.import_run(run, lease::attach));
-            let indexing = thread::Builder::new().name("import-index".into()).spawn_scoped(scope, index);
-            let indexing = indexing.map_err(|source| Fault::Io { path: image.path().to_owned(), source })?;
+        let reading =
+            Reading { bulk: &mut bulk, runs, run_bytes: memory_budget / RUNS_IN_BUDGET, written, crc };
+        let read = thread::scope(|scope| {
+            let sort = || queue.into_iter().try_for_each(|run| sorted.add(run));
+            let sorting = thread::Builder::new().name("import-index".into()).spawn_scoped(scope, sort);
+            let sorting = sorting.map_err(|source| Fault::Io { path: image.path().to_owned(), source })?;
             let read = reading.read(rows, progress);
-            indexing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            sorting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
             read
-        })
+        })?;
+        bulk.finish()?;
+        mvcc.import(&sorted, &lease::attach)?;
+        Ok(read)
     }
 }
 
 impl Reading<'_> {
-    /// Ends early if the thread for the index has failed. That thread returns the reason.
+    /// Ends early if the sorting thread has failed. That thread returns the reason.
     fn read(
-        mut self,
+        self,
         rows: Rows<'_>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Progress, u64, i64), ImportError> {
@@ -90,7 +97,7 @@ impl Reading<'_> {
             last = revision;
             taken.records += 1;
             taken.bytes += (key.len() + row.len()) as u64;
-            run.push(revision, tombstone, &kv, row.len());
+            run.push(revision, tombstone, &kv);
             if last > self.written {
                 group.push((key, row));
             } else {
@@ -107,7 +114,6 @@ impl Reading<'_> {
         }
         self.bulk.append(group)?;
         self.runs.send(run).ok();
-        self.bulk.finish()?;
         Ok((taken, already_written, last.main))
     }
 }
