@@ -38,6 +38,8 @@ mod read_ahead;
 mod read_buffer;
 mod record;
 mod rows;
+#[cfg(test)]
+pub(crate) mod sample;
 mod scales;
 mod sort_filter;
 mod state_row;
@@ -61,4 +63,5 @@ pub use usage::Usage;
 pub use view::{View, Views};
 pub use weight::Weight;
 pub use writer::Mvcc;
-pub(crate) use writer::import::{IMPORTING, ImportedState, Run};
+pub(crate) use writer::import::{IMPORTING, ImportedState};
+pub(crate) use writer::runs::{Run, Runs};
