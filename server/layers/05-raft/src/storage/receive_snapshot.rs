@@ -7,7 +7,7 @@
 //!
 //! The files are used only when all of them are complete, and match the checksums that they got when they were written. Then they replace the state in one step.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -111,7 +111,10 @@ impl ReceiveState {
 
     fn begin(&self, manifest: pb::StateManifest, complete: &[PathBuf]) -> io::Result<Receiving> {
         let plain = |name: &str| !name.is_empty() && !name.starts_with('.') && !name.contains('/');
-        if !plain(&manifest.name) || !manifest.files.iter().all(|file| plain(&file.name)) {
+        let mut names = HashSet::new();
+        if !plain(&manifest.name)
+            || !manifest.files.iter().all(|file| plain(&file.name) && names.insert(&file.name))
+        {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid file name"));
         }
         let dir = self.dir.join(&manifest.name);

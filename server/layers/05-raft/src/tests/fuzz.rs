@@ -36,11 +36,13 @@ const SEEDS: u64 = 6000;
 const SEEDS_ON_DISK: u64 = 300;
 /// This seed damages a command so that it begins like a compressed one.
 const LOOKS_COMPRESSED: u64 = 250_592_226;
+/// This seed announces a state with two files of the same name.
+const REPEATS_A_FILE: u64 = 1_799_431_905;
 
 /// Runs a case with new seeds. It returns whether its input was accepted. At least one input must be.
 fn run(name: &str, count: u64, case: impl Fn(&mut StdRng) -> bool) {
     let taken = Cell::new(0);
-    seeds::run(count, &[LOOKS_COMPRESSED], |seed| {
+    seeds::run(count, &[LOOKS_COMPRESSED, REPEATS_A_FILE], |seed| {
         taken.set(taken.get() + u64::from(case(&mut StdRng::seed_from_u64(seed))));
     });
     eprintln!("{name}: {count} inputs, {} of them taken", taken.get());
@@ -524,7 +526,7 @@ fn arbitrary_states_stay_in_their_directory() {
             }
         }
         let written: u128 = walk(&receive_dir).map(u128::from).sum();
-        assert!(written <= said, "{written} bytes of {said}");
+        assert!(written <= said, "{written} bytes for {manifest:?}");
         assert_eq!(
             std::fs::read_dir(dir.path()).expect("there").count(),
             1 + usize::from(receive_dir.exists())
