@@ -91,6 +91,10 @@ impl Disk {
                 });
                 return Ok(format!("{entries} large entries, {}", met.collect::<Vec<_>>().join(", ")));
             }
+            // A member frees its reserve and shortens its log, and could go on within that space.
+            for &at in &self.hit {
+                cluster.with_disk(at, |disk| disk.limit_free_space(0))?;
+            }
             let Some(via) = cluster.leader().await else {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;

@@ -46,27 +46,30 @@ async fn until_report(cluster: &Cluster, at: usize, check: impl Fn(&Value, &str)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_the_newest_log_also_of_members_that_wait_for_a_majority() -> Result<()> {
     let (mut cluster, leader) = with_users(Shape::new(program(), 5).with_tls()).await?;
-    let lagging = cluster.others(&[leader])[0];
+    // The survivor is a follower. A leader would send its entries to the lagging member.
+    let [lagging, survivor, third, fourth] = cluster.others(&[leader])[..] else {
+        unreachable!("five members")
+    };
     cluster[lagging].terminate().await?;
     for _ in 0..20 {
-        eventually("a put", || async { put_as_root(&cluster.client(leader), "v".into()).await }).await?;
+        eventually("a put", || async { put_as_root(&cluster.client(survivor), "v".into()).await }).await?;
     }
-    for at in cluster.others(&[leader, lagging]) {
+    for at in [third, fourth, leader] {
         cluster[at].kill().await?;
     }
     cluster[lagging].spawn()?;
-    let newest = format!("m{leader}");
+    let newest = format!("m{survivor}");
     let names_it = |report: &Value, findings: &str| {
         report["newest_log"] == newest
             && findings.contains(&format!("from {newest} with --force-new-cluster"))
     };
     until_report(&cluster, lagging, names_it).await?;
-    cluster[leader].kill().await?;
-    cluster[leader].spawn()?;
+    cluster[survivor].kill().await?;
+    cluster[survivor].spawn()?;
     until_report(&cluster, lagging, names_it).await?;
 
     // A member that hangs may have the newest log.
-    cluster[leader].pause()?;
+    cluster[survivor].pause()?;
     until_report(&cluster, lagging, |report, findings| {
         report["newest_log"].is_null()
             && findings.contains("It hangs")
