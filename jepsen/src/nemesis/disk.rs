@@ -12,7 +12,7 @@ use futures::future::join_all;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
 
-use super::filler::fill;
+use super::filler::fill_by_delete;
 use super::whom::{Whom, list, one_of};
 use super::{Injected, Nemesis, request_disks, why_no_disks};
 use crate::cluster::{Cluster, Shape};
@@ -100,7 +100,7 @@ impl Disk {
                 continue;
             };
             let client = cluster.client(via);
-            let fill = || timeout(ENTRY_MAX, fill(&client, FILLER_BYTES));
+            let fill = || timeout(ENTRY_MAX, fill_by_delete(&client, FILLER_BYTES));
             let filled = join_all((0..FILLERS).map(|_| fill())).await;
             entries += filled.iter().filter(|filled| matches!(filled, Ok(Ok(())))).count();
         }
