@@ -25,7 +25,7 @@
 //! was replaced, or after events from before that time were taken back. The member's own watches are always live.
 //!
 //! A *postponed* response has only the positions of its events, and the stream reads them when the client takes it. A draft has
-//! positions if memory is short, or if its watch has fragments or a filter.
+//! positions if memory is short, or if the events could be too large (`Watcher::drafts_positions`).
 //!
 //! # The states of a watcher
 //!

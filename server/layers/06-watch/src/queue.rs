@@ -10,6 +10,7 @@
 pub mod item;
 mod lane;
 pub mod postponed;
+pub mod revision_count;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -216,6 +216,7 @@ impl Table {
             fragment: create.fragment,
             live_from: create.small_responses.then_some(0),
             lacked_memory: false,
+            has_large_responses: false,
             quiet: true,
             listening: None,
             next: if start == 0 { now + 1 } else { start },

@@ -41,7 +41,7 @@ pub fn first_revision(events: &[u8]) -> Prefix {
     loop {
         let len = events.len() - rest.len();
         if rest.is_empty() || take_event(&mut rest) != revision {
-            return Prefix { len, count, revisions: 1, last: revision };
+            return Prefix { len, count, last: revision };
         }
         count += 1;
     }
@@ -54,23 +54,20 @@ pub struct Prefix {
     pub len: usize,
     /// The number of its events.
     pub count: u32,
-    /// The number of its revisions.
-    pub revisions: usize,
     /// Its last revision; 0 if it is empty.
     pub last: i64,
 }
 
-/// The longest beginning of concatenated events that has whole revisions and stays within both limits.
-pub fn whole_revisions(events: &[u8], revisions_max: usize, bytes_max: usize) -> Prefix {
+/// The longest beginning of concatenated events that has whole revisions below `end`, and at most this many bytes.
+pub fn whole_revisions(events: &[u8], end: i64, bytes_max: usize) -> Prefix {
     let mut prefix = Prefix::default();
-    while prefix.len < events.len() && prefix.revisions < revisions_max {
+    while prefix.len < events.len() {
         let next = first_revision(&events[prefix.len..]);
-        if prefix.len + next.len > bytes_max {
+        if next.last >= end || prefix.len + next.len > bytes_max {
             break;
         }
         prefix.len += next.len;
         prefix.count += next.count;
-        prefix.revisions += 1;
         prefix.last = next.last;
     }
     prefix
@@ -184,15 +181,9 @@ mod tests {
         let events = [2, 2, 3, 5, 5].map(event).concat();
         let len = event(2).len();
         assert_eq!(whole_revisions(&events, 9, 2 * len - 1), Prefix::default());
-        assert_eq!(whole_revisions(&events, 1, 99), Prefix { len: 2 * len, count: 2, revisions: 1, last: 2 });
-        assert_eq!(
-            whole_revisions(&events, 9, 4 * len),
-            Prefix { len: 3 * len, count: 3, revisions: 2, last: 3 }
-        );
-        assert_eq!(
-            whole_revisions(&events, 9, 5 * len),
-            Prefix { len: 5 * len, count: 5, revisions: 3, last: 5 }
-        );
+        assert_eq!(whole_revisions(&events, 3, 99), Prefix { len: 2 * len, count: 2, last: 2 });
+        assert_eq!(whole_revisions(&events, 9, 4 * len), Prefix { len: 3 * len, count: 3, last: 3 });
+        assert_eq!(whole_revisions(&events, 9, 5 * len), Prefix { len: 5 * len, count: 5, last: 5 });
     }
 
     #[test]

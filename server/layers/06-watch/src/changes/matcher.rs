@@ -21,7 +21,7 @@ slotmap::new_key_type! {
 
 /// A body ends after the revision in which it reaches this size. The size of the changes is limited, but not the size
 /// of the previous records that `prev_kv` adds.
-const BODY_BYTES_MAX: usize = if cfg!(test) { 4000 } else { 1 << 20 };
+pub const BODY_BYTES_MAX: usize = if cfg!(test) { 4000 } else { 1 << 20 };
 
 /// The filters of a watcher, and whether its events contain the previous record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -60,8 +60,6 @@ pub struct Body {
     /// Encoded elements of `WatchResponse.events`.
     pub events: Bytes,
     pub count: u32,
-    /// The number of revisions.
-    pub revisions: usize,
     /// The revision of the first event.
     pub first: i64,
     /// The revision of the last event.
@@ -222,11 +220,16 @@ impl Matcher {
         if self.has_body(wanted, changes) {
             return 0;
         }
-        let bytes: usize = self.positions(wanted, changes).filter_map(|(_, bytes)| bytes).sum();
+        let bytes = self.bytes(wanted, changes);
         // The size of the previous records is unknown until they are read.
         let bytes = if wanted.form.prev_kv && bytes > 0 { bytes + BODY_BYTES_MAX } else { bytes };
         let is_shared = self.seen(wanted, changes) == 0;
         if is_shared { bytes / self.watchers(wanted.matched) } else { bytes }
+    }
+
+    /// The size of the changes that a watcher still needs, without previous records.
+    pub fn bytes(&self, wanted: Wanted, changes: &Changes) -> usize {
+        self.positions(wanted, changes).filter_map(|(_, bytes)| bytes).sum()
     }
 
     /// The number of changes in a matched range that a watcher has already.
@@ -311,7 +314,6 @@ fn compose(
         }
         bytes += added;
         body.last = revision;
-        body.revisions += 1;
     }
     body.count = u32::try_from(parts.len()).expect("few changes are delivered together");
     body.events = match &parts[..] {

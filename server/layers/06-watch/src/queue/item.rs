@@ -62,7 +62,7 @@ pub enum Item {
         /// Encoded elements of `WatchResponse.events`.
         events: Bytes,
     },
-    /// A long response of a watch that catches up. It is sent in one message.
+    /// A long response of a watch that catches up.
     History {
         /// The id of the watch.
         id: i64,
@@ -70,6 +70,8 @@ pub enum Item {
         revision: i64,
         /// The revision of the first event.
         first: i64,
+        /// True if the client accepts it in fragments. Otherwise it is sent in one message.
+        fragment: bool,
         /// The number of events.
         count: u32,
         /// Encoded elements of `WatchResponse.events`. Other watchers may share them.

@@ -1,7 +1,6 @@
 //! Responses whose events are read only when the client takes them. Until then, only their positions need memory.
 //!
-//! A response is postponed if the budget has no memory for its events, or if it can have any size because its client accepts
-//! fragments.
+//! A response is postponed if the budget has no memory for its events, or if its client accepts fragments and it may be large.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -9,11 +8,11 @@ use std::ops::ControlFlow;
 use bytes::BytesMut;
 use state::{Fault, KeyRange, Revision};
 
+use super::revision_count::RevisionCount;
 use crate::changes::encoding::key_of;
 use crate::changes::matcher::{Form, WatcherKey};
 use crate::changes::store::{Record, Store, View};
 use crate::changes::{Changes, uncompacted};
-use crate::settings::RESPONSE_REVISIONS_MAX;
 
 /// The usual size of the events of one read, in bytes.
 const READ_BYTES: usize = if cfg!(test) { 300 } else { 256 << 10 };
@@ -77,7 +76,8 @@ impl Postponed {
         division: Division,
         positions: Positions,
     ) -> Self {
-        let Positions { spans, events, event_bytes, counted: revisions, .. } = positions;
+        let Positions { spans, events, event_bytes, revisions } = positions;
+        let revisions = revisions.counted();
         Self { watcher, range, form, division, spans, last_read: 0, revisions, events, event_bytes }
     }
 
@@ -199,11 +199,7 @@ impl Postponed {
 /// The records that were found for a response so far.
 #[derive(Default)]
 pub struct Positions {
-    /// The number of revisions with changes in the watcher's range. As in etcd, revisions count even if the filters of
-    /// the watcher remove all their changes.
-    counted: usize,
-    /// The last counted revision.
-    last: i64,
+    revisions: RevisionCount,
     /// The changes that the watcher wants.
     spans: VecDeque<Span>,
     events: u32,
@@ -218,7 +214,7 @@ impl Positions {
 
     /// The last revision with changes in the watcher's range.
     pub fn last(&self) -> i64 {
-        self.last
+        self.revisions.last()
     }
 
     /// The memory of the positions, in bytes.
@@ -230,15 +226,8 @@ impl Positions {
     /// revisions, returns the first revision of the next one.
     pub fn add(&mut self, changes: impl Iterator<Item = (Revision, Option<usize>)>) -> Option<i64> {
         for (revision, wanted) in changes {
-            if revision.main > self.last {
-                if self.counted >= RESPONSE_REVISIONS_MAX {
-                    if !self.spans.is_empty() {
-                        return Some(revision.main);
-                    }
-                    self.counted = 0;
-                }
-                self.counted += 1;
-                self.last = revision.main;
+            if !self.revisions.admits(revision.main, wanted.is_some()) {
+                return Some(revision.main);
             }
             let Some(bytes) = wanted else { continue };
             self.events += 1;

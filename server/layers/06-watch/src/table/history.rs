@@ -9,9 +9,9 @@ use state::Fault;
 
 use super::Table;
 use super::delivery::{Delivery, Outcome};
-use super::draft::{Content, Draft, Events};
+use super::draft::{Content, Cut, Draft, Events};
 use super::watcher::State;
-use crate::changes::matcher::WatcherKey;
+use crate::changes::matcher::{BODY_BYTES_MAX, WatcherKey};
 use crate::queue::item::Item;
 use crate::queue::postponed::Positions;
 
@@ -34,6 +34,13 @@ impl Table {
             }
             self.watchers[key].lacked_memory |= !self.budget.may_reserve();
         }
+        if self.outgrows_draft(key, matched, delivery, draft.as_ref()) {
+            self.watchers[key].has_large_responses = true;
+            if draft.is_some() {
+                self.restart_for_positions(key, draft, delivery.position);
+                return Ok(Outcome::Left);
+            }
+        }
         let outcome = match self.watchers[key].drafts_positions() {
             true => Ok(self.draft_positions(key, matched, delivery, &mut draft)),
             false => self.draft_events(key, matched, delivery, &mut draft),
@@ -47,6 +54,7 @@ impl Table {
     /// Queues the last response of a watcher whose sweep has read everything up to `head`.
     pub(super) fn finish_draft(&mut self, key: WatcherKey, draft: Draft, head: i64) {
         match draft.content {
+            Content::Events(events) if events.count == 0 => {}
             Content::Events(events) => self.queue_history(key, events, head),
             Content::Positions(positions) if positions.first().is_none() => {}
             Content::Positions(positions) => self.queue_postponed(key, positions, head + 1, head),
@@ -68,6 +76,22 @@ impl Table {
         Ok(body.is_none_or(|body| !body.more))
     }
 
+    /// True if the watcher accepts fragments, and these changes make its response too large to keep the events.
+    fn outgrows_draft(
+        &self,
+        key: WatcherKey,
+        matched: usize,
+        delivery: &Delivery<'_>,
+        draft: Option<&Draft>,
+    ) -> bool {
+        let watcher = &self.watchers[key];
+        if !watcher.fragment || watcher.drafts_positions() {
+            return false;
+        }
+        let added = delivery.watchers.bytes(watcher.wanted(matched), delivery.changes);
+        draft.map_or(0, Draft::event_bytes) + added > BODY_BYTES_MAX
+    }
+
     fn draft_events(
         &mut self,
         key: WatcherKey,
@@ -77,33 +101,39 @@ impl Table {
     ) -> Result<Outcome, Fault> {
         loop {
             if !self.budget.may_reserve() {
-                self.restart_without_memory(key, draft.take(), delivery.position);
+                self.watchers[key].lacked_memory = true;
+                self.restart_for_positions(key, draft.take(), delivery.position);
                 return Ok(Outcome::Left);
             }
             let wanted = self.watchers[key].wanted(matched);
             let body = delivery.watchers.body(wanted, delivery.changes, delivery.view, Some(&self.budget))?;
-            let Some(mut body) = body else { return Ok(Outcome::Served) };
+            // Revisions count for the response even if the filters have removed all their events.
+            let mut body = body.unwrap_or_default();
             loop {
                 let (mut events, mut memory) = match draft.take() {
                     Some(Draft { content: Content::Events(events), memory }) => (events, memory),
                     Some(_) => unreachable!("a draft keeps its kind"),
                     None => (Events::default(), self.budget.reserve(size_of::<Draft>())),
                 };
-                events.take_from(&mut body);
-                if body.events.is_empty() {
-                    memory.grow(size_of::<Bytes>());
-                    *draft = Some(Draft { content: Content::Events(events), memory });
-                    break;
-                }
-                let revision =
-                    if events.has_all_revisions() { delivery.view.revision() } else { body.first - 1 };
-                self.watchers[key].next = body.first;
+                let changes =
+                    delivery.watchers.positions(self.watchers[key].wanted(matched), delivery.changes);
+                let (next, revision) = match events.take_from(&mut body, changes) {
+                    Some(Cut::Revisions(next)) => (next, delivery.view.revision()),
+                    Some(Cut::Bytes(next)) => (next, next - 1),
+                    None => {
+                        memory.grow(size_of::<Bytes>());
+                        *draft = Some(Draft { content: Content::Events(events), memory });
+                        break;
+                    }
+                };
+                self.watchers[key].next = next;
                 self.queue_history(key, events, revision);
                 if !self.streams[self.watchers[key].stream].queue.accepts_events() {
                     return Ok(Outcome::QueueFull);
                 }
             }
-            self.watchers[key].next = body.last + 1;
+            let watcher = &mut self.watchers[key];
+            watcher.next = watcher.next.max(body.last + 1);
             if !body.more {
                 return Ok(Outcome::Served);
             }
@@ -111,10 +141,8 @@ impl Table {
     }
 
     /// Drops the events of a draft. Another sweep collects their positions.
-    fn restart_without_memory(&mut self, key: WatcherKey, draft: Option<Draft>, position: i64) {
-        let watcher = &mut self.watchers[key];
-        Draft::abandon(draft, watcher, position);
-        watcher.lacked_memory = true;
+    fn restart_for_positions(&mut self, key: WatcherKey, draft: Option<Draft>, position: i64) {
+        Draft::abandon(draft, &mut self.watchers[key], position);
         self.wait_for_sweep(key);
     }
 
@@ -152,6 +180,7 @@ impl Table {
             id: watcher.id,
             revision,
             first,
+            fragment: watcher.fragment,
             count,
             parts,
         });

@@ -51,6 +51,8 @@ pub struct Watcher {
     pub live_from: Option<i64>,
     /// The budget had no memory for its draft. So its next response is postponed.
     pub lacked_memory: bool,
+    /// It accepts fragments, and one of its responses was too large for a draft. So its later responses are postponed at once.
+    pub has_large_responses: bool,
     /// No events were queued since the last tick.
     pub quiet: bool,
     /// Set if the watch has `progress_notify`.
@@ -92,10 +94,12 @@ impl Watcher {
         Wanted { matched, form: self.form, next: self.next }
     }
 
-    /// True if a draft for this watcher collects positions, and no events. With fragments, a response may have any size. With a
-    /// filter, etcd also counts the revisions whose events it removes, and only positions record those.
+    /// True if a draft for this watcher collects positions, and no events.
     pub fn drafts_positions(&self) -> bool {
-        self.fragment || self.form.has_filter() || self.lacked_memory
+        // Previous records can give a response with fragments any size. A sweep would also read them for the changes that a filter
+        // removes.
+        let postpones_previous = self.form.prev_kv && (self.fragment || self.form.has_filter());
+        postpones_previous || self.has_large_responses || self.lacked_memory
     }
 
     /// How a postponed response with this many events is sent.

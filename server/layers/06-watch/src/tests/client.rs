@@ -63,17 +63,9 @@ impl Client {
     pub fn read(&self, item: Item) -> Option<Item> {
         let (id, revision, mut postponed) = match item {
             Item::Postponed { id, revision, response } => (id, revision, response),
-            Item::History { id, revision, first, count, parts } => {
+            Item::History { id, revision, first, fragment, count, parts } => {
                 let events = parts.concat().into();
-                return Some(Item::Events {
-                    id,
-                    revision,
-                    first,
-                    separate: false,
-                    fragment: false,
-                    count,
-                    events,
-                });
+                return Some(Item::Events { id, revision, first, separate: false, fragment, count, events });
             }
             item => return Some(item),
         };

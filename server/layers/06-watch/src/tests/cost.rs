@@ -147,7 +147,7 @@ fn a_postponed_response_steps_over_short_gaps() {
         bench.apply(&[("k".into(), None)]);
     }
     let mut client = Client::new(&bench.shared);
-    client.create(Create { no_delete: true, ..watch(all(), 1) });
+    client.create(Create { no_delete: true, prev_kv: true, ..watch(all(), 1) });
     take_all(&bench, &mut client);
     bench.catch_up();
     let Some(Item::Postponed { response: mut postponed, .. }) = client.next() else { panic!("the puts") };

@@ -67,6 +67,53 @@ fn revisions_count_before_the_filter() {
     assert_eq!(responses(&mut bench, &mut client), [(3, 15), (4, 15)]);
 }
 
+/// The filter removes all events of some steps, and the last revisions of some responses.
+#[test]
+fn drafts_of_events_and_of_positions_end_at_the_same_revisions() {
+    for deletes in (0..1_u32 << 20).step_by(4099) {
+        let [of_events, of_positions] = [usize::MAX, 0].map(|queues_bytes_max| {
+            let mut bench = Bench::new(Options { queues_bytes_max, ..Options::default() });
+            for number in 0..40 {
+                let key = Bytes::from(format!("k{number}"));
+                bench.apply(&[(key.clone(), Some("v".into())), ("other".into(), Some("v".into()))]);
+                if deletes >> (number / 2) & 1 == 1 && number % 5 < 2 {
+                    bench.apply(&[(key, None)]);
+                }
+            }
+            let mut client = Client::new(&bench.shared);
+            client.create(Create { no_put: true, ..watch(KeyRange::with_prefix(b"k"), 2) });
+            responses(&mut bench, &mut client)
+        });
+        assert_eq!(of_events, of_positions, "{deletes:b}");
+    }
+}
+
+/// Regression: each watcher with a filter or with fragments read the history again for itself.
+#[test]
+fn watchers_with_a_filter_or_fragments_share_the_reads() {
+    for like in [Create { no_delete: true, ..of_k(2) }, Create { fragment: true, ..of_k(2) }] {
+        let mut bench = Bench::new(Options::default());
+        (0..30).for_each(|_| bench.apply(&put("k", "v")));
+        let mut clients = [(); 20].map(|()| Client::new(&bench.shared));
+        clients.iter_mut().for_each(|client| client.create(like.clone()));
+        for client in &mut clients {
+            assert_eq!(responses(&mut bench, client), [(7, 31), (7, 31), (7, 31), (7, 31), (2, 31)]);
+        }
+        assert!(bench.store.0.lock().reads < 60);
+    }
+}
+
+#[test]
+fn a_large_response_with_fragments_is_whole_and_keeps_no_events() {
+    let mut bench = Bench::new(Options::default());
+    (0..9).for_each(|_| bench.apply(&put("k", vec![1; 3000])));
+    let mut client = Client::new(&bench.shared);
+    client.create(Create { fragment: true, ..of_k(2) });
+    bench.catch_up();
+    assert!(bench.shared.budget.used() < 3000, "{}", bench.shared.budget.used());
+    assert_eq!(responses(&mut bench, &mut client), [(7, 10), (2, 10)]);
+}
+
 /// In etcd, only a new store makes such a watcher catch up.
 #[test]
 fn a_live_watcher_gets_etcds_responses_only_after_a_replacement() {

@@ -143,9 +143,11 @@ impl<R> Responses<R> {
                 }
                 (response, events)
             }
-            Item::History { id, revision, parts, .. } => {
+            Item::History { id, revision, fragment, parts, .. } => {
                 let response = pb::WatchResponse { header: header(revision), watch_id: id, ..none };
-                if self.put_head(&response, parts.iter().map(Bytes::len).sum()) {
+                if fragment {
+                    self.rest = Some(Fragments { response, events: parts.concat().into(), postponed: None });
+                } else if self.put_head(&response, parts.iter().map(Bytes::len).sum()) {
                     self.parts = parts.into();
                 }
                 return;

@@ -105,7 +105,7 @@ impl Fragments {
     /// A response with as many revisions as a client accepts, but at least one.
     fn next_response(&mut self) -> (pb::WatchResponse, Bytes) {
         let mut response = self.response.clone();
-        let mut taken = whole_revisions(&self.events, usize::MAX, RESPONSE_BYTES_MAX);
+        let mut taken = whole_revisions(&self.events, i64::MAX, RESPONSE_BYTES_MAX);
         if taken.len == 0 && !self.events.is_empty() {
             taken = first_revision(&self.events);
         }
