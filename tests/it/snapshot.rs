@@ -203,7 +203,7 @@ fn restore_for(member: &Member, snapshot: &Path, bump: u64) -> Result<()> {
     let parameters =
         Restore { bump_revision: bump, mark_compacted: bump > 0, ..parameters(snapshot, member) };
     if member.options().program.is_ours() {
-        restore::restore(&parameters, None, &mut |_| {})?;
+        restore::restore(&parameters, None, &mut |_, _| {})?;
         return Ok(());
     }
     let flag = |name: &str, value: &str| format!("--{name}={value}");

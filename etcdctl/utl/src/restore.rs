@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use datadir::restore::{self, Done, Phase};
+use datadir::restore::{self, Done};
 use datadir::{ids, parse_initial_cluster};
 use gocli::failure::Failure;
 use gocli::log::{Value, console};
@@ -135,14 +135,10 @@ impl Restore {
             }
             salvaged => salvaged?,
         };
-        let mut checking = Progress::new("checking");
         let mut restoring = Progress::new("restoring");
         let content = past.as_ref().map(|past| &*past.content as _);
         let done = Console::during(copy.clone(), || {
-            restore::restore(&request, content, &mut |step| match step.phase {
-                Phase::Check => checking.set(step.done, step.total),
-                Phase::Write => restoring.set(step.done, step.total),
-            })
+            restore::restore(&request, content, &mut |done, total| restoring.set(done, total))
         });
         if let Err(restore::Error::DigestMissing | restore::Error::DigestMismatch { .. }) = &done {
             // The error texts are etcd's and do not contain this.

@@ -117,7 +117,7 @@ impl Source {
         };
         let mut progress = Progress::new("checking");
         let digest =
-            restore::digest(&local, command.skip_hash_check, &mut |step| progress.set(step.done, step.total));
+            restore::digest(&local, command.skip_hash_check, &mut |done, total| progress.set(done, total));
         let digest = digest.map_err(|error| damaged(&error))?;
         let database = Database::open(&local).map_err(|error| damaged(&error))?;
         Ok(Self {

@@ -1,8 +1,9 @@
 //! Creates a member's data directory from a snapshot of this server or of etcd.
 //!
 //! ```text
-//!   snapshot ─► check the whole file ─► write the database ─► write the log with the members ─► rename
-//!                                       └────────── in <data-dir>/member.restoring ──────────┘
+//!            ┌─► check the digest ─────────────────────────────────────┐
+//!   snapshot ┴─► write the database ─► write the log with the members ─┴─► rename
+//!                └────────── in <data-dir>/member.restoring ──────────┘
 //! ```
 //!
 //! The directory has etcd's format ([`snapshot::directory`]): etcd can start on it. A
@@ -62,25 +63,8 @@ pub struct Restore {
     pub archive_owner: Option<u64>,
 }
 
-/// The step that a restore executes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    /// Reads the file and computes its digest.
-    Check,
-    /// Writes the database.
-    Write,
-}
-
-/// The progress of a restore.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
-    /// The current step.
-    pub phase: Phase,
-    /// The bytes that this step has finished.
-    pub done: u64,
-    /// All bytes of this step.
-    pub total: u64,
-}
+/// Receives the bytes that are finished, and all bytes.
+pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,9 +124,9 @@ pub enum Error {
 pub fn restore(
     restore: &Restore,
     content: Option<&dyn Buckets>,
-    progress: &mut dyn FnMut(Progress),
+    progress: Progress<'_>,
 ) -> Result<Done, Error> {
-    let (mut founding, wal_dir) = checked(restore)?;
+    let (founding, wal_dir) = checked(restore)?;
     let data_dir = &restore.data_dir;
     let log = |message: &str| {
         info!(
@@ -154,28 +138,13 @@ pub fn restore(
         );
     };
     log("restoring snapshot");
-    let image: &dyn Buckets = match content {
-        Some(content) => content,
-        None => {
-            check_digest(&restore.snapshot, restore.skip_hash_check, progress)?;
-            &Database::open(&restore.snapshot).map_err(snapshot::Error::from)?
-        }
+    let write = |image: &dyn Buckets| write_staged(restore, founding, &wal_dir, image, progress);
+    let (staging, done) = match content {
+        Some(content) => write(content)?,
+        None => with_checked_file(restore, write)?,
     };
-    match restore.archive_owner {
-        Some(owner) if shares_an_address(image, &founding)? => founding.identity.cluster_id = owner,
-        Some(_) => warn!(
-            "no member has a peer address of the saved cluster: this copy gets an ID of its own, and needs another --archive"
-        ),
-        None => {}
-    }
-    let staging = Staging::begin(&Places::of(data_dir, &wal_dir)).map_err(Error::Directory)?;
-    let bump = Some(restore.bump_revision).filter(|bump| *bump > 0 && restore.mark_compacted);
-    let restored = restored(&founding);
-    let bumped = restored.write(image, bump, &staging.new.snap(), &staging.new.wal, &mut |done, total| {
-        progress(Progress { phase: Phase::Write, done, total });
-    })?;
     staging.complete().map_err(Error::Directory)?;
-    if let Some(Bumped { latest, raised }) = bumped {
+    if let Some(Bumped { latest, raised }) = done.bumped {
         info!(
             "latest-revision" = latest,
             "bump-amount" = restore.bump_revision,
@@ -183,14 +152,56 @@ pub fn restore(
             "raised the latest revision, and marked it compacted"
         );
     }
-    let Identity { cluster_id, member_id } = founding.identity;
+    let Identity { cluster_id, member_id } = done.identity;
     info!(
         "cluster-id" = format!("{cluster_id:x}"),
         "local-member-id" = format!("{member_id:x}"),
         "wrote database and log"
     );
     log("restored snapshot");
-    Ok(Done { identity: founding.identity, bumped })
+    Ok(done)
+}
+
+/// Passes the snapshot file to `write`, while another thread checks its digest. A wrong digest hides any error of `write`.
+fn with_checked_file<T>(
+    restore: &Restore,
+    write: impl FnOnce(&dyn Buckets) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let path = &restore.snapshot;
+    let skip = restore.skip_hash_check;
+    open_with_digest(path, skip)?;
+    std::thread::scope(|scope| {
+        let check = (!skip).then(|| scope.spawn(|| digest(path, false, &mut |_, _| {})));
+        let written = match Database::open(path) {
+            Ok(database) => write(&database),
+            Err(error) => Err(snapshot::Error::from(error).into()),
+        };
+        if let Some(check) = check {
+            check.join().expect("the check does not panic")?;
+        }
+        written
+    })
+}
+
+/// Writes the member's files into the temporary folder.
+fn write_staged(
+    restore: &Restore,
+    mut founding: Founding,
+    wal_dir: &Path,
+    image: &dyn Buckets,
+    progress: Progress<'_>,
+) -> Result<(Staging, Done), Error> {
+    match restore.archive_owner {
+        Some(owner) if shares_an_address(image, &founding)? => founding.identity.cluster_id = owner,
+        Some(_) => warn!(
+            "no member has a peer address of the saved cluster: this copy gets an ID of its own, and needs another --archive"
+        ),
+        None => {}
+    }
+    let staging = Staging::begin(&Places::of(&restore.data_dir, wal_dir)).map_err(Error::Directory)?;
+    let bump = Some(restore.bump_revision).filter(|bump| *bump > 0 && restore.mark_compacted);
+    let bumped = restored(&founding).write(image, bump, &staging.new.snap(), &staging.new.wal, progress)?;
+    Ok((staging, Done { identity: founding.identity, bumped }))
 }
 
 /// Checks the parameters and the directories, but not the snapshot. [`restore()`] begins with the same checks.
@@ -252,11 +263,8 @@ pub(crate) fn restored(founding: &Founding) -> Restored {
 ///
 /// # Errors
 /// If the file cannot be read, or the digests differ.
-pub fn digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> Result<Digest, Error> {
-    let (mut file, len, expected) = open_with_digest(path)?;
-    if !skip && !has_digest(len) {
-        return Err(Error::DigestMissing);
-    }
+pub fn digest(path: &Path, skip: bool, progress: Progress<'_>) -> Result<Digest, Error> {
+    let (mut file, len, expected) = open_with_digest(path, skip)?;
     file.rewind().map_err(read_error("seek", path))?;
     let total = if has_digest(len) { len - DIGEST_LEN as u64 } else { len };
     let mut image = file.take(total);
@@ -271,25 +279,20 @@ pub fn digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> Re
         };
         hash.update(&buffer[..read]);
         done += read as u64;
-        progress(Progress { phase: Phase::Check, done, total });
+        progress(done, total);
     }
     let Digest(got) = hash.finish();
     if skip || expected == got { Ok(Digest(got)) } else { Err(Error::DigestMismatch { expected, got }) }
 }
 
-/// With `skip`, only checks that the end of the file can be read.
-fn check_digest(path: &Path, skip: bool, progress: &mut dyn FnMut(Progress)) -> Result<(), Error> {
-    if skip { open_with_digest(path).map(drop) } else { digest(path, false, progress).map(drop) }
-}
-
-/// The file, its length, and its last bytes.
-fn open_with_digest(path: &Path) -> Result<(File, u64, [u8; DIGEST_LEN]), Error> {
+/// The file, its length, and its last bytes. Unless `skip`, the length must be that of a file with a digest.
+fn open_with_digest(path: &Path, skip: bool) -> Result<(File, u64, [u8; DIGEST_LEN]), Error> {
     let mut file = File::open(path).map_err(read_error("open", path))?;
     let len = file.metadata().map_err(read_error("stat", path))?.len();
     file.seek(SeekFrom::End(-(DIGEST_LEN as i64))).map_err(read_error("seek", path))?;
     let mut last = [0; DIGEST_LEN];
     file.read_exact(&mut last).map_err(read_error("read", path))?;
-    Ok((file, len, last))
+    if skip || has_digest(len) { Ok((file, len, last)) } else { Err(Error::DigestMissing) }
 }
 
 fn read_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
@@ -366,7 +369,7 @@ pub(crate) mod tests {
     }
 
     fn restore_silently(parameters: &Restore) -> Result<Done, Error> {
-        restore(parameters, None, &mut |_| {})
+        restore(parameters, None, &mut |_, _| {})
     }
 
     #[test]
@@ -375,17 +378,14 @@ pub(crate) mod tests {
         for wal in [None, Some(dir.path().join("wal"))] {
             let parameters = Restore { wal_dir: wal.clone(), ..parameters(dir.path()) };
             let mut seen = Vec::new();
-            let done = restore(&parameters, None, &mut |progress| seen.push(progress)).unwrap();
+            let done = restore(&parameters, None, &mut |done, total| seen.push((done, total))).unwrap();
             assert_eq!(
                 done.identity.member_id,
                 ids::member_id(&["http://127.0.0.1:2".to_owned()], "token", None)
             );
             assert_eq!(done.bumped, None);
-            assert!(
-                seen.windows(2).all(|pair| pair[0].done <= pair[1].done || pair[0].phase != pair[1].phase)
-            );
-            assert!(seen.iter().any(|p| p.phase == Phase::Check && p.done == p.total));
-            assert!(seen.last().is_some_and(|p| p.phase == Phase::Write && p.done == p.total));
+            assert!(seen.is_sorted());
+            assert!(seen.last().is_some_and(|(done, total)| done == total));
             let wal = wal.unwrap_or_else(|| parameters.data_dir.join("member").join("wal"));
             let db = parameters.data_dir.join("member").join("snap").join("db");
             let left = Restored::read(&db, &wal).unwrap();
@@ -461,6 +461,22 @@ pub(crate) mod tests {
         assert!(matches!(restore_silently(&parameters), Err(Error::Image(_))));
         assert!(!good.data_dir.exists());
         restore_silently(&Restore { snapshot: cut, skip_hash_check: true, ..good }).unwrap();
+    }
+
+    /// The database is read while its digest is checked, so it may have any damage.
+    #[test]
+    fn any_damage_is_a_wrong_digest_and_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let wal = dir.path().join("wal");
+        let parameters = Restore { wal_dir: Some(wal.clone()), ..parameters(dir.path()) };
+        let whole = fs::read(&parameters.snapshot).unwrap();
+        for at in (0..whole.len()).filter(|at| at % 4096 < 48 && at % 3 == 0) {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 0x80;
+            fs::write(&parameters.snapshot, damaged).unwrap();
+            assert!(matches!(restore_silently(&parameters), Err(Error::DigestMismatch { .. })), "byte {at}");
+            assert!(!parameters.data_dir.exists() && !wal.exists(), "byte {at}");
+        }
     }
 
     /// After a killed restore, no member starts on the directory, not even as a new member.
