@@ -13,7 +13,7 @@ use tests::{Program, Shape};
 /// Compares our server with etcd under the same load. Programs: `ETCD_BIN` and `REAL_ETCD_BIN`.
 #[derive(Debug, Parser)]
 pub struct Args {
-    /// Turns of each case on each member.
+    /// Turns of each case on each member; with --breadth, only of the cases that nearly miss a goal.
     #[arg(long, default_value_t = 3)]
     pub pairs: usize,
     /// Multiplies the number of requests in a turn; with --kubernetes, the number of objects.

@@ -20,7 +20,7 @@ pub async fn compare(etcd: Program, args: &Args) -> Result<()> {
     let mut table = Table::default();
     for case in selected {
         let began = Instant::now();
-        match Row::measure(&sides, case, &seed).await {
+        match Row::measure(&sides, case, &seed, args.pairs).await {
             Ok(row) => {
                 eprintln!("{:5.1} s {row}", began.elapsed().as_secs_f64());
                 table.rows.push(row);

@@ -66,6 +66,16 @@ pub(crate) struct Costs {
 }
 
 impl Costs {
+    /// At each size, the turn with the median CPU time.
+    fn median(turns: &[Self]) -> Self {
+        let at = |size: fn(&Self) -> Cost| {
+            let mut costs = Vec::from_iter(turns.iter().map(size));
+            costs.sort_by(|a, b| a.cpu_s.total_cmp(&b.cpu_s));
+            costs[costs.len() / 2]
+        };
+        Self { usual: at(|turn| turn.usual), larger: at(|turn| turn.larger) }
+    }
+
     /// The CPU time at the larger size, divided by that at the usual size.
     fn growth(&self) -> f64 {
         self.larger.cpu_s / self.usual.cpu_s

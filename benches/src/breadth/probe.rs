@@ -27,6 +27,8 @@ const CALLS_MIN: u32 = 2;
 /// A member is idle if it uses less than [`IDLE_CPU`] within this time. etcd commits its writes every 100 ms.
 const IDLE: Duration = Duration::from_millis(110);
 const IDLE_CPU: Duration = Duration::from_millis(5);
+/// Our member adds writes to its copy in etcd's format within this time. An operation must not pay that for the prepared keys.
+const COPY_DELAY: Duration = Duration::from_millis(1100);
 
 /// The resources that one operation needs.
 #[derive(Clone, Copy, Default)]
@@ -94,6 +96,7 @@ impl Probe {
 
     /// The cost of an operation on the idle member, including the work that the member does afterwards.
     pub(super) async fn once(&self, operation: impl Future<Output = Result<()>>) -> Result<Cost> {
+        tokio::time::sleep(COPY_DELAY).await;
         wait_idle(pid(&self.member)?).await?;
         self.immediately(operation).await
     }

@@ -15,6 +15,8 @@ const NOTICEABLE_S: f64 = 0.01;
 const MEDIAN_MAX: f64 = 0.4;
 /// The goal for the growth of our CPU time.
 const GROWTH_MAX: f64 = 12.0;
+/// A row is measured again if it reaches this part of the limit for its ratio or its growth.
+const NEAR_LIMIT: f64 = 0.8;
 
 const HEAD: &str = "| case | N | CPU, ms | etcd | ratio | at 10 N: CPU, ms | etcd | ratio | proxy or tool alone \
                     | memory, MiB | etcd | growth | etcd |\n\
@@ -30,14 +32,26 @@ pub struct Row {
 }
 
 impl Row {
-    /// Runs a case. The first side is ours, and the second is etcd's.
+    /// Runs a case. The first side is ours, and the second is etcd's. A case that nearly misses a goal gets this many turns,
+    /// and the row has their medians.
     ///
     /// # Errors
     /// When a process does not start, a request fails, or an answer is wrong.
-    pub async fn measure(sides: &[Side; 2], case: Case, seed: &Seed) -> Result<Self> {
+    pub async fn measure(sides: &[Side; 2], case: Case, seed: &Seed, turns: usize) -> Result<Self> {
         let costs = measure(sides, case, seed).await?;
         let draw = seed.draw(case);
-        Ok(Self { case, size: draw.size, value_len: draw.value_len, ours: costs[0], etcd: costs[1] })
+        let first = Self { case, size: draw.size, value_len: draw.value_len, ours: costs[0], etcd: costs[1] };
+        if first.worst_ratio() < NEAR_LIMIT && first.ours.growth() < NEAR_LIMIT * GROWTH_MAX {
+            return Ok(first);
+        }
+        let mut ours = vec![first.ours];
+        let mut etcd = vec![first.etcd];
+        for _ in 1..turns {
+            let costs = measure(sides, case, seed).await?;
+            ours.push(costs[0]);
+            etcd.push(costs[1]);
+        }
+        Ok(Self { ours: Costs::median(&ours), etcd: Costs::median(&etcd), ..first })
     }
 
     /// A CPU time of both stores, at the usual and at the larger size.
