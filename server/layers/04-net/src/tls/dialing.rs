@@ -62,11 +62,11 @@ impl Connector {
         let ca = non_empty(&flags.peer_trusted_ca_file);
         let verifier = if files.as_ref().is_some_and(|files| files.self_signed) {
             Verifier::accepting_all(&provider)
-        } else {
-            let file = ca.clone();
-            let trusted =
-                reload::FromFiles::new(ca.iter().cloned().collect(), move || roots(file.as_deref()))?;
+        } else if let Some(file) = ca.clone() {
+            let trusted = reload::FromFiles::new(vec![file.clone()], move || verify::roots(&file))?;
             Verifier::following(trusted, &provider).restricted(peer_names(config)?)
+        } else {
+            Verifier::following(verify::SystemRoots::default(), &provider).restricted(peer_names(config)?)
         };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&ciphers.versions())

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use rustls::crypto::CryptoProvider;
@@ -95,6 +95,16 @@ impl Restriction for RevocationList {
 impl RootSource for FromFiles<Roots> {
     fn roots(&self) -> Arc<Roots> {
         self.current()
+    }
+}
+
+/// The CA certificates of the system, which the first handshake reads. Most members never need them.
+#[derive(Debug, Default)]
+pub struct SystemRoots(OnceLock<Arc<Roots>>);
+
+impl RootSource for SystemRoots {
+    fn roots(&self) -> Arc<Roots> {
+        Arc::clone(self.0.get_or_init(|| Arc::new(system_roots())))
     }
 }
 
