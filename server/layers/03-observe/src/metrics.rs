@@ -13,11 +13,8 @@ pub mod process;
 mod server;
 mod storage;
 
-use std::io::Write;
 use std::sync::LazyLock;
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use prometheus::{Encoder, Registry, TextEncoder};
 
 pub use self::grpc::Grpc;
@@ -29,12 +26,6 @@ pub use self::storage::{CompactionObserver, Storage};
 
 /// The metrics of this process.
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
-
-/// Compresses the text of the metrics for a scraper that accepts gzip.
-pub fn gzip(text: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(text).and_then(|()| encoder.finish()).expect("a vector takes all bytes")
-}
 
 /// All groups of metrics, and their registry.
 pub struct Metrics {

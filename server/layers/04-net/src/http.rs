@@ -26,7 +26,7 @@ use http::header::{
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use observe::hidden;
-use observe::metrics::{self, METRICS};
+use observe::metrics::METRICS;
 use proto::etcdserverpb as pb;
 use tokio::sync::{Mutex, oneshot};
 use tokio_rustls::server::TlsStream;
@@ -319,7 +319,7 @@ async fn route<B>(request: &Request<B>, context: &HttpContext, visitor: &Visitor
             let compresses = accepts_gzip(request.headers());
             let body = render_on_thread(move || {
                 let text = scrape(&*health, shows_names);
-                if compresses { metrics::gzip(&text) } else { text }
+                if compresses { observe::gzip::compress(&text) } else { text }
             });
             let mut response =
                 respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body.await);

@@ -1,10 +1,6 @@
 //! The format of `go tool pprof`.
 
-use std::io::Write;
-
 use base::clock::unix_time;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use prost::Message;
 use proto::pprof::{Function, Line, Location, Mapping, Profile, Sample, ValueType};
 
@@ -56,8 +52,6 @@ impl Writer {
 
     /// The complete file.
     pub(super) fn finish(self) -> Vec<u8> {
-        let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
-        compressed.write_all(&self.0.encode_to_vec()).expect("a vector takes all bytes");
-        compressed.finish().expect("a vector takes all bytes")
+        crate::gzip::compress(&self.0.encode_to_vec())
     }
 }
