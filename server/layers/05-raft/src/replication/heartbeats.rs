@@ -226,17 +226,13 @@ impl Heartbeats {
         let sent = *awaited.insert(Sent { term, round, at: Instant::now() });
         let transport = transports.current();
         stream.take_if(|stream| !stream.is_open() || !stream.goes_over(transport, &link));
-        let stream = stream.get_or_insert_with(|| self.open(transports, Arc::clone(transport), link));
+        let stream = stream.get_or_insert_with(|| self.open(transports, link));
         // If the stream has just failed, a later heartbeat opens a new one.
         stream.heartbeats.try_send(Heartbeat { request, fingerprints, sent }).ok();
     }
 
-    fn open(
-        self: &Arc<Self>,
-        transports: &Arc<Transports>,
-        transport: Arc<dyn Transport>,
-        link: Arc<Link>,
-    ) -> Stream {
+    fn open(self: &Arc<Self>, transports: &Arc<Transports>, link: Arc<Link>) -> Stream {
+        let transport = Arc::clone(transports.current());
         let (heartbeats, receiver) = mpsc::channel(WAITING_MAX);
         let this = Arc::clone(self);
         let transports = Arc::clone(transports);
