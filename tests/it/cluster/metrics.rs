@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest, PutRequest,
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest, HashRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest,
 };
 use tests::{Cluster, eventually, http};
 
@@ -146,4 +147,22 @@ async fn heartbeats_that_come_late_are_counted() -> Result<()> {
     ensure!(cluster[leader].log().contains("leader failed to send out heartbeat on time"));
     ensure!(cluster.leader().await? == leader, "it is still the leader");
     cluster.finish().await
+}
+
+/// Regression: the metric counted keys. etcd counts each `DeleteRange`, and each key of a revoked lease.
+#[tokio::test]
+async fn deletes_are_counted_as_operations() -> Result<()> {
+    let member = tests::Member::start(tests::Program::ours()).await?;
+    let mut client = member.connect().await?;
+    client.lease.lease_grant(LeaseGrantRequest { ttl: 600, id: 7 }).await?;
+    for (key, lease) in [("a1", 0), ("a2", 0), ("a3", 0), ("a4", 0), ("b1", 7), ("b2", 7)] {
+        client.kv.put(PutRequest { key: key.into(), lease, ..Default::default() }).await?;
+    }
+    for deleted in [4, 0] {
+        let request = DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: false };
+        assert_eq!(client.kv.delete_range(request).await?.get_ref().deleted, deleted);
+    }
+    client.lease.lease_revoke(LeaseRevokeRequest { id: 7 }).await?;
+    assert_eq!(member.metric("etcd_mvcc_delete_total")? as u64, 4);
+    Ok(())
 }

@@ -67,20 +67,14 @@ impl ApplySink for Sink {
 fn count(blocks: &[Block]) {
     let mut puts = 0;
     let mut put_bytes = 0;
-    let mut deletes = 0;
-    for event in blocks.iter().flat_map(|block| &block.events) {
-        if event.delete {
-            deletes += 1;
-        } else {
-            puts += 1;
-            put_bytes += event.kv.len();
-        }
+    for put in blocks.iter().flat_map(|block| &block.events).filter(|event| !event.delete) {
+        puts += 1;
+        put_bytes += put.kv.len();
     }
     let txns = blocks.iter().filter(|block| block.events.len() > 1).count();
     let storage = &METRICS.storage;
     storage.puts.inc_by(puts);
     storage.put_bytes.add(put_bytes as i64);
-    storage.deletes.inc_by(deletes);
     storage.txns.inc_by(txns as u64);
 }
 

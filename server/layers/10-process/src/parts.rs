@@ -19,7 +19,7 @@ use node::{Node, Prefixes, Settings, Sink};
 use numbering::LogIndex;
 use objects::{Keys, Store};
 use observe::audit::AuditLog;
-use observe::metrics::CompactionObserver;
+use observe::metrics::{CompactionObserver, METRICS};
 use proto::command::EtcdEntry;
 use raft::{Fence, Opened, Raft, RaftConfig, Timeouts, etcd};
 use recovery::Covered;
@@ -258,6 +258,10 @@ pub(super) struct StateObserver {
 }
 
 impl state::Observer for StateObserver {
+    fn delete_executed(&self) {
+        METRICS.storage.deletes.inc();
+    }
+
     fn damaged(&self, fault: &state::Fault) {
         if let Some(fence) = self.fence.get() {
             fence.raise(Cause::Damage, fault);

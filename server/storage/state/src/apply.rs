@@ -467,6 +467,7 @@ impl State {
             }
             if !mutants::on(Mutant::LeaseLeavesKeys) {
                 txn::delete(&mut self.mvcc, key.clone())?;
+                self.mvcc.observer.delete_executed();
             }
             debug_assert!(!matches!(self.mvcc.lookup(&key), Ok(Some(_))), "no key outlives its lease");
         }

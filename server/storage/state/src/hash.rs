@@ -87,7 +87,7 @@ fn kept(view: &View, revision: i64) -> Result<Vec<Revision>, Fault> {
     view.live_since_compaction(newest_at)
 }
 
-/// Whether a key is live at a revision. For etcd, a key that this revision has deleted and put again is not live.
+/// True if a key is live at a revision. For etcd, a key that this revision has deleted and put again is not live.
 fn has_live_key(view: &View, revision: i64) -> Result<bool, Fault> {
     let deleted = deleted_at(view, revision)?;
     // The range includes the empty key. Clients cannot write it, but a restore that raises the revision does.

@@ -212,18 +212,15 @@ pub(crate) fn attached(storage: &Storage, id: LeaseId) -> Result<Vec<Bytes>, Fau
     attached_from(storage, id, &[]).take_while(|_| is_wanted()).collect()
 }
 
-/// The first key that is attached to a lease and not less than `from`. Rows that are not committed yet are missing.
-pub(crate) fn first_attached(storage: &Storage, id: LeaseId, from: &[u8]) -> Result<Option<Bytes>, Fault> {
-    attached_from(storage, id, from).next().transpose()
-}
-
 /// The first key of a range that is attached to a lease. If the range has none, the result is a key behind the range at
 /// which a search can continue, or `None` if no later key is attached either. Rows that are not committed yet are missing.
 ///
 /// Each key that a lease has lost leaves a deleted row until RocksDB merges it away. A search steps over only a few such
 /// rows behind its range.
 pub(crate) fn seek(storage: &Storage, id: LeaseId, keys: &KeyRange) -> Result<Option<Bytes>, Fault> {
-    let KeyRange::Span { start, end } = keys else { return first_attached(storage, id, keys.start()) };
+    let KeyRange::Span { start, end } = keys else {
+        return attached_from(storage, id, keys.start()).next().transpose();
+    };
     let first = attached_key(id, start);
     match storage.peek(Column::Lease, &first, &attached_end(id), DELETED_ROWS_MAX)? {
         Peeked::Key(row) => Ok(Some(key_in(&row))),
@@ -407,7 +404,10 @@ mod tests {
         state.storage.write(batch).expect("written");
         for id in ids {
             assert_eq!(attached(&state.storage, LeaseId::new(id)).expect("read"), [id.to_string()]);
-            assert_eq!(first_attached(&state.storage, LeaseId::new(id), b"z").expect("read"), None);
+            assert_eq!(
+                seek(&state.storage, LeaseId::new(id), &KeyRange::From("z".into())).expect("read"),
+                None
+            );
         }
     }
 

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use crate::Fault;
 
-/// Receives events of the compaction thread, and learns of damage.
+/// Receives events of the compaction thread, and learns of deletes and of damage.
 pub trait Observer: std::fmt::Debug + Send + Sync {
     /// A checksum of the current state has failed for the first time. Runs before the read returns the fault.
     fn damaged(&self, _fault: &Fault) {}
+    /// A command has executed a `DeleteRange`, for any number of keys. As in etcd, a revoked lease has one for each of its keys.
+    fn delete_executed(&self) {}
     /// One step has deleted this number of records. Commands waited for this time.
     fn compaction_step(&self, records: usize, took: Duration);
     /// A compaction has deleted all records that it made unreachable. The time includes the pauses between its steps.

@@ -122,14 +122,6 @@ impl Reader {
         lease::attached(&self.source.load_full().storage, id)
     }
 
-    /// The first key that is attached to a lease and not less than `from`.
-    ///
-    /// # Errors
-    /// If RocksDB cannot read.
-    pub fn first_lease_key(&self, id: LeaseId, from: &[u8]) -> Result<Option<Bytes>, Fault> {
-        lease::first_attached(&self.source.load_full().storage, id, from)
-    }
-
     /// The first key of a range that is attached to a lease. If the range has none, the result is a key behind the range at
     /// which a search can continue, or `None` if no later key is attached either.
     ///

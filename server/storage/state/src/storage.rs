@@ -44,6 +44,9 @@ const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const SMALL_FILE_BYTES: usize = 1 << 20;
 /// So many adjacent small files are merged.
 const SMALL_FILES_MAX: usize = 32;
+/// The threads that open table files. RocksDB starts them anew for each column; with its default of 16, that is a third of the CPU
+/// time of a start.
+const OPENING_THREADS: i32 = 2;
 /// How often the code checks whether a replaced database is still in use.
 const RETIRE_POLL: Duration = Duration::from_millis(50);
 
@@ -191,6 +194,7 @@ impl Storage {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         options.set_max_background_jobs((cores / 2).clamp(2, 8) as i32);
         options.set_max_open_files(memory.open_files_max);
+        options.set_max_file_opening_threads(OPENING_THREADS);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 << 20);
         // The default is 1 GiB. The list of the live files reaches this size only at 20,000 files. With a percentage above 0,
@@ -218,6 +222,7 @@ impl Storage {
         crate::manifest::check_types(dir)?;
         let mut options = rocksdb::Options::default();
         options.set_max_open_files(open_files_max);
+        options.set_max_file_opening_threads(OPENING_THREADS);
         options.set_allow_concurrent_memtable_write(false);
         let cache = Cache::new_lru_cache(1 << 20);
         let columns = COLUMNS.map(|(column, name)| {

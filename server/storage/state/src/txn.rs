@@ -217,6 +217,7 @@ fn execute_delete(
     mvcc: &mut Mvcc,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, Fault> {
+    mvcc.observer.delete_executed();
     let mut response = pb::DeleteRangeResponse::default();
     match KeyRange::parse(request.key, request.range_end) {
         KeyRange::Single(key) => {
@@ -228,12 +229,15 @@ fn execute_delete(
             }
         }
         range => {
-            for (key, record) in mvcc.live(&range)? {
+            let live = mvcc.live(&range)?;
+            if request.prev_kv {
+                let revisions = Vec::from_iter(live.iter().map(|(_, record)| record.modified));
+                response.prev_kvs =
+                    mvcc.rows(&revisions)?.into_iter().map(decode).collect::<Result<_, _>>()?;
+            }
+            response.deleted = live.len() as i64;
+            for (key, _) in live {
                 delete(mvcc, key)?;
-                response.deleted += 1;
-                if request.prev_kv {
-                    response.prev_kvs.push(row(mvcc, &record)?);
-                }
             }
         }
     }

@@ -178,7 +178,7 @@ impl Users {
     /// [`Reader::seek_lease_key`](crate::Reader::seek_lease_key).
     ///
     /// # Errors
-    /// Those of `seek`. The inner `Result` is an error if the caller may not access a key.
+    /// If `seek` fails. The inner `Result` is an error if the caller may not access a key.
     pub fn check_lease<E>(
         &self,
         caller: &Caller,

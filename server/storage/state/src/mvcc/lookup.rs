@@ -203,7 +203,7 @@ impl Lookup<'_> {
         Ok(count)
     }
 
-    /// Whether the key at a position of a page is live at a revision.
+    /// True if the key at a position of a page is live at a revision.
     fn is_live(self, page: &Page, at: usize, revision: i64) -> Result<bool, Fault> {
         let newest = Entry::decode_for(page.entry(at), i64::MAX)?;
         // A key is live at all revisions since its creation. For a key that changes often, this saves a search in the

@@ -19,7 +19,7 @@ pub(super) const KEYS_MAX: usize = 128;
 /// … and so is one with more bytes than this.
 const BYTES_MAX: usize = 32 << 10;
 
-/// Whether an import adds a further key to a page with so many keys and bytes. It leaves a quarter free for later keys.
+/// True if an import adds a further key to a page with so many keys and bytes. It leaves a quarter free for later keys.
 pub(super) fn has_room(keys: usize, bytes: usize) -> bool {
     keys < KEYS_MAX * 3 / 4 && bytes < BYTES_MAX * 3 / 4
 }

@@ -32,7 +32,7 @@ use super::state_row::{StateRow, finished};
 use super::usage::Usages;
 use super::view::{Shared, Snapshot, View, Views, check_revision};
 use crate::storage::{Batch, Column, Storage};
-use crate::{Block, EntryHash, Event, Fault, KeyRange, LogId, Options, Refusal, Revision};
+use crate::{Block, EntryHash, Event, Fault, KeyRange, LogId, Observer, Options, Refusal, Revision};
 
 /// A group of commands reserves memory for as many keys as the last one had, but for no more than this.
 const RESERVED_MAX: usize = 1024;
@@ -54,6 +54,7 @@ pub struct Mvcc {
     pub(super) usages: Usages,
     /// See [`Mvcc::take_uncompacted`].
     uncompacted: Vec<View>,
+    pub(crate) observer: Arc<dyn Observer>,
 }
 
 impl Mvcc {
@@ -112,6 +113,7 @@ impl Mvcc {
             group_len: Default::default(),
             usages: Default::default(),
             uncompacted: Vec::new(),
+            observer: options.observer.clone(),
         };
         Ok((mvcc, views))
     }
@@ -206,6 +208,14 @@ impl Mvcc {
         }
         // No epoch is needed: rows that the writer can read are not deleted before its next commit.
         Ok(self.shared.fetch(&self.shared.storage, &[revision])?.remove(0))
+    }
+
+    /// Like [`Mvcc::row`], for many revisions. RocksDB finds them faster together.
+    pub(crate) fn rows(&self, revisions: &[Revision]) -> Result<Vec<Bytes>, Fault> {
+        let staged = |revision: &Revision| self.staged.as_ref()?.row(*revision);
+        let stored = Vec::from_iter(revisions.iter().copied().filter(|revision| staged(revision).is_none()));
+        let mut stored = self.shared.fetch(&self.shared.storage, &stored)?.into_iter();
+        Ok(revisions.iter().filter_map(|revision| staged(revision).or_else(|| stored.next())).collect())
     }
 
     /// Writes a record. Returns the previous record of the key.

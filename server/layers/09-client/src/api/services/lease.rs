@@ -1,5 +1,6 @@
 //! Grants, revokes and lists leases. Keep-alives are in [`super::keep_alive`].
 
+use bytes::Bytes;
 use node::admission::SHORT_BYTES;
 use node::peers::calls;
 use node::quota::size::LEASE_COST;
@@ -8,8 +9,8 @@ use numbering::LeaseId;
 use observe::spans;
 use proto::command::command::Op;
 use proto::etcdserverpb as pb;
-use state::Response;
 use state::auth::Access;
+use state::{KeyRange, Response};
 
 use crate::api::call::timing;
 
@@ -68,13 +69,13 @@ pub async fn time_to_live(
 
 /// True if the lease has many keys, or long ones. False if this member does not know the lease.
 fn has_many_keys(node: &Node, id: i64) -> Result<bool, Failure> {
-    let mut from = Vec::new();
+    let mut later = KeyRange::From(Bytes::new());
     let mut bytes = 0;
     for _ in 0..FEW_KEYS {
-        let Some(key) = node.reader().first_lease_key(LeaseId::new(id), &from).map_err(read_failure)? else {
+        let Some(key) = node.reader().seek_lease_key(LeaseId::new(id), &later).map_err(read_failure)? else {
             return Ok(bytes > SHORT_BYTES);
         };
-        from = [&key[..], &[0]].concat();
+        later = KeyRange::From([&key[..], &[0]].concat().into());
         bytes += key.len();
     }
     Ok(true)
