@@ -87,7 +87,8 @@ async fn finds_a_member_that_has_founded_its_own_cluster() -> Result<()> {
         let examination = examine(&cluster.endpoints()[0], &[])?;
         let report = format!("{:#}", examination.report);
         ensure!(examination.troubles()? == ["fault settings m2"], "{report}");
-        ensure!(report.contains("check its --initial-cluster"), "{report}");
+        ensure!(report.contains("--initial-cluster") && report.contains("have run a restore"), "{report}");
+        ensure!(!report.contains("--cacert"), "{report}");
         Ok(())
     })
     .await?;

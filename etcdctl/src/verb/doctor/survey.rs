@@ -217,6 +217,7 @@ async fn ask_others(
         let contact = contact.get_or_insert_with(|| others.next().expect("one for each missing member"));
         if let Some(reason) = mismatch(&contact.member, header.unwrap_or_default().cluster_id, member.id) {
             *contact = Contact::without_status(contact.member.endpoint.clone(), State::NotReachable, reason);
+            contact.member.has_met_other_member = true;
         }
         contact.member.id = member.id;
         contact.member.is_listed = true;
@@ -260,13 +261,9 @@ fn has_url(members: &[pb::Member], endpoint: &str) -> bool {
 fn mismatch(answered: &Member, cluster_id: u64, member_id: u64) -> Option<String> {
     let its_cluster = answered.status.value()?.header?.cluster_id;
     if its_cluster != cluster_id {
-        return Some(format!(
-            "a member of the cluster {its_cluster:x} answers there, not of {cluster_id:x}: check its --initial-cluster and \
-             --data-dir, and keep clients away from it"
-        ));
+        return Some(format!("a member of the cluster {its_cluster:x} answers there, not of {cluster_id:x}"));
     }
-    (answered.id != member_id)
-        .then(|| "another member answers there: check --advertise-client-urls, and that all hosts or none have run a restore".to_owned())
+    (answered.id != member_id).then(|| "another member answers there".to_owned())
 }
 
 fn without_scheme(url: &str) -> &str {

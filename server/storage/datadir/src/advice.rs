@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::layout::Places;
 
 /// Advice for a member that was removed from its cluster.
-pub const IF_REMOVED: &str = "to join again, rename the data directory, add a new member with `etcdctl member add`, and start it with --initial-cluster-state=existing; if the cluster is lost and this is the last copy of its data, start once with --force-new-cluster";
+pub const IF_REMOVED: &str = "to join again, run `etcdctl member join` on this host, or else rename the data directory, add a new member with `etcdctl member add`, and start it with --initial-cluster-state=existing; if the cluster is lost and this is the last copy of its data, start once with --force-new-cluster";
 
 /// Advice for a member that has lost a part of its log.
 pub const IF_MAJORITY_LOST: &str = "a repair needs a majority without this member: if most members have such a fault, start the sound member with the longest log once with --force-new-cluster, see /usr/share/quorate/server/docs/runbooks.md#the-majority-is-lost";

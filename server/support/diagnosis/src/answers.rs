@@ -4,7 +4,7 @@
 //! directory of any member may be the last copy of the data.
 
 use crate::text::{list, member_add, printable, time};
-use crate::{Cluster, Finding, Member, Observer, State, outage};
+use crate::{Cluster, Finding, Member, OTHER_HISTORY, Observer, State, outage};
 
 /// After this time without an answer, a member is probably lost, in seconds.
 pub const GONE_SECONDS: f64 = 3600.0;
@@ -197,6 +197,12 @@ fn not_reachable(cluster: &Cluster, member: &Member) -> Finding {
         let fact = format!("This member cannot call {}: {}", with_address(member), reason(member));
         let advice = "Check the network between these two members, and their logs.";
         return Finding::fault("peer", fact, advice).run([LOG]);
+    }
+    if member.has_met_other_member {
+        let fact = format!("{} is not at its URL: {}", with_address(member), reason(member));
+        let advice = "Keep clients away from that server. Check that all hosts or none have run a restore. On that host, check \
+                      --initial-cluster, --data-dir and --advertise-client-urls.";
+        return Finding::fault("settings", fact, advice).see(OTHER_HISTORY);
     }
     let fact = format!("{} cannot be reached with these settings: {}", with_address(member), reason(member));
     if member.has_met_expired_certificate {

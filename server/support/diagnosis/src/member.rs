@@ -34,6 +34,8 @@ pub struct Member {
     pub state_without_status: State,
     /// True if the connection has failed at the dates of its certificate, or of the observer's.
     pub has_met_expired_certificate: bool,
+    /// True if a server with another member ID or cluster ID has answered at its URL.
+    pub has_met_other_member: bool,
     /// True if it has refused its report to the observer's user.
     pub has_refused_user: bool,
     /// The reason why some or all of its checks did not run.
