@@ -234,7 +234,7 @@ func TestChartNameCannotChange(t *testing.T) {
 func TestChartIsASubchart(t *testing.T) {
 	helm, parent := binary(t, "HELM_BIN"), t.TempDir()
 	must(t, os.CopyFS(filepath.Join(parent, "charts/quorate"), os.DirFS(chart)))
-	dependency := "{apiVersion: v2, name: app, version: 1.0.0, dependencies: [{name: quorate, version: 1.0.0-rc.2, condition: quorate.enabled}]}"
+	dependency := "{apiVersion: v2, name: app, version: 1.0.0, dependencies: [{name: quorate, version: 1.0.0-rc.3, condition: quorate.enabled}]}"
 	must(t, os.WriteFile(filepath.Join(parent, "Chart.yaml"), []byte(dependency), 0o644))
 	if !bytes.Contains(run(t, helm, "template", parent, "--set=quorate.enabled=true,quorate.image=a"), []byte("kind: StatefulSet")) {
 		t.Error("the members are missing")

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	image = "localhost/quorate/etcd:v1.0.0-rc.2"
+	image = "localhost/quorate/etcd:v1.0.0-rc.3"
 	// patience only ends a test that hangs.
 	patience = 6 * time.Minute
 )

@@ -97,7 +97,7 @@ func TestKubeadmCluster(t *testing.T) {
 
 	t.Log("upgrade Quorate with kubeadm 1.34")
 	hosts(t, "load", "localhost/quorate/etcd:v1.0.0", variable(t, "IMAGE_ARCHIVE"))
-	n1.run(s.block("kubeadm-config", "v1.0.0-rc.2", "v1.0.0"))
+	n1.run(s.block("kubeadm-config", "v1.0.0-rc.3", "v1.0.0"))
 	s.upgrade("kubeadm", "localhost/quorate/etcd:v1.0.0")
 
 	t.Log("replace a dead member")
@@ -128,7 +128,7 @@ func TestKubeadmCluster(t *testing.T) {
 	t.Log("upgrade Quorate with kubeadm 1.37, which opens each entry of the directory")
 	install(t, "KUBEADM_BIN", "kubeadm")
 	hosts(t, "load", "localhost/quorate/etcd:v1.0.1", variable(t, "IMAGE_ARCHIVE"))
-	n1.run(s.block("kubeadm-config", "v1.0.0-rc.2", "v1.0.1"))
+	n1.run(s.block("kubeadm-config", "v1.0.0-rc.3", "v1.0.1"))
 	// This kubeadm manages no Kubernetes 1.34, so those programs get its version as their tag.
 	n2.run("for name in kube-{apiserver,controller-manager,scheduler}; do ctr -n k8s.io images tag registry.k8s.io/$name:v1.3{4,7}.3; done")
 	n1.run("kubectl -n kube-system get configmap kubeadm-config -o yaml | sed s/v1.34.3/v1.37.3/ | kubectl replace -f -")

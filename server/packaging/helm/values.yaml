@@ -1,6 +1,6 @@
 # The guide is server/docs/helm.md.
 
-# The image, such as registry.example.com/quorate:v1.0.0-rc.2. `server/packaging/release` makes one.
+# The image, such as registry.example.com/quorate:v1.0.0-rc.3. `server/packaging/release` makes one.
 image: ""
 imagePullSecrets: []
 # The name of the StatefulSet and of the Service for clients. Default: RELEASE-etcd. It cannot change.

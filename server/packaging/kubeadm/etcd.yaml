@@ -4,6 +4,6 @@ spec:
   containers:
     - name: etcd
       # `kubeadm upgrade` reads the tag as a version.
-      image: localhost/quorate/etcd:v1.0.0-rc.2
+      image: localhost/quorate/etcd:v1.0.0-rc.3
       # The image is loaded on the host, not pulled.
       imagePullPolicy: Never
