@@ -146,6 +146,13 @@ pub fn convert(
         places = dir.recreate_dirs()?;
         made = state::snapshot::restore(options, &image, &order, &mut progress(&image, report));
     }
+    if let Some(error) = made.as_ref().err().filter(|error| state::error::is_full_disk(error)) {
+        bail!(
+            "take over {}: {error}; the conversion needs room for a second copy of these {} bytes: enlarge the disk, and start again",
+            db.display(),
+            image.image_len()
+        );
+    }
     let state = made.with_context(|| format!("take over {}", db.display()))?;
     if state.keys_without_lease > 0 {
         warn!(keys = state.keys_without_lease, "keys are attached to leases that the snapshot does not have");
