@@ -21,6 +21,7 @@ use tests::{Client, Member, Options, Program, eventually, skipped};
 
 use crate::database_file::{database, until_copied};
 use crate::program;
+use crate::watch::{Stream, watch};
 
 /// A small file system. It is unmounted when the test ends.
 struct Disk {
@@ -415,4 +416,34 @@ async fn a_full_disk_ends_a_first_start_that_waits_for_a_flush() -> Result<()> {
         ensure!(error.contains("ended with") && error.to_lowercase().contains("no space left"), "{error}");
     }
     Ok(())
+}
+
+/// Regression: the history that a slow watcher needed filled the disk, and the member refused all puts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_disk_keeps_no_compacted_history_for_a_watcher() -> Result<()> {
+    let Some(disk) = Disk::mount(500)? else {
+        skipped("a full disk", "tmpfs cannot be mounted here");
+        return Ok(());
+    };
+    let mut options = Options::new(program());
+    options.data_dir = Some(disk.path());
+    let member = Member::start_with(options).await?;
+    let mut writer = member.connect().await?;
+    let mut stream = Stream::open(&member.connect().await?, watch("import")).await?;
+    ensure!(stream.next().await?.created);
+    let mut revision = 0;
+    for _ in 0..40 {
+        revision = writer.put("import", vec![0; 500_000]).await?.revision;
+    }
+    disk.squeeze_to(&member, 40).await?;
+    writer.kv.compact(CompactionRequest { revision, physical: true }).await?;
+    let mut events = 0;
+    while events < 40 {
+        let response = stream.next().await?;
+        if response.canceled {
+            return Ok(());
+        }
+        events += response.events.len();
+    }
+    anyhow::bail!("the member has kept the history")
 }

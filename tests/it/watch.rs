@@ -19,7 +19,7 @@ use crate::program;
 /// How long to wait for a response. A member may be slow, but not stuck.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-struct Stream {
+pub struct Stream {
     requests: mpsc::Sender<WatchRequest>,
     answers: Streaming<WatchResponse>,
 }
@@ -27,7 +27,7 @@ struct Stream {
 impl Stream {
     /// Opens a stream with its first watch. Before the first request a server may send nothing, not even the headers of
     /// the response.
-    async fn open(client: &Client, first: WatchCreateRequest) -> Result<Stream> {
+    pub async fn open(client: &Client, first: WatchCreateRequest) -> Result<Stream> {
         // Space for the requests that a test sends before it reads.
         let (requests, receiver) = mpsc::channel(1_000);
         requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(first)) }).await?;
@@ -40,13 +40,13 @@ impl Stream {
         Ok(self.requests.send(request).await?)
     }
 
-    async fn next(&mut self) -> Result<WatchResponse> {
+    pub async fn next(&mut self) -> Result<WatchResponse> {
         let answer = tokio::time::timeout(PATIENCE, self.answers.message()).await.context("no response")?;
         answer?.context("the stream ended")
     }
 }
 
-fn watch(key: impl Into<Vec<u8>>) -> WatchCreateRequest {
+pub fn watch(key: impl Into<Vec<u8>>) -> WatchCreateRequest {
     WatchCreateRequest { key: key.into().into(), ..WatchCreateRequest::default() }
 }
 

@@ -57,12 +57,18 @@ impl Hub {
             blocks.is_sorted_by(|one, next| one.revision < next.revision),
             "revisions come in order"
         );
+        self.shared.grace.count(&blocks);
         direct::publish(&self.shared, blocks);
     }
 
     /// Takes a view from before the store's last compaction. The future holds it while lagging watchers need its events.
     pub fn keep(&self, uncompacted: Box<dyn View>) -> impl Future<Output = ()> + Send + 'static {
         grace::keep(self.shared.clone(), uncompacted)
+    }
+
+    /// Limits the disk space that such views may cost. With 0, none is held.
+    pub fn limit_kept_history(&self, bytes: u64) {
+        self.shared.grace.set_disk_bytes(bytes);
     }
 
     /// The store was replaced by a newer one with the same history, and views show it. Watchers read the events that

@@ -3,7 +3,8 @@
 //! ```text
 //!   free space   ample ──────► limited ──────────► short ─────────────────► none
 //!                              no longer log for   a short log, without     the reserve is freed,
-//!                              absent voters       large spare files        and then writes are refused
+//!                              absent voters       large spare files; no    and then writes are refused
+//!                                                  history for watchers
 //! ```
 //!
 //! Without room, the member answers reads, and accepts deletes, compactions and requests to disarm alarms. It refuses requests that
@@ -92,6 +93,9 @@ impl Disks {
         let state_bytes = u64::try_from(self.in_use).unwrap_or(0);
         self.room = room(self.room, least_free(), needed, state_bytes);
         self.node.raft().set_room(self.room);
+        // RocksDB needs the rest of the space to merge that history away.
+        let for_watchers = if self.room <= Room::Short { 0 } else { least_free() / 4 };
+        self.node.hub().limit_kept_history(for_watchers);
         // The log may just have freed its spare files.
         let lacks_room = least_free() < needed;
         set_full(&self.node, lacks_room || is_failing || self.reserves.iter().any(Reserve::is_disk_short));

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::grace::VIEWS_MAX;
+use super::grace;
 use super::inbox::Inbox;
 use super::request::{Deferred, Request};
 use crate::changes::budget::Budget;
@@ -35,8 +35,7 @@ pub struct Shared {
     pub counts: Arc<Mutex<Counts>>,
     /// Wakes the thread `watch-catchup` when a watcher has to catch up.
     pub behind: Notify,
-    /// Has a permit for each further view that may be kept from before a compaction.
-    pub kept_views: Arc<Semaphore>,
+    pub grace: grace::Limits,
     /// When clients that read nothing were last searched.
     stuck_checked: Mutex<Instant>,
     ended: AtomicBool,
@@ -55,7 +54,7 @@ impl Shared {
             budget,
             counts,
             behind: Notify::new(),
-            kept_views: Arc::new(Semaphore::new(VIEWS_MAX)),
+            grace: grace::Limits::new(),
             stuck_checked: Mutex::new(Instant::now()),
             ended: AtomicBool::new(false),
         }

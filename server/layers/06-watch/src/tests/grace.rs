@@ -60,6 +60,9 @@ async fn a_client_that_reads_nothing_holds_the_history_for_a_short_time() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_client_holds_it_for_longer_but_not_forever() {
     let (mut bench, mut client) = lagging(0);
+    for _ in 0..HOLD_MAX.as_secs() {
+        bench.apply(&put("k", vec![0; 2000]));
+    }
     let began = Instant::now();
     let mut kept = compact(&bench, 0);
     while tokio::time::timeout(PAUSE_MAX / 2, &mut kept).await.is_err() {
@@ -68,6 +71,32 @@ async fn a_slow_client_holds_it_for_longer_but_not_forever() {
         bench.catch_up();
     }
     assert_eq!(began.elapsed().as_secs(), HOLD_MAX.as_secs());
+}
+
+/// Regression: the watch ended at the 17th compaction.
+#[tokio::test(start_paused = true)]
+async fn a_live_watcher_survives_a_compaction_after_each_change() {
+    let (mut bench, mut client) = lagging(0);
+    let mut kept = Vec::from_iter((0..BURST as i64).rev().map(|before| compact(&bench, before)));
+    kept.retain_mut(|kept| kept.now_or_never().is_none());
+    assert!(kept.len() > BURST / 2);
+    read_all(&mut bench, &mut client);
+    assert_eq!(client.watches[&0].got.len(), BURST);
+}
+
+/// Regression: one slow watcher filled the disk, and the member refused all puts.
+#[tokio::test(start_paused = true)]
+async fn the_history_goes_when_later_writes_need_its_space() {
+    let (bench, _client) = lagging(0);
+    let hub = Hub::without_threads(bench.shared.clone());
+    hub.limit_kept_history(5000);
+    let mut kept = compact(&bench, 0);
+    for is_kept in [true, true, false] {
+        hub.publish(bench.store.apply(&put("k", vec![0; 2000])).into_iter().collect());
+        assert_eq!(tokio::time::timeout(PAUSE_MAX / 8, &mut kept).await.is_err(), is_kept);
+    }
+    hub.limit_kept_history(0);
+    assert!(compact(&bench, 0).now_or_never().is_some());
 }
 
 #[tokio::test(start_paused = true)]
