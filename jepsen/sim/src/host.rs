@@ -286,6 +286,8 @@ impl Host {
         state.memory_budget = 1 << 30;
         state.rocksdb_compaction = false;
         state.compaction_sleep = Duration::ZERO;
+        // The simulation waits for each compaction, so no member could release a view meanwhile.
+        state.compaction_view_timeout = Duration::ZERO;
         let timeouts = Timeouts {
             heartbeat: Duration::from_nanos(common.plan.heartbeat),
             election: Duration::from_nanos(common.plan.election),
