@@ -44,8 +44,8 @@ const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const SMALL_FILE_BYTES: usize = 1 << 20;
 /// So many adjacent small files are merged.
 const SMALL_FILES_MAX: usize = 32;
-/// The threads that open table files. RocksDB starts them anew for each column; with its default of 16, that is a third of the CPU
-/// time of a start.
+/// The threads that open table files. RocksDB starts them anew for each column. With its default of 16, one start of a member
+/// creates more than 300 threads.
 const OPENING_THREADS: i32 = 2;
 /// How often the code checks whether a replaced database is still in use.
 const RETIRE_POLL: Duration = Duration::from_millis(50);
