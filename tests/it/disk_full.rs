@@ -97,6 +97,15 @@ fn fill(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// A transaction that puts this many keys of `LEN` bytes, without values.
+fn puts_of_random_keys<const LEN: usize>(rng: &mut StdRng, keys: usize, lease: i64) -> TxnRequest {
+    let success = Vec::from_iter((0..keys).map(|_| {
+        let key = rng.random::<[u8; LEN]>().to_vec().into();
+        RequestOp { request: Some(Request::RequestPut(PutRequest { key, lease, ..Default::default() })) }
+    }));
+    TxnRequest { success, ..Default::default() }
+}
+
 /// Converts the directory to format 1 of an earlier release, which had the state in another place. The next start
 /// converts it back.
 fn to_format_1(member: &Path) -> Result<()> {
@@ -227,8 +236,9 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
     let member = Member::start_with(options).await?;
     let mut client = member.connect().await?;
     let mut rng = StdRng::seed_from_u64(0);
-    for _ in 0..1_000 {
-        client.put(rng.random::<[u8; 32_000]>().to_vec(), "").await?;
+    // Each flush repeats the first key of each changed page. With longer keys, the flushes would fill the disk before a merge.
+    for _ in 0..130 {
+        client.kv.txn(puts_of_random_keys::<2_500>(&mut rng, 100, 0)).await?;
     }
     client.maintenance.defragment(DefragmentRequest {}).await?;
     // The new keys and their flushes fit. A merge with the 32 MB of old keys does not, and begins after eight flushes or a few more.
@@ -241,6 +251,8 @@ async fn a_member_refuses_writes_after_a_merge_has_found_the_disk_full() -> Resu
         }
     }
     eventually("it refuses writes although a flush would fit", || async {
+        let rocksdb_log = std::fs::read(disk.path().join("member/snap/state/db/LOG"))?;
+        ensure!(String::from_utf8_lossy(&rocksdb_log).contains("No space left"), "no merge has failed");
         ensure!(disk.free_bytes()? > 10 << 20, "the disk is full");
         client.put("k", "1").await.err().context("it accepts them")
     })
@@ -396,11 +408,7 @@ async fn a_full_disk_ends_a_first_start_that_waits_for_a_flush() -> Result<()> {
     // With a lease, more columns are written. So the write buffers fill sooner.
     let lease = client.lease.lease_grant(LeaseGrantRequest { ttl: 3_600, id: 0 }).await?.into_inner().id;
     for _ in 0..500 {
-        let success = Vec::from_iter((0..128).map(|_| {
-            let key = rng.random::<[u8; 150]>().to_vec().into();
-            RequestOp { request: Some(Request::RequestPut(PutRequest { key, lease, ..Default::default() })) }
-        }));
-        client.kv.txn(TxnRequest { success, ..Default::default() }).await?;
+        client.kv.txn(puts_of_random_keys::<150>(&mut rng, 128, lease)).await?;
     }
     let file = source.dir().join("file");
     let mut save = Command::new(Program::etcdctl());
