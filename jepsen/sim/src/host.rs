@@ -15,7 +15,6 @@ use anyhow::Context;
 use datadir::url::Url;
 use datadir::{DataDir, Founding, Identity, Places};
 use histories::{Lineage, Origin, Pedigree};
-use numbering::LogIndex;
 use parking_lot::Mutex;
 use raftlog::fake::{End, FakeDisk, Fault};
 use rand::rngs::StdRng;
@@ -23,11 +22,10 @@ use rand::{RngExt, SeedableRng};
 use server::base::simulation::{self, Work};
 use server::net::dial::Dialer;
 use server::node::{Node, Prefixes, Settings};
-use server::process::simulated::{self, ApplyObserver, Member, Parts};
+use server::process::simulated::{self, Member, Parts};
 use server::raft::{Fence, RaftConfig, Timeouts, etcd};
 use server::watch;
 use start::{Intent, List};
-use state::{Block, Entry, EntryBody, Fingerprint, LogId, Reply};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
@@ -40,6 +38,7 @@ use crate::net::{Id, Net};
 use crate::oracle::Oracle;
 use crate::plan::Plan;
 use crate::time::Nanos;
+use crate::witness::OracleWitness;
 
 /// The cluster ID.
 const CLUSTER: u64 = 0xc1;
@@ -577,58 +576,4 @@ fn listing(dir: &Path) -> std::io::Result<Vec<(PathBuf, u64)>> {
     }
     found.sort();
     Ok(found)
-}
-
-/// Reports everything that a member does to the oracle, and injects some of the deliberate bugs.
-struct OracleWitness {
-    id: Id,
-    /// `None`: the run has several histories.
-    oracle: Option<Arc<Mutex<Oracle>>>,
-    member: Weak<Mutex<Option<Member>>>,
-    mutant: Option<Mutant>,
-    sent: u64,
-    /// Whether the member was opened with existing data and has not applied a command since.
-    restarted: bool,
-}
-
-impl ApplyObserver for OracleWitness {
-    fn opened(&mut self, applied: LogId) {
-        self.restarted = applied.index > LogIndex::NONE;
-        if let Some(oracle) = &self.oracle {
-            oracle.lock().opened(self.id, applied);
-        }
-    }
-
-    fn applied(&mut self, entries: &[Entry], replies: &[Reply], fingerprints: &[(LogIndex, Fingerprint)]) {
-        if let Some(oracle) = &self.oracle {
-            oracle.lock().applied(self.id, entries, replies, fingerprints);
-        }
-    }
-
-    fn installed(&mut self, applied: LogId) {
-        let log = self.member.upgrade().and_then(|member| Some(member.lock().as_ref()?.log.clone()));
-        if let Some(oracle) = &self.oracle {
-            oracle.lock().installed(self.id, applied, log.as_ref());
-        }
-    }
-
-    fn applying(&mut self, entries: &mut [Entry]) {
-        if self.mutant == Some(Mutant::CommandSkipped)
-            && let Some(entry) = entries.iter_mut().find(|entry| matches!(entry.body, EntryBody::Command(_)))
-            && std::mem::take(&mut self.restarted)
-        {
-            entry.body = EntryBody::Blank;
-        }
-    }
-
-    fn notifying(&mut self, blocks: &mut [Block]) {
-        let before = self.sent;
-        self.sent += blocks.len() as u64;
-        if self.mutant == Some(Mutant::EventLost)
-            && before / 300 != self.sent / 300
-            && let Some(block) = blocks.last_mut()
-        {
-            block.events.clear();
-        }
-    }
 }

@@ -26,6 +26,7 @@ mod progress;
 mod resets;
 mod time;
 mod watcher;
+mod witness;
 mod world;
 
 use std::collections::BTreeMap;
