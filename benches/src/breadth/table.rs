@@ -127,7 +127,7 @@ impl Table {
         writeln!(
             f,
             "- **Above etcd's CPU time:** {slower} of the {noticeable} rows in which a store needs more than {} ms. \
-             The goal is none. Below that time, {others} further rows are above etcd's.",
+             The goal is none. Rows above etcd's below that time: {others}.",
             NOTICEABLE_S * 1e3
         )?;
         let ratios = self.rows.iter().flat_map(Row::totals).map(Times::ratio);
@@ -267,7 +267,8 @@ mod tests {
         let failed = vec![rows[0].case];
         let in_order = format!("{}\n{}\n{}\n", rows[1], rows[2], rows[0]);
         let text = Table { rows, failed }.to_string();
-        for part in [&in_order, "1 of the 1 rows", "1 further rows", "size:** 1 rows", "60.0 times", "Failed"]
+        for part in
+            [&in_order, "1 of the 1 rows", "below that time: 1.", "size:** 1 rows", "60.0 times", "Failed"]
         {
             assert!(text.contains(part), "no {part} in {text}");
         }
