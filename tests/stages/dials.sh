@@ -5,5 +5,6 @@
 
 run() {
     use_etcd || skip dials "cannot download etcd's modules"
+    use_nftables || skip dials "apt-get cannot install nftables"
     programs | each --limit 900 --only in_all_64_combinations rust --ignored
 }

@@ -5,6 +5,7 @@ count() { "${target:?}/debug/jepsen" list | sed '1,/^mutants:/d' | grep -c '^  [
 
 run() {
     local crate unchecked=()
+    use_nftables || skip mutants "apt-get cannot install nftables"
     # Uses the dependencies that were built for the tests. The last build puts the normal programs back.
     cargo build --workspace --bin etcd --examples --features server/mutants
     cp "$target/debug/etcd" "$target/debug/etcd-asserting"

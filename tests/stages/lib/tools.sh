@@ -57,6 +57,8 @@ use_moto() {
 # A real S3 server.
 use_seaweed() { SEAWEEDFS_BIN=$(type -P weed || conda_program weed seaweedfs=4.18) && export SEAWEEDFS_BIN; }
 
+use_nftables() { type nft >/dev/null 2>&1 || { apt-get -q update && apt-get install -qy --no-install-recommends nftables; }; }
+
 use_helm() { HELM_BIN=$(type -P helm || conda_program helm kubernetes-helm=4.2.0) && export HELM_BIN; }
 
 # Patroni, PostgreSQL, Vault and a control plane of Kubernetes.
