@@ -111,6 +111,32 @@ async fn a_member_with_a_vote_counts_as_joined_only_after_it_has_run() -> Result
     Ok(())
 }
 
+/// Regression: DNS lacked the name of one pod. That member continued the cluster, the two others did so too, and it never joined them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_the_others_cannot_reach_joins_them() -> Result<()> {
+    let Some(etcd) = etcd() else { return Ok(()) };
+    let mut cluster = Cluster::start(Shape::new(etcd, 3).with_network()).await?;
+    cluster.client(0).put("k", "v").await?;
+    // Of equal logs, that of the highest id is the newest.
+    let mut ids = Vec::new();
+    for at in 0..3 {
+        cluster.client(at).get("k").await?;
+        ids.push((cluster.id(at).await?, at));
+    }
+    let (_, newest) = ids.into_iter().max().context("no member")?;
+    (0..3).try_for_each(|at| cluster[at].pause())?;
+    for at in 0..3 {
+        cluster[at].kill().await?;
+    }
+    let others = cluster.others(&[newest]);
+    others.iter().for_each(|other| cluster.network().refuse(*other, newest));
+    begin_to_adopt(&mut cluster)?;
+    eventually("the others serve", || async { Ok(cluster.client(others[0]).put("k", "2").await?) }).await?;
+    cluster.network().heal();
+    eventually("it has joined them", || async { Ok(cluster.client(newest).put("k", "3").await?) }).await?;
+    cluster.finish().await
+}
+
 /// Regression: the member ignored the flag, and waited for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_member_without_its_copy_names_the_way_back() -> Result<()> {

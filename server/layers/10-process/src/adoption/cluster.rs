@@ -11,7 +11,10 @@
 //! entries, and the longest one if several logs end in this term. So a member continues only if its own log is the
 //! newest among all voters. After [`WAIT_FOR_ALL`], a majority whose data does not differ is enough: one of its logs has those entries too.
 //!
-//! A late voter could then find another majority. But the member that continues draws a new history, and serves clients only when a
+//! Each report also names the newest log that its member has reached. A member continues only if a majority names it. So it does not
+//! continue beside a majority that cannot reach it.
+//!
+//! A late voter could still find another majority. But the member that continues draws a new history, and serves clients only when a
 //! majority has joined it ([`super::copies`]). Each voter joins one history, so at most one of them ever serves.
 //!
 //! All members must find the same one, but the logs can end with different lists of members. So these count as voters
@@ -91,7 +94,7 @@ impl StoppedCluster {
     pub(super) fn new(restored: &Restored, end: &LogEnd, evidence: Evidence, is_forced: bool) -> Self {
         let Restored { cluster_id, member_id, ref members } = *restored;
         let is_voter = members.iter().any(|member| member.id == member_id && !member.is_learner);
-        let stopped = Stopped { last: end.last, is_voter, evidence, stands_back: false };
+        let stopped = Stopped { last: end.last, is_voter, evidence, stands_back: false, supports: None };
         let members = members.iter().chain(&end.removed).cloned().collect();
         Self { cluster_id, member_id, stopped, members, is_forced, takes_majority: false }
     }
@@ -109,8 +112,8 @@ impl StoppedCluster {
     pub(super) async fn decide(&mut self, dialer: &Dialer, http: &PeerHttp) -> anyhow::Result<Decision> {
         let began = Instant::now();
         let logged = Repeats::every(REPEAT);
+        http.set_adoption(self.report());
         loop {
-            http.set_adoption(self.report());
             self.takes_majority |= began.elapsed() > WAIT_FOR_ALL;
             let this = &*self;
             let others = this.members.iter().filter(|member| member.id != this.member_id);
@@ -119,11 +122,17 @@ impl StoppedCluster {
             if let Some(join) = self.join(&answers)? {
                 return Ok(join);
             }
-            match self.step(&answers)? {
+            let step = match self.step(&answers)? {
+                decided @ Step::Decided(_) => self.lacks_support(&answers).map_or(decided, Step::Wait),
+                step => step,
+            };
+            self.stopped.supports = self.favourite(&answers);
+            self.stopped.stands_back |= matches!(step, Step::StandBack(_));
+            http.set_adoption(self.report());
+            match step {
                 Step::Decided(decision) => return Ok(decision),
                 Step::StandBack(doubt) => {
                     warn!(reason = %doubt, "this member does not continue the cluster: it will get the data of a healthy member, and keeps the files of etcd");
-                    self.stopped.stands_back = true;
                     continue;
                 }
                 Step::Wait(text) | Step::Disputed(text)

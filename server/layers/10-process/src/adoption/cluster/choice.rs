@@ -27,15 +27,10 @@ impl StoppedCluster {
     /// If this member shall continue alone, but another one has newer or sounder data.
     pub(super) fn step(&self, answers: &[(&Member, Answer)]) -> anyhow::Result<Step> {
         let (reports, missing) = self.voters(answers);
-        let voters = self.members.iter().filter(|member| !member.is_learner).count().max(reports.len());
+        let voters = self.voter_count(&reports);
         let evidence: Vec<_> = reports.iter().map(|(member, report)| (member.id, &report.evidence)).collect();
         let mut verdict = judge(&evidence, voters);
-        let newest_of = |counts: &dyn Fn(&Member, &Stopped) -> bool| {
-            let counted =
-                reports.iter().filter(|(member, report)| !report.stands_back && counts(member, report));
-            newest(&counted.map(|(member, report)| (*member, report.last)).collect::<Vec<_>>())
-        };
-        let newest_trusted = newest_of(&|member, _| !verdict.distrusted.contains_key(&member.id));
+        let newest_trusted = newest_where(&reports, |member, _| !verdict.distrusted.contains_key(&member.id));
         let agreement = |report: &Stopped| report.evidence.agrees_with(&self.stopped.evidence);
         // A member that lags behind a compaction cannot be compared. Its log counts all the same.
         let is_sound = |(member, report): &&(&Member, &Stopped)| {
@@ -72,7 +67,7 @@ impl StoppedCluster {
             let is_rival = |member: &Member, report: &Stopped| {
                 !verdict.distrusted.contains_key(&member.id) && agreement(report) != Some(false)
             };
-            return match newest_of(&is_rival).filter(|newest| newest.id != self.member_id) {
+            return match newest_where(&reports, is_rival).filter(|newest| newest.id != self.member_id) {
                 Some(newest) => bail!(
                     "{} has newer data: start that member with --force-new-cluster, and this one without",
                     member_name(newest)
@@ -92,7 +87,7 @@ impl StoppedCluster {
                 disputed.map(|(member, _)| member_name(member)).collect::<Vec<_>>().join(", ")
             )));
         }
-        Ok(match (own_doubt, newest_of(&|_, _| true)) {
+        Ok(match (own_doubt, newest_where(&reports, |_, _| true)) {
             (Some(doubt), _) if !self.stopped.stands_back => Step::StandBack(doubt),
             (_, Some(newest)) if newest.id == self.member_id => continues,
             (_, Some(newest)) => {
@@ -100,6 +95,36 @@ impl StoppedCluster {
             }
             (_, None) => Step::Wait("the cluster has no voter".to_owned()),
         })
+    }
+
+    /// The member that should continue, as far as these answers show.
+    pub(super) fn favourite(&self, answers: &[(&Member, Answer)]) -> Option<u64> {
+        let (reports, _) = self.voters(answers);
+        newest_where(&reports, |_, _| true).map(|member| member.id)
+    }
+
+    /// The reason why this member must not continue yet, although it has the newest log.
+    ///
+    /// It may reach members that do not reach it, for example while DNS lacks its name. Those would continue without it, and it
+    /// would be left in a history of its own.
+    pub(super) fn lacks_support(&self, answers: &[(&Member, Answer)]) -> Option<String> {
+        let (reports, _) = self.voters(answers);
+        let is_supporter = |member: &Member, report: &Stopped| {
+            member.id == self.member_id || report.supports == Some(self.member_id)
+        };
+        let others = reports.iter().filter(|(member, report)| !is_supporter(member, report));
+        let others = Vec::from_iter(others.map(|(member, _)| member_name(member)));
+        let supporters = reports.len() - others.len();
+        (!self.is_forced && supporters < quorum(self.voter_count(&reports))).then(|| {
+            format!(
+                "waiting until {} can reach this member, which has the newest data: check the network and DNS in that direction",
+                others.join(" or ")
+            )
+        })
+    }
+
+    fn voter_count(&self, reports: &[(&Member, &Stopped)]) -> usize {
+        self.members.iter().filter(|member| !member.is_learner).count().max(reports.len())
     }
 
     /// The reports of the voters, this member included, and a text for each voter that must still report.
@@ -124,6 +149,15 @@ impl StoppedCluster {
         }
         (reports, missing)
     }
+}
+
+/// The voter with the newest log, among those that count and do not stand back.
+fn newest_where<'a>(
+    reports: &[(&'a Member, &Stopped)],
+    counts: impl Fn(&Member, &Stopped) -> bool,
+) -> Option<&'a Member> {
+    let counted = reports.iter().filter(|(member, report)| !report.stands_back && counts(member, report));
+    newest(&counted.map(|(member, report)| (*member, report.last)).collect::<Vec<_>>())
 }
 
 /// The voter with the newest log. Each voter is listed with its last entry.

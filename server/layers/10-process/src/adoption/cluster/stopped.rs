@@ -19,6 +19,8 @@ pub(super) struct Stopped {
     /// True: the member distrusts its own data, and will not continue the cluster.
     #[serde(default)]
     pub stands_back: bool,
+    /// The member with the newest log among those that it has reached in its last round.
+    pub supports: Option<u64>,
 }
 
 /// The part of this member.

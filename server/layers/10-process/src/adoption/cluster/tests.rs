@@ -56,6 +56,7 @@ fn with_data(data: char, index: u64, stands_back: bool) -> Answer {
         is_voter: true,
         evidence: evidence(data, &[]),
         stands_back,
+        supports: None,
     })
 }
 
@@ -136,6 +137,25 @@ fn after_a_wait_a_majority_with_the_same_data_is_enough() {
     );
     assert!(!continues(with_data('a', 80, false), Answer::Busy("etcd still runs".into())));
     assert!(!continues(missing(), missing()));
+}
+
+/// Regression: a member that the others could not reach continued beside them, and stayed in a history of its own.
+#[test]
+fn a_member_continues_only_if_a_majority_has_reached_it() {
+    let supporting = |supports| {
+        Answer::Stopped(Stopped { last: at(7, 80), is_voter: true, supports, ..Stopped::default() })
+    };
+    let first = cluster(1, false);
+    let reason = |second, third| first.lacks_support(&answers(&first, 2, [second, third].map(supporting)));
+    assert!(reason(Some(3), Some(3)).unwrap().starts_with("waiting until n2 or n3 can reach this member"));
+    assert!(reason(None, None).is_some(), "they have not asked yet");
+    assert_eq!(reason(Some(1), Some(3)), None);
+    let forced = cluster(1, true);
+    assert_eq!(forced.lacks_support(&answers(&forced, 2, [None, None].map(supporting))), None);
+
+    let favourite = |second, third| first.favourite(&answers(&first, 2, [second, third]));
+    assert_eq!(favourite(with_data('a', 91, false), with_data('b', 95, true)), Some(2));
+    assert_eq!(favourite(with_data('a', 80, false), Answer::Missing("no route".into())), Some(1));
 }
 
 /// The removal may be uncommitted. Then the removed member could continue too.
