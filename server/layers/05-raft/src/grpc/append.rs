@@ -25,7 +25,7 @@ use crate::transport::connections::{Connection, ConnectionKind};
 use crate::transport::link::Link;
 use crate::transport::peers::{HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER};
 use crate::transport::{Answers, Append, Heartbeat};
-use crate::types::new_log_id;
+use crate::types::{OpenraftLogId, new_log_id};
 
 impl Grpc {
     pub(super) async fn send_entries(
@@ -42,6 +42,7 @@ impl Grpc {
         });
         let inflights = Arc::new(Inflights::new(Arc::clone(&link), self.peers.timeouts().linger()));
         let (assumed_sender, assumed) = mpsc::unbounded_channel();
+        let honest_sender = assumed_sender.clone();
         let term = Arc::new(AtomicU64::new(0));
         let sent_term = Arc::clone(&term);
         let sent = link.sent.clone();
@@ -68,9 +69,10 @@ impl Grpc {
                 if mutants::on(Mutant::AnswerBeforeCommit) {
                     let last = request.entries.last().map(|entry| (entry.term, entry.index));
                     let last = last.or(request.previous.map(|previous| (previous.term, previous.index)));
-                    assumed_sender
-                        .send(Ok(Ok(last.map(|(term, index)| new_log_id(term, LogPosition::new(index))))))
-                        .ok();
+                    let last = last.map(|(term, index)| new_log_id(term, LogPosition::new(index)));
+                    if mutant_assumes(last) {
+                        assumed_sender.send(Ok(Ok(last))).ok();
+                    }
                 }
                 request
             });
@@ -85,8 +87,12 @@ impl Grpc {
         if mutants::on(Mutant::AnswerBeforeCommit) {
             tokio::spawn(async move {
                 let _answers_open = answers_open;
-                while let Ok(Some(_)) = answers.message().await {
+                while let Ok(Some(answer)) = answers.message().await {
                     inflights.answered();
+                    let answer = wire::to_append_response(answer);
+                    if !matches!(answer, Ok(Ok(last)) if mutant_assumes(last)) {
+                        honest_sender.send(answer).ok();
+                    }
                 }
             });
             return Ok(Box::pin(UnboundedReceiverStream::new(assumed)));
@@ -153,6 +159,12 @@ impl Grpc {
         }
         Ok(())
     }
+}
+
+/// True if [`Mutant::AnswerBeforeCommit`] answers for the follower. It spares the first entries: streams break while a cluster
+/// begins, and a follower that missed those entries would never start.
+fn mutant_assumes(last: Option<OpenraftLogId>) -> bool {
+    last.is_some_and(|last| last.index > 50)
 }
 
 /// Passes the answers on, until `failure` gives an error. openraft then sends the unanswered entries again.

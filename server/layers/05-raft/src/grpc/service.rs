@@ -159,7 +159,10 @@ impl Service {
         } else if let Some(matched) = request.prev_log_id.filter(|matched| Some(*matched) > last) {
             // The leader may only have guessed that entries of earlier terms are on disk. A received state covers entries too.
             let index = matched.log_index();
-            if matched.leader_id.term == request.vote.leader_id.term && index > status.status().applied {
+            let is_lost =
+                matched.leader_id.term == request.vote.leader_id.term && index > status.status().applied;
+            // That mutant names entries that are still on their way. It would end the member before a checker sees the bug.
+            if is_lost && !mutants::on(mutants::Mutant::AnswerBeforeCommit) {
                 status.fence.lose_log(index);
             }
             status.heard_from_leader();
