@@ -65,6 +65,7 @@ impl Trials {
             well &= results.as_ref().is_some_and(|results| results.anomalies.is_empty());
             all.extend(results);
         }
+        let mut missed = Vec::new();
         for mutant in &self.mutants {
             let mut caught = false;
             for at in 1..=self.attempts {
@@ -79,12 +80,18 @@ impl Trials {
                     break;
                 }
             }
-            well &= caught || self.attempts == 0;
+            if !caught && self.attempts > 0 {
+                missed.push(mutant.name());
+            }
         }
         let table = page::mutants(&all);
         say(format!("{table}{} runs in {} s", all.len(), began.elapsed().as_secs()));
         std::fs::write(out.join("mutants.md"), table)?;
-        Ok(well)
+        // The table lacks a mutant whose runs did not start.
+        if !missed.is_empty() {
+            say(format!("not caught: {}", missed.join(", ")));
+        }
+        Ok(well && missed.is_empty())
     }
 
     /// The workload and nemesis of each mutant, without repetition; none if there is no control.
