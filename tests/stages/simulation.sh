@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# simulated clusters for two minutes, and a mutant that the checks must notice
+# simulated clusters with random and with stored seeds, and mutants that the checks must notice
 
 # The output has the failure, and the exit status is that of a failed run.
 notices() { { "$1" --seeds 1..300 --mutant "${@:2}" || true; } | grep -E '^seed [0-9]+: (no progress|.* before the read)'; }
