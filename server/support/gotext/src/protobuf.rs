@@ -43,12 +43,12 @@ pub enum Value<'a> {
 pub struct Fields<'a> {
     bytes: &'a [u8],
     at: usize,
-    skips_groups: bool,
+    is_lenient: bool,
 }
 
 /// The fields of the message in these bytes.
 pub fn fields(bytes: &[u8]) -> Fields<'_> {
-    Fields { bytes, at: 0, skips_groups: false }
+    Fields { bytes, at: 0, is_lenient: false }
 }
 
 /// Iterates over the integers of a packed list.
@@ -67,10 +67,10 @@ pub fn varints(bytes: &[u8]) -> impl Iterator<Item = Result<u64, Error>> {
 }
 
 impl<'a> Fields<'a> {
-    /// Leaves groups out, as Go does with unknown ones. Otherwise a group is an error.
+    /// Leaves out groups, and fields with an invalid number. Go can keep both as unknown fields. Otherwise each is an error.
     #[must_use]
-    pub fn skipping_groups(self) -> Self {
-        Self { skips_groups: true, ..self }
+    pub fn lenient(self) -> Self {
+        Self { is_lenient: true, ..self }
     }
 
     fn varint(&mut self, field: usize) -> Result<u64, Error> {
@@ -114,12 +114,14 @@ impl<'a> Fields<'a> {
         if open_groups == 0 { Ok(None) } else { Err(Error::Truncated { at: start }) }
     }
 
-    /// `None`: a group begins or ends.
+    /// `None`: a group begins or ends, or the field is left out.
     fn token(&mut self, open_groups: &mut usize) -> Result<Option<(u32, Value<'a>)>, Error> {
         let at = self.at;
         let tag = self.varint(at)?;
         let number = u32::try_from(tag >> 3).ok().filter(|number| (1..1 << 29).contains(number));
-        let number = number.ok_or(Error::BadTag { at, tag })?;
+        if number.is_none() && !self.is_lenient {
+            return Err(Error::BadTag { at, tag });
+        }
         let value = match tag & 7 {
             0 => Value::Varint(self.varint(at)?),
             1 => Value::Fixed64(u64::from_le_bytes(self.array(at)?)),
@@ -128,7 +130,7 @@ impl<'a> Fields<'a> {
                 Value::Bytes(self.take(length, at)?)
             }
             5 => Value::Fixed32(u32::from_le_bytes(self.array(at)?)),
-            3 if self.skips_groups => {
+            3 if self.is_lenient => {
                 *open_groups += 1;
                 return Ok(None);
             }
@@ -138,7 +140,7 @@ impl<'a> Fields<'a> {
             }
             _ => return Err(Error::BadTag { at, tag }),
         };
-        Ok(Some((number, value)))
+        Ok(number.map(|number| (number, value)))
     }
 }
 
@@ -177,9 +179,18 @@ mod tests {
     #[test]
     fn groups_are_skipped_on_request() {
         let found: Result<Vec<_>, _> =
-            fields(b"\x0b\x08\x01\x13\x14\x0c\x10\x02\x0b\x0c").skipping_groups().collect();
+            fields(b"\x0b\x08\x01\x13\x14\x0c\x10\x02\x0b\x0c").lenient().collect();
         assert_eq!(found, Ok(vec![(2, Value::Varint(2))]));
-        assert_eq!(fields(b"\x0b\x08\x01").skipping_groups().next(), Some(Err(Error::Truncated { at: 0 })));
+        assert_eq!(fields(b"\x0b\x08\x01").lenient().next(), Some(Err(Error::Truncated { at: 0 })));
+    }
+
+    #[test]
+    fn invalid_numbers_are_skipped_on_request() {
+        // The number 2^30, and the number 0 in a group.
+        let bytes = b"\x80\x80\x80\x80\x20\x01\x0b\x00\x01\x0c\x10\x02";
+        let found: Result<Vec<_>, _> = fields(bytes).lenient().collect();
+        assert_eq!(found, Ok(vec![(2, Value::Varint(2))]));
+        assert_eq!(read(bytes), Err(Error::BadTag { at: 0, tag: 1 << 33 }));
     }
 
     #[test]

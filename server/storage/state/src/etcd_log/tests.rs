@@ -171,13 +171,15 @@ fn requests_that_only_go_decodes_are_applied() {
         (6, deep(132)),
         (6, deep(4990)),
         (4, odd_put),
+        // A field with the number 2^30.
+        (4, [&field(1, b"odd")[..], b"\x80\x80\x80\x80\x20\x01"].concat()),
         (1200, field(1, b"\xff")),
         (1104, [field(1, b"alice"), field(2, b"\xff")].concat()),
     ] {
         assert!(apply(number, &body).unwrap().is_ok());
     }
     assert_eq!(apply(9999, b""), Err(Foreign::Unknown));
-    assert_eq!(follower.reader.view().revision(), 4);
+    assert_eq!(follower.reader.view().revision(), 5);
     assert_eq!(follower.reader.users().roles_of("alice").unwrap(), ["alice", "\u{10ffff}"]);
 }
 

@@ -1,7 +1,8 @@
 //! Reads the protobuf messages that Go accepts, and prost refuses.
 //!
 //! etcd logs a client's unknown fields as they came, and 3.7 counts a field of the wrong type among them. Before 3.7, a text
-//! need not be UTF-8. And transactions can be nested as deeply as `--max-txn-ops` allows, while prost stops at 50 levels.
+//! need not be UTF-8, and the number of a field can exceed protobuf's limit. And transactions can be nested as deeply as
+//! `--max-txn-ops` allows, while prost stops at 50 levels.
 
 use bytes::Bytes;
 use gotext::protobuf::{Fields, Value, fields};
@@ -86,5 +87,5 @@ fn field(data: &Bytes, wanted: u32) -> Option<Bytes> {
 }
 
 fn go_fields(data: &[u8]) -> Fields<'_> {
-    fields(data).skipping_groups()
+    fields(data).lenient()
 }
