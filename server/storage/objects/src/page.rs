@@ -9,9 +9,9 @@ use quick_xml::events::Event;
 use serde::Deserialize;
 
 /// The elements for objects: that of S3 and Google, and that of Azure.
-const OBJECTS: [&[u8]; 2] = [b"Contents", b"Blob"];
+const OBJECTS: [&str; 2] = ["Contents", "Blob"];
 /// The same for the folders in a list with a delimiter.
-const FOLDERS: [&[u8]; 2] = [b"CommonPrefixes", b"BlobPrefix"];
+const FOLDERS: [&str; 2] = ["CommonPrefixes", "BlobPrefix"];
 
 /// Marks the request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +61,7 @@ pub(crate) fn prepare(page: &[u8]) -> (String, End) {
         };
         let name = tag.name();
         let is_object = OBJECTS.contains(&name.as_ref());
-        let is_flag = name.as_ref() == b"IsTruncated";
+        let is_flag = name.as_ref() == "IsTruncated";
         if !(is_object || is_flag || FOLDERS.contains(&name.as_ref())) || reader.read_to_end(name).is_err() {
             continue;
         }

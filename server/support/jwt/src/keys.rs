@@ -6,7 +6,7 @@ use p256::NistP256;
 use p384::NistP384;
 use p521::NistP521;
 use p521::ecdsa::signature::{Signer as _, Verifier as _};
-use p521::elliptic_curve::sec1::{FromEncodedPoint, ModulusSize, ToEncodedPoint};
+use p521::elliptic_curve::sec1::{FromSec1Point, ModulusSize, ToSec1Point};
 use p521::elliptic_curve::{self, AffinePoint, CurveArithmetic, FieldBytesSize, SecretKey};
 use p521::pkcs8::{AssociatedOid, DecodePrivateKey as _, ObjectIdentifier, SubjectPublicKeyInfoRef};
 use ring::hmac;
@@ -189,7 +189,7 @@ impl PrivateKey {
             PrivateKey::Rsa(key, _) => key.public().as_ref().to_vec(),
             PrivateKey::Ecdsa(key) => key.public_key().as_ref().to_vec(),
             PrivateKey::P521(key) => {
-                p521::ecdsa::VerifyingKey::from(key).to_encoded_point(false).as_bytes().to_vec()
+                p521::ecdsa::VerifyingKey::from(key).to_sec1_point(false).as_bytes().to_vec()
             }
             PrivateKey::Ed25519(key) => key.public_key().as_ref().to_vec(),
         }
@@ -234,7 +234,7 @@ fn parse_rsa_private(der: &[u8]) -> Option<RsaKeyPair> {
 fn parse_scalar<C>(der: &[u8]) -> Option<SecretKey<C>>
 where
     C: AssociatedOid + CurveArithmetic,
-    AffinePoint<C>: FromEncodedPoint<C> + ToEncodedPoint<C>,
+    AffinePoint<C>: FromSec1Point<C> + ToSec1Point<C>,
     FieldBytesSize<C>: ModulusSize,
 {
     if let Ok(key) = SecretKey::from_pkcs8_der(der) {
@@ -249,11 +249,11 @@ where
 fn ring_ecdsa<C>(algorithm: &'static EcdsaSigningAlgorithm, der: &[u8]) -> Option<PrivateKey>
 where
     C: AssociatedOid + CurveArithmetic,
-    AffinePoint<C>: FromEncodedPoint<C> + ToEncodedPoint<C>,
+    AffinePoint<C>: FromSec1Point<C> + ToSec1Point<C>,
     FieldBytesSize<C>: ModulusSize,
 {
     let secret = parse_scalar::<C>(der)?;
-    let public = secret.public_key().to_encoded_point(false);
+    let public = secret.public_key().to_sec1_point(false);
     let random = SystemRandom::new();
     EcdsaKeyPair::from_private_key_and_public_key(algorithm, &secret.to_bytes(), public.as_bytes(), &random)
         .ok()
@@ -284,11 +284,11 @@ fn parse_rsa_public(der: &[u8]) -> Option<Vec<u8>> {
 fn parse_point<C>(der: &[u8]) -> Option<Vec<u8>>
 where
     C: AssociatedOid + CurveArithmetic,
-    AffinePoint<C>: FromEncodedPoint<C> + ToEncodedPoint<C>,
+    AffinePoint<C>: FromSec1Point<C> + ToSec1Point<C>,
     FieldBytesSize<C>: ModulusSize,
 {
     let key = elliptic_curve::PublicKey::<C>::try_from(public_key_info(der)?).ok()?;
-    Some(key.to_encoded_point(false).as_bytes().to_vec())
+    Some(key.to_sec1_point(false).as_bytes().to_vec())
 }
 
 /// Reads a public Ed25519 key as SPKI or certificate.

@@ -39,30 +39,26 @@ struct Algorithm {
     verify: Verify,
 }
 
-/// Declares an algorithm: the curve, the length of its order in bytes, and the hash.
+/// Declares an algorithm: the curve and the hash.
 macro_rules! algorithm {
-    ($name:ident, $curve:ident $curve_id:ident $bytes:literal, $hash:ident $hash_id:ident) => {
+    ($name:ident, $curve:ident $curve_id:ident, $hash:ident $hash_id:ident) => {
         static $name: &dyn SignatureVerificationAlgorithm = &Algorithm {
             curve: alg_id::$curve_id,
             hash: alg_id::$hash_id,
             verify: |key, message, signature| {
                 let key = $curve::ecdsa::VerifyingKey::from_sec1_bytes(key)?;
                 let signature = $curve::ecdsa::Signature::from_der(signature)?;
-                let hash = $hash::digest(message);
-                // The library refuses hashes shorter than half of the curve's order.
-                let mut number = vec![0; usize::saturating_sub($bytes, hash.len())];
-                number.extend(hash);
-                key.verify_prehash(&number, &signature)
+                key.verify_prehash(&$hash::digest(message), &signature)
             },
         };
     };
 }
 
-algorithm!(P521_SHA256, p521 ECDSA_P521 66, Sha256 ECDSA_SHA256);
-algorithm!(P521_SHA384, p521 ECDSA_P521 66, Sha384 ECDSA_SHA384);
-algorithm!(P521_SHA512, p521 ECDSA_P521 66, Sha512 ECDSA_SHA512);
-algorithm!(P384_SHA512, p384 ECDSA_P384 48, Sha512 ECDSA_SHA512);
-algorithm!(P256_SHA512, p256 ECDSA_P256 32, Sha512 ECDSA_SHA512);
+algorithm!(P521_SHA256, p521 ECDSA_P521, Sha256 ECDSA_SHA256);
+algorithm!(P521_SHA384, p521 ECDSA_P521, Sha384 ECDSA_SHA384);
+algorithm!(P521_SHA512, p521 ECDSA_P521, Sha512 ECDSA_SHA512);
+algorithm!(P384_SHA512, p384 ECDSA_P384, Sha512 ECDSA_SHA512);
+algorithm!(P256_SHA512, p256 ECDSA_P256, Sha512 ECDSA_SHA512);
 
 impl SignatureVerificationAlgorithm for Algorithm {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
@@ -112,9 +108,9 @@ impl KeyProvider for Keys {
         // ring needs the public key, which Java does not write.
         let point = match curve {
             Curve::P256 => p256::ecdsa::SigningKey::from_slice(&scalar)
-                .map(|key| key.verifying_key().to_encoded_point(false).as_bytes().to_vec()),
+                .map(|key| key.verifying_key().to_sec1_point(false).as_bytes().to_vec()),
             Curve::P384 => p384::ecdsa::SigningKey::from_slice(&scalar)
-                .map(|key| key.verifying_key().to_encoded_point(false).as_bytes().to_vec()),
+                .map(|key| key.verifying_key().to_sec1_point(false).as_bytes().to_vec()),
             Curve::P521 => {
                 return Ok(Arc::new(P521Key(Arc::new(
                     p521::ecdsa::SigningKey::from_slice(&scalar).map_err(invalid)?,
@@ -185,7 +181,7 @@ impl SigningKey for P521Key {
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        let point = p521::ecdsa::VerifyingKey::from(&*self.0).to_encoded_point(false);
+        let point = p521::ecdsa::VerifyingKey::from(&*self.0).to_sec1_point(false);
         Some(public_key_to_spki(&alg_id::ECDSA_P521, point))
     }
 
@@ -210,20 +206,18 @@ impl Signer for P521Key {
 #[cfg(test)]
 mod tests {
     use p521::ecdsa::signature::hazmat::PrehashSigner;
-    use p521::elliptic_curve::rand_core::OsRng;
+    use p521::elliptic_curve::Generate as _;
 
     use super::*;
 
     /// Signs a message with a new key: the public key and the signature.
     macro_rules! signed {
         ($curve:ident, $hash:ident) => {{
-            let key = $curve::ecdsa::SigningKey::random(&mut OsRng);
+            let key = $curve::ecdsa::SigningKey::generate();
             let hash = $hash::digest(b"message");
-            let mut number = vec![0; usize::saturating_sub(key.to_bytes().len(), hash.len())];
-            number.extend(hash);
-            let signature: $curve::ecdsa::Signature = key.sign_prehash(&number).unwrap();
+            let signature: $curve::ecdsa::Signature = key.sign_prehash(&hash).unwrap();
             let public = $curve::ecdsa::VerifyingKey::from(&key);
-            let points = [false, true].map(|short| public.to_encoded_point(short).as_bytes().to_vec());
+            let points = [false, true].map(|short| public.to_sec1_point(short).as_bytes().to_vec());
             (points, signature.to_der().as_bytes().to_vec())
         }};
     }

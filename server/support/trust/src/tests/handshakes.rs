@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use p521::elliptic_curve::Generate as _;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 use rustls::crypto::CryptoProvider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -23,7 +24,7 @@ const NEW_KEYS: [NewKey; 4] = [
     || KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).unwrap().into(),
     || KeyPair::generate_for(&PKCS_ED25519).unwrap().into(),
     || {
-        let key = p521::SecretKey::random(&mut p521::elliptic_curve::rand_core::OsRng);
+        let key = p521::SecretKey::generate();
         let inner = tlv(0x30, &[&[2, 1, 1][..], &tlv(4, &key.to_bytes())].concat());
         let algorithm = tlv(0x30, alg_id::ECDSA_P521.as_ref());
         PrivatePkcs8KeyDer::from(tlv(0x30, &[&[2, 1, 0][..], &algorithm, &tlv(4, &inner)].concat())).into()
