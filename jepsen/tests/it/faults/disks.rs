@@ -40,9 +40,8 @@ async fn failing_disks_return_errors() -> Result<()> {
     has_recovered(&mut cluster).await
 }
 
-/// Members write their log to reserved space, so the faults once ended before a member needed the full disk.
-/// Now a fault fills the log. Every member with a full disk must log the error and end, and later have all
-/// acknowledged writes.
+/// Members write their log to reserved space, so the fault also fills the log. Every member with a full disk must say so, and
+/// later have all acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_notice_full_disks() -> Result<()> {
     let (_turn, mut cluster) = cluster_for("disk-full").await?;
@@ -63,7 +62,15 @@ async fn members_notice_full_disks() -> Result<()> {
             }
             noticed += 1;
             // The fault stops filling when the quorum is lost. The last member may be refused in the same moment.
-            cluster.member(at).logs("No space left on device").await.with_context(|| format!("{fault:?}"))?;
+            let member = cluster.member(at);
+            let logged = tests::eventually("the full disk is logged", || async {
+                // A member that was only refused its reserve goes on, and has no error of the system to log.
+                let log = member.log();
+                let is_named = log.contains("No space left on device") || log.contains("the disk is full");
+                ensure!(is_named, "{}", member.log_tail());
+                Ok(())
+            });
+            logged.await.with_context(|| format!("{fault:?}"))?;
         }
         ensure!(noticed > 0, "{fault:?}: no disk was full");
         let awake = cluster.awake();

@@ -96,12 +96,19 @@ async fn a_cluster_recovers_from_a_mix_of_faults() -> Result<()> {
         held: Duration::from_millis(300)..Duration::from_millis(900),
     };
     let start = Instant::now();
-    let until = start + Duration::from_secs(40);
     let mut mix = nemesis("mix");
-    let work = run(&mut *mix, &mut cluster, &mut StdRng::seed_from_u64(3), &pace, start, until).await;
-    println!("{work:#?}");
-    ensure!(work.faults.len() > 4, "only {} faults", work.faults.len());
-    ensure!(work.failures.len() < 3, "{:?}", work.failures);
+    let mut random = StdRng::seed_from_u64(3);
+    let mut faults = 0;
+    let mut failures = Vec::new();
+    // On a busy machine, one fault can take a whole turn.
+    while faults < 5 {
+        let until = Instant::now() + Duration::from_secs(40);
+        let work = run(&mut *mix, &mut cluster, &mut random, &pace, start, until).await;
+        println!("{work:#?}");
+        faults += work.faults.len();
+        failures.extend(work.failures);
+        ensure!(failures.len() < 3, "{failures:?}");
+    }
     has_all(&cluster, "k", 50).await?;
     has_recovered(&mut cluster).await
 }
