@@ -4,9 +4,10 @@
 
 mod generator;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
+use futures::FutureExt as _;
 use prost::Message;
 use rand::prelude::*;
 use tests::Caller;
@@ -51,7 +52,7 @@ async fn data(client: &Client, revision: i64) -> Result<String> {
     let hash = client.maintenance.hash_kv(root.request(pb::HashKvRequest { revision })).await?.into_inner();
     let leases =
         client.lease.lease_leases(root.request(pb::LeaseLeasesRequest {})).await?.into_inner().leases;
-    let leases: std::collections::BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
+    let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
     let auth = client.auth.auth_status(root.request(pb::AuthStatusRequest {})).await?.into_inner();
     let mut text = format!(
         "{:?}",
@@ -92,6 +93,7 @@ async fn no_request_stops_a_member_or_makes_it_differ() -> Result<()> {
         random: StdRng::seed_from_u64(seed),
         is_3_7: release.starts_with("3.7"),
         revision: 1,
+        txn_revisions: BTreeSet::new(),
         keeps: false,
     };
     let mut outcomes = BTreeMap::<String, usize>::new();
@@ -120,13 +122,19 @@ async fn no_request_stops_a_member_or_makes_it_differ() -> Result<()> {
                     method,
                     message,
                 )
+                .map(move |response| (method, response))
             })
             .collect();
-        for response in stream::iter(calls).buffered(16).collect::<Vec<_>>().await {
+        for (method, response) in stream::iter(calls).buffered(16).collect::<Vec<_>>().await {
             let header = response
                 .map(|response| Headed::decode(response).unwrap_or_default().header.unwrap_or_default());
-            generator.revision =
-                generator.revision.max(header.as_ref().map_or(0, |header| header.revision as u64));
+            if let Ok(header) = &header {
+                let revision = header.revision as u64;
+                generator.revision = generator.revision.max(revision);
+                if method == "KV/Txn" {
+                    generator.txn_revisions.insert(revision);
+                }
+            }
             let outcome = header
                 .map_or_else(|status| status.message().chars().take(40).collect(), |_| "accepted".to_owned());
             *outcomes.entry(outcome).or_default() += 1;

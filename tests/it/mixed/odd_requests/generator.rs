@@ -1,8 +1,11 @@
 //! Random requests as bytes, also with fields that no client library would write.
 //!
 //! It leaves out the requests that crash etcd or split its own members: unknown alarms and sort orders, a put that keeps a part
-//! of a key which its transaction deletes, and before 3.7 a range directly in a transaction that writes. No user's name
-//! begins with 0xff: 3.5.0 overlooks this user when it deletes a role, and each member then decides by its own cache.
+//! of a key which its transaction deletes, a compaction to the revision of a transaction that deletes a key and puts it, and
+//! before 3.7 a range directly in a transaction that writes. No user's name begins with 0xff: 3.5.0 overlooks this user when it
+//! deletes a role, and each member then decides by its own cache.
+
+use std::collections::BTreeSet;
 
 use prost::encoding::encode_varint;
 use rand::prelude::*;
@@ -16,6 +19,8 @@ pub struct Generator {
     pub is_3_7: bool,
     /// The highest revision that a response has shown.
     pub revision: u64,
+    /// The revisions that the responses of transactions have shown.
+    pub txn_revisions: BTreeSet<u64>,
     /// The current transaction may keep values, and so has no deletes.
     pub keeps: bool,
 }
@@ -47,7 +52,7 @@ impl Generator {
                 let wrap = |inner: Vec<u8>, _| bytes(2, &bytes(4, &inner));
                 ("KV/Txn", (0..levels).fold(self.txn(1), wrap))
             }
-            61 => ("KV/Compact", number(1, self.revision())),
+            61 => ("KV/Compact", number(1, self.compacted_revision())),
             62..67 => (
                 "Lease/LeaseGrant",
                 [number(1, self.one([0, 1, 600, 600, 1 << 40, u64::MAX])), number(2, self.lease().max(1))]
@@ -173,6 +178,14 @@ impl Generator {
 
     fn revision(&mut self) -> u64 {
         self.revision.wrapping_add_signed(self.one([-200, -20, -1, 0, 1000]))
+    }
+
+    fn compacted_revision(&mut self) -> u64 {
+        let mut revision = self.revision();
+        while self.txn_revisions.contains(&revision) {
+            revision = revision.wrapping_sub(1);
+        }
+        revision
     }
 
     fn sometimes(&mut self, chance: f64, field: Vec<u8>) -> Vec<u8> {
