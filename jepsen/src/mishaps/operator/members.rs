@@ -318,9 +318,15 @@ fn is_refusal(status: &Status) -> bool {
         || status.message().ends_with("not enough started members")
 }
 
-/// Returns true for a refusal that often ends after some seconds.
+/// Returns true for a refusal that often ends after some seconds, or at another member.
 fn may_pass(status: &Status) -> bool {
-    const TEXTS: [&str; 5] =
-        ["unhealthy cluster", "in sync with leader", "not leader", "tcp connect error", "ID already exist"];
+    const TEXTS: [&str; 6] = [
+        "unhealthy cluster",
+        "corrupt cluster",
+        "in sync with leader",
+        "not leader",
+        "tcp connect error",
+        "ID already exist",
+    ];
     TEXTS.iter().any(|text| status.message().contains(text))
 }
