@@ -4,6 +4,7 @@
 //! The parser is a port of libyaml, like Go's. It keeps the text of each scalar, so `1.10` keeps its digits.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, Read as _};
 
 use libyaml_safer::{Document, NodeData, Parser, ScalarStyle};
 
@@ -47,13 +48,14 @@ impl Yaml {
     /// # Errors
     /// The first error, with its line and column.
     pub fn read(text: &str) -> Result<Yaml, Error> {
-        next_document(&mut parser(text))
+        next_document(&mut parser(text), text.len())
     }
 
     /// True if the file has a second YAML document with content. [`Yaml::read`] ignores that document.
     pub fn has_second_document(text: &str) -> bool {
         let mut parser = parser(text);
-        next_document(&mut parser).is_ok() && !matches!(next_document(&mut parser), Ok(Yaml::Null))
+        let mut next = || next_document(&mut parser, text.len());
+        next().is_ok() && !matches!(next(), Ok(Yaml::Null))
     }
 
     /// The value as a text. A number needs no quotes.
@@ -111,20 +113,24 @@ impl Yaml {
     }
 }
 
-fn parser(text: &str) -> Parser<&[u8]> {
+/// The library panics if a block scalar ends the text without a line break. So this adds a missing one.
+fn parser(text: &str) -> Parser<impl BufRead> {
+    let line_break = if text.ends_with('\n') { "" } else { "\n" };
     let mut parser = Parser::new();
-    parser.set_input(text.as_bytes());
+    parser.set_input(text.as_bytes().chain(line_break.as_bytes()));
     parser
 }
 
-fn next_document(parser: &mut Parser<&[u8]>) -> Result<Yaml, Error> {
+fn next_document(parser: &mut Parser<impl BufRead>, text_len: usize) -> Result<Yaml, Error> {
     // The root is the first node.
-    Tree { document: Document::load(parser)?, values: 0 }.value(1, 0)
+    Tree { document: Document::load(parser)?, text_len, values: 0 }.value(1, 0)
 }
 
 /// Resolves the aliases of a document.
 struct Tree {
     document: Document,
+    /// The length of the text, without the line break that [`parser`] has added.
+    text_len: usize,
     values: usize,
 }
 
@@ -134,9 +140,14 @@ impl Tree {
         if depth > DEPTH_MAX || self.values > VALUES_MAX {
             return Err(Error::TooLarge);
         }
-        Ok(match self.document.get_node(node).map(|node| node.data.clone()).unwrap_or_default() {
+        let node = self.document.get_node(node);
+        let has_added_break = node.is_some_and(|node| node.end_mark.index > self.text_len as u64);
+        Ok(match node.map(|node| node.data.clone()).unwrap_or_default() {
             NodeData::NoNode => Yaml::Null,
             NodeData::Scalar { value, style: ScalarStyle::Plain } => plain(value),
+            NodeData::Scalar { value, .. } if has_added_break => {
+                Yaml::Text(value.strip_suffix('\n').unwrap_or(&value).to_owned())
+            }
             NodeData::Scalar { value, .. } => Yaml::Text(value),
             NodeData::Sequence { items, .. } => Yaml::List(
                 items.into_iter().map(|item| self.value(item, depth + 1)).collect::<Result<_, _>>()?,
@@ -216,6 +227,19 @@ mod tests {
         }
         for text in ["", "~", "null", "Null"] {
             assert_eq!(value(text), Yaml::Null, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_block_scalar_can_end_the_file_without_a_line_break() {
+        for (text, same) in [
+            ("a: |\n  ä", "a: ä"),
+            ("a: >-\n  x\n  y", "a: x y"),
+            ("a: |+\n  x", "a: x"),
+            ("a: |\n  x\n", r#"a: "x\n""#),
+            ("a: |\n  x\nb: |\n  y", r#"{a: "x\n", b: y}"#),
+        ] {
+            assert_eq!(value(text), value(same), "{text}");
         }
     }
 
