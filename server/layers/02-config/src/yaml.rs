@@ -1,29 +1,17 @@
 //! Parses the configuration file as etcd does: as YAML 1.1, in which `yes` is a boolean and `010` is an octal number. A
 //! key may occur twice. Only the first document counts.
 //!
-//! The parser is a port of libyaml, like Go's. It keeps the text of each scalar, so `1.10` keeps its digits.
+//! `serde_norway` parses the text. Its own `Value` follows YAML 1.2, refuses duplicate keys, and loses the digits of
+//! `1.10`. `libyaml-safer` keeps them, but panics at some files.
 
-use std::collections::BTreeMap;
-use std::io::{BufRead, Read as _};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use libyaml_safer::{Document, NodeData, Parser, ScalarStyle};
+use serde::de::{
+    DeserializeSeed, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess as _, Visitor,
+};
 
 use super::value::parse_integer;
-
-/// Aliases can make a short file endless. No configuration has more levels or values.
-const DEPTH_MAX: usize = 128;
-const VALUES_MAX: usize = 100_000;
-
-/// The reason why a file is not valid YAML.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The text has the line and the column.
-    #[error(transparent)]
-    Syntax(#[from] libyaml_safer::Error),
-    /// The file is too large once its aliases are resolved.
-    #[error("it has too many values, or an alias contains itself")]
-    TooLarge,
-}
 
 /// A value in the file.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,15 +35,25 @@ impl Yaml {
     ///
     /// # Errors
     /// The first error, with its line and column.
-    pub fn read(text: &str) -> Result<Yaml, Error> {
-        next_document(&mut parser(text), text.len())
+    pub fn read(text: &str) -> Result<Yaml, String> {
+        // The library tells either the type of a scalar or its text. The first pass finds the numbers, and the second
+        // one asks for their texts.
+        let mut reader = Reader::default();
+        let mut pass = || {
+            let Some(document) = serde_norway::Deserializer::from_str(text).next() else {
+                return Ok(Yaml::Null);
+            };
+            reader.position = 0;
+            (&mut reader).deserialize(document).map_err(|error| error.to_string())
+        };
+        pass().and_then(|_| pass())
     }
 
     /// True if the file has a second YAML document with content. [`Yaml::read`] ignores that document.
     pub fn has_second_document(text: &str) -> bool {
-        let mut parser = parser(text);
-        let mut next = || next_document(&mut parser, text.len());
-        next().is_ok() && !matches!(next(), Ok(Yaml::Null))
+        let second = serde_norway::Deserializer::from_str(text).nth(1);
+        second
+            .is_some_and(|document| !matches!((&mut Reader::default()).deserialize(document), Ok(Yaml::Null)))
     }
 
     /// The value as a text. A number needs no quotes.
@@ -113,89 +111,113 @@ impl Yaml {
     }
 }
 
-/// The library panics if a block scalar ends the text without a line break. So this adds a missing one.
-fn parser(text: &str) -> Parser<impl BufRead> {
-    let line_break = if text.ends_with('\n') { "" } else { "\n" };
-    let mut parser = Parser::new();
-    parser.set_input(text.as_bytes().chain(line_break.as_bytes()));
-    parser
+/// Builds the values of a document.
+#[derive(Default)]
+struct Reader {
+    /// The count of values that have begun, keys included.
+    position: usize,
+    /// The positions of the numbers.
+    numbers: BTreeSet<usize>,
 }
 
-fn next_document(parser: &mut Parser<impl BufRead>, text_len: usize) -> Result<Yaml, Error> {
-    // The root is the first node.
-    Tree { document: Document::load(parser)?, text_len, values: 0 }.value(1, 0)
+impl Reader {
+    /// Marks the current value as a number. Its text is known only in the next pass.
+    fn number<E>(&mut self) -> Result<Yaml, E> {
+        self.numbers.insert(self.position);
+        Ok(Yaml::Number(String::new()))
+    }
 }
 
-/// Resolves the aliases of a document.
-struct Tree {
-    document: Document,
-    /// The length of the text, without the line break that [`parser`] has added.
-    text_len: usize,
-    values: usize,
-}
+impl<'de> DeserializeSeed<'de> for &mut Reader {
+    type Value = Yaml;
 
-impl Tree {
-    fn value(&mut self, node: i32, depth: usize) -> Result<Yaml, Error> {
-        self.values += 1;
-        if depth > DEPTH_MAX || self.values > VALUES_MAX {
-            return Err(Error::TooLarge);
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Yaml, D::Error> {
+        self.position += 1;
+        match self.numbers.contains(&self.position) {
+            true => serde::Deserialize::deserialize(deserializer).map(Yaml::Number),
+            false => deserializer.deserialize_any(self),
         }
-        let node = self.document.get_node(node);
-        let has_added_break = node.is_some_and(|node| node.end_mark.index > self.text_len as u64);
-        Ok(match node.map(|node| node.data.clone()).unwrap_or_default() {
-            NodeData::NoNode => Yaml::Null,
-            NodeData::Scalar { value, style: ScalarStyle::Plain } => plain(value),
-            NodeData::Scalar { value, .. } if has_added_break => {
-                Yaml::Text(value.strip_suffix('\n').unwrap_or(&value).to_owned())
-            }
-            NodeData::Scalar { value, .. } => Yaml::Text(value),
-            NodeData::Sequence { items, .. } => Yaml::List(
-                items.into_iter().map(|item| self.value(item, depth + 1)).collect::<Result<_, _>>()?,
-            ),
-            NodeData::Mapping { pairs, .. } => {
-                let mut entries = Vec::new();
-                for pair in pairs {
-                    entries.push((
-                        self.value(pair.key, depth + 1)?.into_key(),
-                        self.value(pair.value, depth + 1)?,
-                    ));
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Reader {
+    type Value = Yaml;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Yaml, E> {
+        Ok(Yaml::Null)
+    }
+
+    /// An empty file.
+    fn visit_none<E>(self) -> Result<Yaml, E> {
+        Ok(Yaml::Null)
+    }
+
+    fn visit_bool<E>(self, on: bool) -> Result<Yaml, E> {
+        Ok(Yaml::Bool(on))
+    }
+
+    fn visit_i64<E>(self, _number: i64) -> Result<Yaml, E> {
+        self.number()
+    }
+
+    fn visit_u64<E>(self, _number: u64) -> Result<Yaml, E> {
+        self.number()
+    }
+
+    fn visit_i128<E>(self, _number: i128) -> Result<Yaml, E> {
+        self.number()
+    }
+
+    fn visit_u128<E>(self, _number: u128) -> Result<Yaml, E> {
+        self.number()
+    }
+
+    fn visit_f64<E>(self, _number: f64) -> Result<Yaml, E> {
+        self.number()
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Yaml, E> {
+        Ok(Yaml::Text(text.to_owned()))
+    }
+
+    /// A value with a tag such as `!x`, which etcd ignores.
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Yaml, A::Error> {
+        let (IgnoredAny, value) = tagged.variant()?;
+        value.newtype_variant_seed(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Yaml, A::Error> {
+        let mut list = Vec::new();
+        while let Some(item) = items.next_element_seed(&mut *self)? {
+            list.push(item);
+        }
+        Ok(Yaml::List(list))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Yaml, A::Error> {
+        let mut map = BTreeMap::new();
+        let mut inherited = Vec::new();
+        while let Some(key) = entries.next_key_seed(&mut *self)? {
+            match (key.into_key(), entries.next_value_seed(&mut *self)?) {
+                (key, Yaml::Map(more)) if key == "<<" => inherited.push(more),
+                (key, Yaml::List(maps)) if key == "<<" => {
+                    inherited.extend(maps.into_iter().filter_map(|map| match map {
+                        Yaml::Map(more) => Some(more),
+                        _ => None,
+                    }));
                 }
-                merged(entries)
+                (key, value) => drop(map.insert(key, value)),
             }
-        })
-    }
-}
-
-/// A scalar without quotes.
-fn plain(text: String) -> Yaml {
-    let has_digit = text.contains(|c: char| c.is_ascii_digit());
-    match text.as_str() {
-        "" | "~" | "null" | "Null" | "NULL" => Yaml::Null,
-        "true" | "True" | "TRUE" => Yaml::Bool(true),
-        "false" | "False" | "FALSE" => Yaml::Bool(false),
-        _ if parse_integer(&text).is_ok() || has_digit && text.parse::<f64>().is_ok() => Yaml::Number(text),
-        _ => Yaml::Text(text),
-    }
-}
-
-/// A map with these entries, and with those of the maps under the key `<<`.
-fn merged(entries: Vec<(String, Yaml)>) -> Yaml {
-    let mut map = BTreeMap::new();
-    let mut inherited = Vec::new();
-    for (key, value) in entries {
-        match value {
-            Yaml::Map(_) if key == "<<" => inherited.push(value),
-            Yaml::List(maps) if key == "<<" => inherited.extend(maps),
-            value => drop(map.insert(key, value)),
         }
-    }
-    for other in inherited {
-        let Yaml::Map(other) = other else { continue };
-        for (key, value) in other {
+        for (key, value) in inherited.into_iter().flatten() {
             map.entry(key).or_insert(value);
         }
+        Ok(Yaml::Map(map))
     }
-    Yaml::Map(map)
 }
 
 #[cfg(test)]
@@ -236,11 +258,18 @@ mod tests {
             ("a: |\n  ä", "a: ä"),
             ("a: >-\n  x\n  y", "a: x y"),
             ("a: |+\n  x", "a: x"),
+            ("a: >\n  x\n  ", r#"a: "x\n""#),
             ("a: |\n  x\n", r#"a: "x\n""#),
             ("a: |\n  x\nb: |\n  y", r#"{a: "x\n", b: y}"#),
         ] {
             assert_eq!(value(text), value(same), "{text}");
         }
+    }
+
+    #[test]
+    fn a_tag_is_ignored() {
+        assert_eq!(value("a: !x [!y 1.10, !z b]"), value("a: [1.10, b]"));
+        assert_eq!(value("{a: !0, b: 1}"), value("{a: , b: 1}"));
     }
 
     #[test]
@@ -256,7 +285,8 @@ mod tests {
     fn aliases_cannot_make_a_file_endless() {
         let doubling = (1..40).map(|at| format!("k{at}: &a{at} [*a{0}, *a{0}]\n", at - 1));
         for text in ["&a [*a]".to_owned(), format!("k0: &a0 x\n{}", String::from_iter(doubling))] {
-            assert!(matches!(Yaml::read(&text), Err(Error::TooLarge)));
+            let error = Yaml::read(&text).unwrap_err();
+            assert!(error.contains("limit exceeded"), "{error}");
         }
     }
 

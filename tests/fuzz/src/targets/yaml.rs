@@ -18,7 +18,7 @@ pub fn run(input: &[u8]) {
     let Ok(Ok(value)) = gotext::decode(input).map(|text| Yaml::read(&text)) else { return };
     let text = written(&value);
     if text.len() <= WRITTEN_MAX {
-        assert_eq!(Yaml::read(&text).ok().map(|again| written(&again)).as_ref(), Some(&text));
+        assert_eq!(Yaml::read(&text).map(|again| written(&again)).as_ref(), Ok(&text));
     }
     if let Yaml::Map(settings) = &value {
         settings.values().for_each(convert);
