@@ -19,6 +19,7 @@ pub struct Exception {
 pub enum Advice {
     Replace,
     Repair,
+    Salvage,
 }
 
 impl Exception {
@@ -39,6 +40,7 @@ impl Exception {
         let advice = match advice {
             "replace the member" => Advice::Replace,
             "`etcdutl repair`; without a majority, force a new cluster" => Advice::Repair,
+            "`etcdutl snapshot salvage`, and restore" => Advice::Salvage,
             unknown => panic!("the tool cannot follow the advice: {unknown}"),
         };
         Exception { name, refusals, advice }

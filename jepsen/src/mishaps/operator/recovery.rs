@@ -137,7 +137,11 @@ impl Operator {
 
     /// The first stuck member whose last start has logged the refusal of a listed exception.
     pub async fn find_exception(&self, recovery: &Recovery) -> Option<(usize, Exception)> {
-        let of = |&at: &usize| Some((at, Exception::in_log(&self.cluster[at].log())?));
+        let of = |&at: &usize| {
+            let exception = Exception::in_log(&self.cluster[at].log())?;
+            let is_last = self.others(at).iter().all(|&other| self.hosts[other].listed == Listed::No);
+            (is_last || exception.advice != Advice::Salvage).then_some((at, exception))
+        };
         // That start may have just begun.
         let deadline = Instant::now() + REFUSAL_TIME_MAX;
         loop {
@@ -159,6 +163,7 @@ impl Operator {
         self.note(&format!("the operator follows the advice of {}", self.hosts[at].name));
         self.kill(at).await?;
         match advice {
+            Advice::Salvage => self.salvage(at).await,
             _ if recovery.writable.is_empty() => self.continue_from_sound_member().await,
             Advice::Replace => self.replace(at).await,
             Advice::Repair => {

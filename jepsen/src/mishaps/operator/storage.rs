@@ -95,14 +95,35 @@ impl Operator {
             return Ok(());
         }
         self.lose_disk(at).await?;
-        self.restore(at).await?;
+        self.restore(at, &self.snapshot()).await?;
         self.start(at).await
     }
 
     /// Follows the manual for a restore: the listed voters form a new cluster from the snapshot.
     pub async fn restore_on_all(&mut self) -> Result<()> {
+        self.restore_cluster(&self.snapshot()).await
+    }
+
+    /// Follows the manual for a damaged last copy. If the salvage reports a loss, the member stays as it is.
+    pub(super) async fn salvage(&mut self, at: usize) -> Result<()> {
+        let folder = tempfile::tempdir_in(self.cluster.dir())?;
+        let snapshot = folder.path().join("salvaged.db");
+        let mut command = Command::new(self.etcdutl(at));
+        command.args(["snapshot", "salvage"]).arg(self.cluster[at].data_dir()).arg(&snapshot);
+        if let Err(error) = run(&mut command).await {
+            self.note(&format!("{error:#}"));
+            return Ok(());
+        }
+        // The advice is no excuse for a lost write.
+        let copies = self.copies.clone();
+        self.restore_cluster(&snapshot).await?;
+        self.copies = copies;
+        Ok(())
+    }
+
+    async fn restore_cluster(&mut self, snapshot: &Path) -> Result<()> {
         for at in self.prepare_new_cluster().await? {
-            self.restore(at).await?;
+            self.restore(at, snapshot).await?;
         }
         self.start_all().await
     }
@@ -139,10 +160,10 @@ impl Operator {
         self.cluster[at].options().program.path().with_file_name("etcdutl")
     }
 
-    async fn restore(&self, at: usize) -> Result<()> {
+    async fn restore(&self, at: usize, snapshot: &Path) -> Result<()> {
         let member = &self.cluster[at];
         let list = member.options().initial_cluster.as_deref().context("the member has no list")?;
-        run(&mut member.restore_in_cluster(&self.etcdutl(at), &self.snapshot(), list).into()).await
+        run(&mut member.restore_in_cluster(&self.etcdutl(at), snapshot, list).into()).await
     }
 
     /// Ends a member whose data the next step destroys. The faults of its disk end too.
