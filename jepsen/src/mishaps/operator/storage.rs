@@ -11,6 +11,9 @@ use super::processes::EXISTING;
 use super::{Listed, Operator};
 use crate::disk::Disk;
 
+/// The words after the path, in the line with which a salvage names the member's copy in etcd's format.
+const NAMES_COPY: &str = " has all data up to revision ";
+
 impl Operator {
     /// The simulated disk of a host.
     pub fn disk(&self, at: usize) -> &Disk {
@@ -95,35 +98,44 @@ impl Operator {
             return Ok(());
         }
         self.lose_disk(at).await?;
-        self.restore(at, &self.snapshot()).await?;
+        self.restore(at, &self.snapshot(), &[]).await?;
         self.start(at).await
     }
 
     /// Follows the manual for a restore: the listed voters form a new cluster from the snapshot.
     pub async fn restore_on_all(&mut self) -> Result<()> {
-        self.restore_cluster(&self.snapshot()).await
+        self.restore_cluster(&self.snapshot(), &[]).await
     }
 
-    /// Follows the manual for a damaged last copy. If the salvage reports a loss, the member stays as it is.
+    /// Follows the manual for a damaged last copy. If the salvage would lose data, the operator restores the copy in etcd's
+    /// format that it names. Without such a copy, the member stays as it is.
     pub(super) async fn salvage(&mut self, at: usize) -> Result<()> {
         let folder = tempfile::tempdir_in(self.cluster.dir())?;
         let snapshot = folder.path().join("salvaged.db");
         let mut command = Command::new(self.etcdutl(at));
         command.args(["snapshot", "salvage"]).arg(self.cluster[at].data_dir()).arg(&snapshot);
-        if let Err(error) = run(&mut command).await {
-            self.note(&format!("{error:#}"));
+        let output = command.output().await.context("cannot run etcdutl")?;
+        let report = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        report.lines().for_each(|line| self.note(&format!("    {line}")));
+        let flags = if output.status.success() {
+            &[][..]
+        } else if let Some((path, _)) = report.lines().find_map(|line| line.split_once(NAMES_COPY)) {
+            copy(Path::new(path), &snapshot).await?;
+            // The line also advises a bump of the revision, which the checkers would take for skipped revisions.
+            &["--skip-hash-check"]
+        } else {
             return Ok(());
-        }
+        };
         // The advice is no excuse for a lost write.
         let copies = self.copies.clone();
-        self.restore_cluster(&snapshot).await?;
+        self.restore_cluster(&snapshot, flags).await?;
         self.copies = copies;
         Ok(())
     }
 
-    async fn restore_cluster(&mut self, snapshot: &Path) -> Result<()> {
+    async fn restore_cluster(&mut self, snapshot: &Path, flags: &[&str]) -> Result<()> {
         for at in self.prepare_new_cluster().await? {
-            self.restore(at, snapshot).await?;
+            self.restore(at, snapshot, flags).await?;
         }
         self.start_all().await
     }
@@ -160,10 +172,11 @@ impl Operator {
         self.cluster[at].options().program.path().with_file_name("etcdutl")
     }
 
-    async fn restore(&self, at: usize, snapshot: &Path) -> Result<()> {
+    async fn restore(&self, at: usize, snapshot: &Path, flags: &[&str]) -> Result<()> {
         let member = &self.cluster[at];
         let list = member.options().initial_cluster.as_deref().context("the member has no list")?;
-        run(&mut member.restore_in_cluster(&self.etcdutl(at), snapshot, list).into()).await
+        let mut command = Command::from(member.restore_in_cluster(&self.etcdutl(at), snapshot, list));
+        run(command.args(flags)).await
     }
 
     /// Ends a member whose data the next step destroys. The faults of its disk end too.
