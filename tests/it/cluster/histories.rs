@@ -123,6 +123,27 @@ async fn keeps_the_write(mut cluster: Cluster, snapshot: &Path) -> Result<()> {
     .await
 }
 
+/// Regression test: the reason has the age of a history, so it changed each second, and the member never logged it. An
+/// operator who compared the ends of the logs then forced a new cluster from a member with less data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_beside_a_restored_one_logs_the_end_of_its_log() -> Result<()> {
+    let mut cluster = start(3).await?;
+    let snapshot = save(&cluster).await?;
+    // A member looks for its first leader once a second.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    cluster[0].kill().await?;
+    cluster[1].kill().await?;
+    restore(&mut cluster, 0, &snapshot)?;
+    cluster[0].spawn()?;
+    eventually("the end of the log", || async {
+        let is_wanted =
+            |line: &str| line.contains("another history") && line.contains("its log ends in term");
+        ensure!(cluster[2].log().lines().any(is_wanted), "{}", cluster[2].log_tail());
+        Ok(())
+    })
+    .await
+}
+
 /// Regression: the restored member elected the lagging one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_restored_alone_elects_no_lagging_member() -> Result<()> {

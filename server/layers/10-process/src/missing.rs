@@ -26,6 +26,9 @@ const REPEAT_WAITING: Duration = Duration::from_secs(60);
 const REPEAT_GONE: Duration = Duration::from_secs(6 * 3600);
 /// After this many checks without a leader, the member logs why there is none. An election is shorter.
 const CHECKS_WITHOUT_LEADER: u32 = 5;
+/// One in so many checks logs that also if the reason keeps changing, as the age of a history does. The line has the end of
+/// the log, by which an operator chooses the member for a new cluster.
+const CHECKS_FOR_CHANGING_REASON: u32 = 10;
 /// systemd gets a status only if the start takes longer than this.
 const USUAL_START: Duration = Duration::from_secs(10);
 
@@ -92,10 +95,13 @@ pub(super) async fn follow(
         };
         // `raft/member/supervise.rs` logs a disk that hangs.
         let hangs = cluster.node.raft().disk_hangs();
-        if !hangs && checks_without_leader.is_some_and(|checks| checks >= CHECKS_WITHOUT_LEADER) {
+        if let Some(checks) =
+            checks_without_leader.filter(|checks| !hangs && *checks >= CHECKS_WITHOUT_LEADER)
+        {
             let text = waiting_for(&cluster.members(), &missing);
-            if without_current_time(&text) == waited_for && logged_waiting.allow(without_current_time(&text))
-            {
+            let is_steady = without_current_time(&text) == waited_for;
+            let is_due = is_steady || checks.is_multiple_of(CHECKS_FOR_CHANGING_REASON);
+            if is_due && logged_waiting.allow(without_current_time(&text)) {
                 warn!("this member knows no leader, so it accepts no writes: {text}; {}", log_end(&cluster));
             }
             waited_for = without_current_time(&text).to_owned();
