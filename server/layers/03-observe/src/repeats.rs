@@ -34,9 +34,17 @@ impl Repeats {
     }
 }
 
-/// Removes the current time from an error message. Otherwise the same error would be a new line every second.
-pub fn without_current_time(reason: &str) -> &str {
-    reason.split(" current time ").next().unwrap_or_default()
+/// Removes the current time from an error message, and the number from an age such as `14 s ago`. Otherwise the same error
+/// would be a new line every second.
+pub fn without_current_time(reason: &str) -> String {
+    let reason = reason.split(" current time ").next().unwrap_or_default();
+    let mut words: Vec<&str> = reason.split(' ').collect();
+    for at in 2..words.len() {
+        if words[at].starts_with("ago") {
+            words[at - 2] = "";
+        }
+    }
+    words.join(" ")
 }
 
 #[cfg(test)]
@@ -52,5 +60,13 @@ mod tests {
         assert_eq!((0..10_000).filter(|number| repeats.allow(&number.to_string())).count(), LINES_MAX - 2);
         let always = Repeats::every(Duration::ZERO);
         assert!(always.allow("a") && always.allow("a"));
+    }
+
+    /// Regression: a restored member logged the age of a peer's history, and so a new line every second.
+    #[test]
+    fn an_age_makes_no_new_line() {
+        let line = |peer, age| without_current_time(&format!("{peer} began {age} s ago, and c {age} s ago"));
+        assert_eq!(line("a", 14), line("a", 15));
+        assert_ne!(line("a", 14), line("b", 14));
     }
 }

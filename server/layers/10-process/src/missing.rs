@@ -26,8 +26,8 @@ const REPEAT_WAITING: Duration = Duration::from_secs(60);
 const REPEAT_GONE: Duration = Duration::from_secs(6 * 3600);
 /// After this many checks without a leader, the member logs why there is none. An election is shorter.
 const CHECKS_WITHOUT_LEADER: u32 = 5;
-/// One in so many checks logs that also if the reason keeps changing, as the age of a history does. The line has the end of
-/// the log, by which an operator chooses the member for a new cluster.
+/// One in so many checks logs that also if the reason keeps changing. The line has the end of the log, by which an operator
+/// chooses the member for a new cluster.
 const CHECKS_FOR_CHANGING_REASON: u32 = 10;
 /// systemd gets a status only if the start takes longer than this.
 const USUAL_START: Duration = Duration::from_secs(10);
@@ -99,12 +99,12 @@ pub(super) async fn follow(
             checks_without_leader.filter(|checks| !hangs && *checks >= CHECKS_WITHOUT_LEADER)
         {
             let text = waiting_for(&cluster.members(), &missing);
-            let is_steady = without_current_time(&text) == waited_for;
-            let is_due = is_steady || checks.is_multiple_of(CHECKS_FOR_CHANGING_REASON);
-            if is_due && logged_waiting.allow(without_current_time(&text)) {
+            let reason = without_current_time(&text);
+            let is_due = reason == waited_for || checks.is_multiple_of(CHECKS_FOR_CHANGING_REASON);
+            if is_due && logged_waiting.allow(&reason) {
                 warn!("this member knows no leader, so it accepts no writes: {text}; {}", log_end(&cluster));
             }
-            waited_for = without_current_time(&text).to_owned();
+            waited_for = reason;
         }
         for Missing { member, url, reason } in missing {
             let id = format!("{:x}", member.id);
@@ -140,7 +140,7 @@ pub(super) async fn wait(cluster: PeerView, connection_errors: ConnectionErrors)
             0 => waiting_for(&cluster.members(), &missing(&cluster, &connection_errors)),
             _ => "waiting until the cluster has recorded this member's name and URLs".to_owned(),
         };
-        if logged.allow(without_current_time(&text)) {
+        if logged.allow(&without_current_time(&text)) {
             info!("{text}; {}", log_end(&cluster));
         }
         if began.elapsed() > USUAL_START && text != reported {

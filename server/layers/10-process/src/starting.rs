@@ -270,7 +270,7 @@ impl Start<'_> {
             self.report_damage(reason);
         }
         let text = wait.explain(self.dir.places());
-        if self.logged.allow(without_current_time(&text)) {
+        if self.logged.allow(&without_current_time(&text)) {
             warn!("{text}");
             if matches!(wait, Wait::Empty(_)) && self.intent.survivor.is_some() {
                 warn!("--survivor names this member, which has no data: name a member that has data");

@@ -45,11 +45,10 @@ impl Rejected {
 
 /// An error message without names and numbers. The client chooses them, and could otherwise fill the log with new
 /// messages.
-fn kind(reason: &str) -> &str {
+fn kind(reason: &str) -> String {
     let begins = ["\"", "(", " valid for ", " for this name: "];
-    begins
-        .iter()
-        .fold(without_current_time(reason), |kind, begin| kind.split(begin).next().unwrap_or_default())
+    let kind = begins.iter().fold(reason, |kind, begin| kind.split(begin).next().unwrap_or_default());
+    without_current_time(kind)
 }
 
 /// The error message, as Go writes it.

@@ -136,7 +136,7 @@ impl StoppedCluster {
                     continue;
                 }
                 Step::Wait(text) | Step::Disputed(text)
-                    if began.elapsed() <= USUAL_WAIT || !logged.allow(without_current_time(&text)) => {}
+                    if began.elapsed() <= USUAL_WAIT || !logged.allow(&without_current_time(&text)) => {}
                 Step::Wait(text) | Step::Disputed(text) => {
                     warn!("{text}");
                     systemd::notify(&format!("STATUS={text}"));
