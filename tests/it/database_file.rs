@@ -159,6 +159,25 @@ async fn a_stop_leaves_all_data_and_an_idle_restart_writes_nothing() -> Result<(
     Ok(())
 }
 
+/// Regression: the call returned while the file still had all deleted data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_defragmentation_returns_when_the_space_of_the_file_is_free() -> Result<()> {
+    let member = Member::start(Program::ours()).await?;
+    let mut client = member.connect().await?;
+    for _ in 0..40 {
+        client.put("key", vec![b'v'; 1 << 20]).await?;
+    }
+    let revision = client.put("key", "").await?.revision;
+    until_copied(&member, revision).await?;
+    ensure!(database(&member).metadata()?.len() > 40 << 20);
+
+    client.kv.compact(pb::CompactionRequest { revision, physical: true }).await?;
+    client.maintenance.defragment(pb::DefragmentRequest {}).await?;
+    let len = database(&member).metadata()?.len();
+    ensure!(len < 10 << 20, "the file has {len} bytes");
+    Ok(())
+}
+
 /// Regression: the last read for the file started a merge, which deleted a table file of the last flush. The state before
 /// the last record of the manifest then lacked that file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

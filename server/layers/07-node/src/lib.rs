@@ -14,6 +14,7 @@ mod alone;
 pub mod auth;
 pub mod cluster;
 mod command;
+mod defragmentation;
 mod end_signal;
 mod failure;
 pub mod grpc_status;
@@ -29,8 +30,8 @@ pub mod test_member;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 pub use admission::pool::Permit;
@@ -40,6 +41,7 @@ use base::shutdown::fatal;
 pub use cluster::downgrade::DowngradeError;
 pub use cluster::older_members::OlderMember;
 pub use command::{Encoded, Field};
+pub use defragmentation::CopyRequest;
 pub use end_signal::EndSignal;
 pub use failure::{Failure, Invalid, LockOrElectionError, Reconfiguration};
 use numbering::{EtcdTerm, LogIndex};
@@ -149,7 +151,7 @@ struct Inner {
     pools: Arc<admission::Pools>,
     settings: Settings,
     whole_reads: reads::long_read::WholeReads,
-    defragmentation: reads::long_read::Defragmentation,
+    defragmentation: defragmentation::Defragmentation,
     data_check_inbox: peers::inbox::Inbox,
     comparison: mixed::comparison::Comparison,
     is_index_checked: AtomicBool,
@@ -174,7 +176,7 @@ impl Node {
             pools,
             settings,
             whole_reads: reads::long_read::WholeReads::new(),
-            defragmentation: reads::long_read::Defragmentation::default(),
+            defragmentation: defragmentation::Defragmentation::default(),
             data_check_inbox: peers::inbox::Inbox::default(),
             comparison: mixed::comparison::Comparison::default(),
             is_index_checked: AtomicBool::new(true),
@@ -419,9 +421,9 @@ impl Node {
         self.shared.whole_reads.blocking(move || read(&reader)).await.map_err(read_failure)
     }
 
-    /// The number of defragmentations that have begun.
-    pub fn defragmentations(&self) -> u64 {
-        self.shared.defragmentation.runs()
+    /// Makes each defragmentation begin with a request to the thread that keeps the copy in etcd's format.
+    pub fn send_copy_requests_to(&self, requests: Weak<mpsc::Sender<CopyRequest>>) {
+        self.shared.defragmentation.send_copy_requests_to(requests);
     }
 
     /// Lets RocksDB rewrite its files without deleted data. Reads and writes continue meanwhile.

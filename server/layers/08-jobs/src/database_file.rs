@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   each second    append ─► is the file missing, unfit or wasteful? ─► write a new one, and go on appending to the old one ─► rename
+//!   a defrag       the same at once, and always a new file; the request waits for it only if the old one is wasteful
 //!   an obstacle    the disk is short: give the file up at once          any other: after a minute, or at a stop
 //! ```
 //!
@@ -9,13 +10,14 @@
 //!  1. No write waits for this thread, and no start reads its data from the file.
 //!  2. A fenced member begins no new file, so damaged data does not replace a good one.
 
+use std::sync::Arc;
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
 
 use datadir::{Cause, DatabaseFile};
 use diagnosis::GUIDES;
-use node::Node;
 use node::insight::INSIGHT;
+use node::{CopyRequest, Node};
 use observe::metrics::METRICS;
 use state::snapshot::{Copy, ExportError, Resumed};
 use tokio::sync::oneshot;
@@ -34,7 +36,8 @@ const SPARE_BYTES: u64 = 192 << 20;
 /// The running thread.
 #[derive(Debug)]
 pub struct Running {
-    stop: mpsc::Sender<()>,
+    /// The thread ends when this sender is dropped.
+    requests: Arc<mpsc::Sender<CopyRequest>>,
     ended: oneshot::Receiver<()>,
 }
 
@@ -44,13 +47,17 @@ impl Running {
     /// # Errors
     /// If the system has no more threads.
     pub fn start(node: Node, file: DatabaseFile) -> std::io::Result<Self> {
-        let (stop, stopping) = mpsc::channel();
+        // Only one defragmentation runs at a time, so the channel has at most one request.
+        let (requests, queue) = mpsc::channel();
+        let requests = Arc::new(requests);
+        node.send_copy_requests_to(Arc::downgrade(&requests));
         let (end, ended) = oneshot::channel();
         let keeper = Keeper {
-            defragmentations: node.defragmentations(),
             node,
             file,
-            stopping,
+            queue,
+            next_request: None,
+            is_requested: false,
             stop_began: None,
             is_allowed: false,
             may_resume: true,
@@ -63,12 +70,12 @@ impl Running {
             keeper.run();
             end.send(()).ok();
         })?;
-        Ok(Self { stop, ended })
+        Ok(Self { requests, ended })
     }
 
     /// Adds the last changes to the file, and ends the thread. The state must apply no more entries.
     pub async fn finish(self) {
-        drop(self.stop);
+        drop(self.requests);
         // An error is a panic, which ends the process.
         self.ended.await.ok();
     }
@@ -93,7 +100,11 @@ struct Keeper {
     node: Node,
     file: DatabaseFile,
     /// Its sender is dropped at a stop.
-    stopping: mpsc::Receiver<()>,
+    queue: mpsc::Receiver<CopyRequest>,
+    /// A request for the next round.
+    next_request: Option<CopyRequest>,
+    /// True from the round of a request until there is a new file.
+    is_requested: bool,
     stop_began: Option<Instant>,
     /// True once the directory has the format for the file.
     is_allowed: bool,
@@ -103,8 +114,6 @@ struct Keeper {
     copy: Option<Copy>,
     /// When the file last had all changes.
     current_at: Instant,
-    /// The number of defragmentations before the file began.
-    defragmentations: u64,
     /// The last failure of a new file, and its time.
     failure: Option<(Obstacle, Instant)>,
     is_given_up: bool,
@@ -114,17 +123,21 @@ impl Keeper {
     fn run(mut self) {
         loop {
             let is_last = self.is_stopping();
+            let request = self.next_request.take();
             if self.is_due() {
-                let updated = self.update();
+                let updated = self.update(request);
                 self.judge(updated, is_last);
+            } else {
+                drop(request);
             }
             if is_last {
                 break;
             }
             // The first file follows the start soon.
             let pause = if self.is_allowed { INTERVAL } else { INTERVAL / 4 };
-            // Nobody sends: both errors end the pause.
-            self.stopping.recv_timeout(pause).ok();
+            if self.next_request.is_none() {
+                self.next_request = self.queue.recv_timeout(pause).ok();
+            }
         }
         if let Some(Err(error)) = self.copy.as_mut().map(Copy::sync) {
             warn!(%error, "cannot sync the copy of the data in etcd's format");
@@ -132,8 +145,12 @@ impl Keeper {
     }
 
     fn is_stopping(&mut self) -> bool {
-        if self.stopping.try_recv() == Err(TryRecvError::Disconnected) {
-            self.stop_began.get_or_insert_with(Instant::now);
+        match self.queue.try_recv() {
+            Ok(request) => self.next_request = Some(request),
+            Err(TryRecvError::Empty) => {}
+            Err(TryRecvError::Disconnected) => {
+                self.stop_began.get_or_insert_with(Instant::now);
+            }
         }
         self.stop_began.is_some()
     }
@@ -149,7 +166,8 @@ impl Keeper {
         self.is_allowed
     }
 
-    fn update(&mut self) -> Result<(), Obstacle> {
+    fn update(&mut self, request: Option<CopyRequest>) -> Result<(), Obstacle> {
+        self.is_requested |= request.is_some();
         let cause = self.node.raft().fence().finding().map(|finding| finding.cause);
         // Mere damage fails a read, and gives no wrong value.
         if cause > Some(Cause::Damage) {
@@ -168,10 +186,11 @@ impl Keeper {
         if self.copy.is_some() {
             self.file.guard().map_err(failed)?;
         }
-        let is_wanted = self.copy.as_ref().is_none_or(|copy| {
-            let is_outdated = self.defragmentations != self.node.defragmentations();
-            self.stop_began.is_none() && (is_outdated || copy.is_wasteful(self.node.reader()))
-        });
+        let is_wasteful = self.copy.as_ref().is_some_and(|copy| copy.is_wasteful(self.node.reader()));
+        // On a slow disk, the syncs of a new file would make even the defragmentation of a tiny database time out.
+        let _waiting = request.filter(|_| is_wasteful);
+        let is_wanted =
+            self.copy.is_none() || self.stop_began.is_none() && (self.is_requested || is_wasteful);
         let rewritten = match is_wanted {
             true if cause.is_some() => Err(Obstacle::Fenced),
             true => self.rewrite(),
@@ -204,13 +223,12 @@ impl Keeper {
         if let Some((obstacle, _)) = self.failure.as_ref().filter(|(_, at)| at.elapsed() < RETRY) {
             return Err(obstacle.clone());
         }
-        let defragmentations = self.node.defragmentations();
         let began = Instant::now();
         match self.write_new() {
             Ok(copy) => {
                 info!(took = ?began.elapsed(), "wrote a new copy of the data in etcd's format");
                 self.copy = Some(copy);
-                self.defragmentations = defragmentations;
+                self.is_requested = false;
                 self.failure = None;
                 Ok(())
             }

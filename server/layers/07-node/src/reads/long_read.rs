@@ -9,15 +9,13 @@
 //! [`Connection`]: crate::admission::Connection
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use observe::metrics::METRICS;
 use state::cancel::read_while;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
-
-use crate::Failure;
 
 /// If a client reads nothing of a long response for this time, it does not get the rest. Until then the data in the
 /// response keeps its disk space, even if it is deleted meanwhile.
@@ -99,45 +97,6 @@ impl WholeReads {
     }
 }
 
-/// Rewrites the state's files without deleted data, one run at a time.
-#[derive(Default)]
-pub(crate) struct Defragmentation {
-    /// The number of runs that have begun.
-    runs: AtomicU64,
-    /// The failure of the last run. A run holds the lock.
-    last_failure: tokio::sync::Mutex<Option<Failure>>,
-}
-
-impl Defragmentation {
-    /// The number of runs that have begun.
-    pub(crate) fn runs(&self) -> u64 {
-        self.runs.load(Ordering::Relaxed)
-    }
-
-    /// Runs `defragment` on a thread that may wait for the disk, and returns at its end. One run serves all requests that
-    /// arrive before it begins.
-    pub(crate) async fn run(
-        &self,
-        defragment: impl FnOnce() -> Result<(), Failure> + Send + 'static,
-    ) -> Result<(), Failure> {
-        let runs_at_arrival = self.runs.load(Ordering::Relaxed);
-        let mut last_failure = self.last_failure.lock().await;
-        if self.runs.load(Ordering::Relaxed) == runs_at_arrival {
-            self.runs.fetch_add(1, Ordering::Relaxed);
-            let measured = move || {
-                let storage = &METRICS.storage;
-                let _seconds = storage.backend_defrag_seconds.start_timer();
-                storage.defrag_inflight.set(1);
-                let ended = defragment();
-                storage.defrag_inflight.set(0);
-                ended
-            };
-            *last_failure = blocking(measured).await.err();
-        }
-        last_failure.clone().map_or(Ok(()), Err)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
@@ -161,23 +120,6 @@ mod tests {
             drop(reads);
             assert_eq!(blocking(|| 7).await, 7);
         });
-    }
-
-    #[tokio::test]
-    async fn requests_during_a_defragmentation_wait_for_one_more_run() {
-        let defragmentation = Defragmentation::default();
-        let (end, ended) = std::sync::mpsc::channel();
-        let failed = || Err(Failure::Defragmentation("the disk is full".into()));
-        let mut first = Box::pin(defragmentation.run(move || ended.recv().expect("the test ends it")));
-        assert!((&mut first).now_or_never().is_none());
-        let mut later: Vec<_> = (0..3).map(|_| Box::pin(defragmentation.run(failed))).collect();
-        for request in &mut later {
-            assert!(request.now_or_never().is_none(), "its run has not begun");
-        }
-        end.send(Ok(())).expect("the run waits");
-        assert_eq!(first.await, Ok(()));
-        assert_eq!(futures::future::join_all(later).await, vec![failed(); 3]);
-        assert_eq!(defragmentation.runs.load(Ordering::Relaxed), 2);
     }
 
     /// Reads of the whole state must leave threads for lists.
