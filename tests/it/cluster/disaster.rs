@@ -50,6 +50,41 @@ async fn the_last_member_becomes_a_new_cluster() -> Result<()> {
     cluster.finish().await
 }
 
+/// Regression test: the leader sent a frozen follower only two of the writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_follower_finds_the_last_writes_in_its_socket() -> Result<()> {
+    let mut cluster = Cluster::start(shape(3).arg("--election-timeout=5000")).await?;
+    move_leader(&mut cluster, 0).await?;
+    put_eventually(&cluster, 2, "before", "").await?;
+    let sent = format!("etcd_network_peer_sent_bytes_total{{To=\"{:x}\"}}", cluster.id(2).await?);
+    let received = format!("etcd_network_peer_received_bytes_total{{From=\"{:x}\"}}", cluster.id(0).await?);
+    cluster[2].pause()?;
+    for number in 0..5 {
+        cluster.client(0).put(format!("k/{number}"), vec![b'v'; 8_000]).await?;
+    }
+    until_above(&cluster[0], &sent, 40_000.0).await?;
+    for at in 0..2 {
+        cluster[at].kill().await?;
+    }
+
+    cluster[2].resume()?;
+    until_above(&cluster[2], &received, 40_000.0).await?;
+    cluster[2].terminate().await?;
+    cluster[2].options_mut().args.push("--force-new-cluster".to_owned());
+    cluster[2].start_again().await?;
+    ensure!(cluster.client(2).count("k/").await? == 5);
+    Ok(())
+}
+
+async fn until_above(member: &Member, metric: &str, least: f64) -> Result<()> {
+    eventually(metric, || async {
+        let value = member.metric(metric)?;
+        ensure!(value > least, "it is {value}");
+        Ok(())
+    })
+    .await
+}
+
 /// Regression test: the member ignored the flag, and waited for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_joined_member_without_data_refuses_to_become_a_new_cluster() -> Result<()> {

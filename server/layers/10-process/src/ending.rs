@@ -1,6 +1,6 @@
 //! Stops a member in order, after a signal, after its removal from the cluster, or to start again as the survivor.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use datadir::DataDir;
 use net::dial::Dialer;
@@ -14,6 +14,9 @@ use crate::end::{End, GRACE};
 use crate::peer_view::PeerView;
 use crate::tasks::Tasks;
 use crate::{removal, systemd};
+
+/// A follower takes entries for this time after a signal. They have already arrived, so no link or disk delays them.
+const LAST_ENTRIES: Duration = Duration::from_millis(100);
 
 /// The parts of a running member that stop in order.
 pub(super) struct Running {
@@ -40,8 +43,13 @@ impl Running {
                 info!(signal, "received signal; shutting down");
                 self.tasks.finish_archive().await;
                 self.node.raft().begin_stop();
+                let has_led = self.node.is_leader();
                 hand_over(&self.node).await;
                 self.tasks.stop().await?;
+                if !has_led {
+                    // A follower that was frozen until the signal has entries in its socket. They may be the last copy.
+                    tokio::time::sleep(LAST_ENTRIES.saturating_sub(started.elapsed())).await;
+                }
             }
             End::Removed => {
                 warn!(error = "the member has been permanently removed from the cluster", "server error");

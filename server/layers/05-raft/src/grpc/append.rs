@@ -63,7 +63,7 @@ impl Grpc {
                     request.entries.is_empty() && !is_first && may_omit.load(Ordering::Relaxed);
                 is_first = false;
                 if request.omit_response {
-                    sending.answered();
+                    sending.leave();
                 }
                 sent.inc_by(request.encoded_len() as u64);
                 if mutants::on(Mutant::AnswerBeforeCommit) {
