@@ -136,7 +136,8 @@ pub fn convert(
     options.memory_budget = memory;
     options.open_files_max = storage_files_max();
     let continues = places.state.exists();
-    let mut made = state::snapshot::restore(options.clone(), &image, &order, &mut progress(&image, report));
+    let import = || state::snapshot::restore(options.clone(), &image, &order, &mut progress(&image, report));
+    let mut made = left.while_checksummed(import);
     // After a full disk, the next start can use the incomplete state.
     if continues
         && let Err(ImportError::Fault(error)) = &made
@@ -144,7 +145,7 @@ pub fn convert(
     {
         warn!(%error, "cannot use the incomplete state of an earlier start: starting again");
         places = dir.recreate_dirs()?;
-        made = state::snapshot::restore(options, &image, &order, &mut progress(&image, report));
+        made = import();
     }
     if let Some(error) = made.as_ref().err().filter(|error| state::error::is_full_disk(error)) {
         bail!(

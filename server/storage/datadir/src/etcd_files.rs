@@ -1,7 +1,10 @@
 //! Reads a directory of etcd's format, and changes nothing.
 
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::thread;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
@@ -9,6 +12,7 @@ use rustix::io::Errno;
 use snapshot::directory::{LogEnd, Refusal, Restored, is_database};
 
 use crate::layout::{KEPT, Places};
+use crate::moves::in_place;
 
 /// A directory of etcd's format. No member of this server has started on it yet.
 #[derive(Debug)]
@@ -19,6 +23,8 @@ pub struct EtcdFiles {
     pub db: PathBuf,
     /// The end of etcd's log, if etcd has run on the directory. Then its files are kept.
     pub log_end: Option<LogEnd>,
+    /// The checksum of a restored database, once it is known.
+    checksum: OnceLock<String>,
     /// The lock on the database. It keeps etcd out.
     _lock: File,
 }
@@ -81,7 +87,29 @@ impl EtcdFiles {
             })?,
             read => read.with_context(|| format!("take over {member}"))?,
         };
-        Ok(Self { restored, db, log_end, _lock: lock })
+        Ok(Self { restored, db, log_end, checksum: OnceLock::new(), _lock: lock })
+    }
+
+    /// Runs a conversion. Meanwhile a second thread computes the checksum that the member records of a restored database.
+    pub fn while_checksummed<T>(&self, convert: impl FnOnce() -> T) -> T {
+        thread::scope(|scope| {
+            if self.log_end.is_none() {
+                // After an error, or without a thread, the next call computes the checksum.
+                thread::Builder::new()
+                    .name("import-checksum".into())
+                    .spawn_scoped(scope, || self.checksum())
+                    .ok();
+            }
+            convert()
+        })
+    }
+
+    pub(crate) fn checksum(&self) -> io::Result<&str> {
+        if let Some(checksum) = self.checksum.get() {
+            return Ok(checksum);
+        }
+        let checksum = in_place::checksum(&self.db)?;
+        Ok(self.checksum.get_or_init(|| checksum))
     }
 }
 

@@ -27,7 +27,7 @@ mod wal;
 
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -50,7 +50,7 @@ pub use wal::{FIRST, PREALLOCATED};
 /// The term of the entries.
 pub const TERM: u64 = 1;
 
-/// Bytes that are read of a log. The records of a restored log are shorter; the rest of its file is zeros.
+/// The most bytes that are read of a log. The records of a restored log are shorter; the rest of its file is zeros.
 const LOG_MAX: u64 = 8 << 20;
 
 /// The owner of a restored directory, and the members of its cluster.
@@ -174,8 +174,8 @@ impl Restored {
     pub fn read(db: &Path, wal: &Path) -> Result<Self, Refusal> {
         let path = only_file(wal)?;
         let io = |source| Refusal::Io { path: path.clone(), source };
-        let mut bytes = Vec::new();
-        File::open(&path).map_err(io)?.take(LOG_MAX).read_to_end(&mut bytes).map_err(io)?;
+        let file = BufReader::new(File::open(&path).map_err(io)?);
+        let bytes = wal::read_frames(file.take(LOG_MAX)).map_err(io)?;
         let mut content = LogContent::default();
         read_log(&path, &bytes, |kind, data| content.add(kind, data))?;
         let restored = content.restored().ok_or_else(|| {

@@ -79,7 +79,7 @@ pub(crate) fn take_over(
     batch: &mut Batch,
 ) -> anyhow::Result<()> {
     match files.log_end {
-        None => in_place::record_conversion(places, batch)?,
+        None => in_place::record_conversion(places, files, batch)?,
         Some(_) if founding.follows_etcd => {}
         Some(_) => keeping::keep(places, batch)?,
     }

@@ -12,6 +12,7 @@ use durable::Batch;
 use snapshot::bbolt::Database;
 use snapshot::directory::{Digest, FIRST, Restored, is_database};
 
+use crate::EtcdFiles;
 use crate::layout::{Places, RECORD_COPY};
 
 /// Checks that the restore beside the member's own files is whole and new.
@@ -26,9 +27,8 @@ pub(crate) fn check_restore(places: &Places) -> anyhow::Result<()> {
 }
 
 /// Records the restored database from which the state is made.
-pub(super) fn record_conversion(places: &Places, batch: &mut Batch) -> anyhow::Result<()> {
-    let db = places.database();
-    let checksum = checksum(&db).with_context(|| format!("read {}", db.display()))?;
+pub(super) fn record_conversion(places: &Places, files: &EtcdFiles, batch: &mut Batch) -> anyhow::Result<()> {
+    let checksum = files.checksum().with_context(|| format!("read {}", files.db.display()))?;
     let path = places.converted();
     batch.replace(&path, checksum).with_context(|| format!("write {}", path.display()))
 }
@@ -63,7 +63,7 @@ pub(crate) fn install(places: &Places) -> io::Result<()> {
     batch.sync()
 }
 
-fn checksum(path: &Path) -> io::Result<String> {
+pub(crate) fn checksum(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let mut hasher = crc32fast::Hasher::new();
     let mut buffer = vec![0; 1 << 20];

@@ -5,6 +5,8 @@
 //!   file    crc, metadata, snapshot 0, …                                   │ zeros where it was preallocated
 //! ```
 
+use std::io::{self, Read};
+
 use prost::Message;
 
 use super::raft;
@@ -90,8 +92,7 @@ impl<'a> Reader<'a> {
         if length == 0 {
             return Ok(None);
         }
-        let padding = if length >> 63 == 1 { (length >> 56) as usize & 7 } else { 0 };
-        let length = (length & ((1 << 56) - 1)) as usize;
+        let (length, padding) = length_and_padding(length);
         let end = length.checked_add(padding).filter(|end| *end <= rest.len());
         let end = end.ok_or_else(|| frame("the record is longer than the rest of the file"))?;
         let record = raft::Record::decode(&rest[..length]).map_err(|error| frame(&error.to_string()))?;
@@ -109,4 +110,24 @@ impl<'a> Reader<'a> {
         self.at += 8 + end;
         Ok(Some((kind, data)))
     }
+}
+
+/// Reads the frames of a file, but not the zeros after them. Most of a restored log is zeros. [`Reader`] judges the frames.
+pub(super) fn read_frames(mut file: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    loop {
+        let start = bytes.len();
+        file.by_ref().take(8).read_to_end(&mut bytes)?;
+        let Some(head @ 1..) = bytes[start..].first_chunk().copied().map(u64::from_le_bytes) else {
+            return Ok(bytes);
+        };
+        let (length, padding) = length_and_padding(head);
+        file.by_ref().take((length + padding) as u64).read_to_end(&mut bytes)?;
+    }
+}
+
+/// Splits the first eight bytes of a frame.
+fn length_and_padding(head: u64) -> (usize, usize) {
+    let padding = if head >> 63 == 1 { (head >> 56) as usize & 7 } else { 0 };
+    ((head & ((1 << 56) - 1)) as usize, padding)
 }
