@@ -9,11 +9,8 @@ use proto::command::{Limited, limited::Write};
 use proto::etcdserverpb::compare::CompareTarget;
 use proto::etcdserverpb::{self as pb, request_op::Request};
 
-use crate::cancel::is_wanted;
+use crate::mvcc::Rows;
 use crate::{Fault, KeyRange, Query, Reader, View, response_limit, txn};
-
-/// The bytes of records in memory.
-const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns true if a command needs a stored value for its result, or returns one after its changes. Other commands read
 /// only the index, or return values only if they change nothing.
@@ -97,7 +94,5 @@ fn holds(view: &View, compare: &pb::Compare) -> Result<bool, Fault> {
 }
 
 fn read_rows(view: &View, query: &Query) -> Result<(), Fault> {
-    let Ok(mut rows) = view.range(query)? else { return Ok(()) };
-    while is_wanted() && rows.next_chunk(CHUNK_BYTES)?.is_some() {}
-    Ok(())
+    view.range(query)?.map_or(Ok(()), Rows::read_all)
 }

@@ -59,7 +59,7 @@ pub(crate) enum Column {
     Idx,
     /// Older records that do not fit into the `Idx` row.
     History,
-    /// First key of an index page → number of live keys and of all keys on the page.
+    /// Lower bound of an index page → number of live keys and of all keys on the page.
     Pages,
     /// Leases and the keys attached to them.
     Lease,
@@ -495,6 +495,13 @@ pub(crate) struct Batch {
 impl Batch {
     pub(crate) fn is_empty(&self) -> bool {
         self.writes.is_empty()
+    }
+
+    /// Takes memory for this many bytes, if the batch is still empty. A large batch that grows copies its rows several times.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        if bytes > BATCH_RESERVED_MAX && self.is_empty() {
+            self.writes = WriteBatch::with_capacity_bytes(bytes);
+        }
     }
 
     pub(crate) fn put(&mut self, column: Column, key: &[u8], value: &[u8]) {

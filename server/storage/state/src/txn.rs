@@ -26,6 +26,9 @@ use crate::mvcc::{Mvcc, Query, Record, Rows, View};
 use crate::response_limit::{self, Budget};
 use crate::{Fault, KeyRange, Refusal, lease, prefix_quota};
 
+/// A delete writes its key into a record and into the index, and about so many further bytes.
+const DELETE_BYTES: usize = 64;
+
 /// The bytes that etcd's quota counts for a record in addition to its key and value.
 const RECORD_OVERHEAD: usize = 256;
 
@@ -231,11 +234,11 @@ fn execute_delete(
         range => {
             let live = mvcc.live(&range)?;
             if request.prev_kv {
-                let revisions = Vec::from_iter(live.iter().map(|(_, record)| record.modified));
-                response.prev_kvs =
-                    mvcc.rows(&revisions)?.into_iter().map(decode).collect::<Result<_, _>>()?;
+                let records = Vec::from_iter(live.iter().map(|(_, record)| *record));
+                response.prev_kvs = mvcc.rows(&records)?.into_iter().map(decode).collect::<Result<_, _>>()?;
             }
             response.deleted = live.len() as i64;
+            mvcc.batch().reserve(live.iter().map(|(key, _)| 2 * key.len() + DELETE_BYTES).sum());
             for (key, _) in live {
                 delete(mvcc, key)?;
             }

@@ -60,6 +60,13 @@ pub(super) fn shared(a: &[u8], b: &[u8]) -> usize {
     whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
 
+/// The shortest lower bound for a page that begins with `key`, after a page that ends with `before`. Each change of a page's counts
+/// writes its bound, and the table keeps it twice in memory.
+pub(super) fn between<'a>(before: &[u8], key: &'a [u8]) -> &'a [u8] {
+    debug_assert!(before < key, "the keys of the index are sorted");
+    &key[..=shared(before, key)]
+}
+
 /// The first eight bytes as a number that is ordered like the keys. Shorter keys are filled up with zeros.
 fn head(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
@@ -83,6 +90,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_bound_separates_two_keys_and_no_shorter_one_does(keys in prop::collection::btree_set(key(), 2)) {
+            let keys = Vec::from_iter(keys);
+            let bound = between(&keys[0], &keys[1]);
+            prop_assert!(*keys[0] < *bound && *bound <= *keys[1]);
+            prop_assert!(bound[..bound.len() - 1] <= *keys[0]);
+        }
+
         #[test]
         fn finds_the_last_key_up_to_another(
             keys in prop::collection::btree_set(key(), 0..20),

@@ -4,8 +4,8 @@
 //! watches use it. Written rows leave it after a short time, unless they are read
 //! again: a load that only writes needs little memory.
 //!
-//! The index has only the position and the length of a replaced record. So the cache also keeps the other fields of large
-//! replaced records, without their values. A list of names at an old revision then need not read those values.
+//! The index has only the position and the length of a replaced record. So the cache also keeps the other fields of
+//! replaced records that are large or were read, without their values. A list of names at an old revision then need not read those values.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -31,9 +31,9 @@ const WRITTEN_MIN: usize = 2 << 20;
 const FOLLOWED_BYTES_MAX: usize = 2 << 10;
 /// The number of long lists that are remembered.
 const LISTS_MAX: usize = 16;
-/// The fields of a replaced record are kept if its row has at least so many bytes. For a smaller row, that would be a
-/// noticeable part of a put.
-const LARGE_ROW_BYTES: usize = 4 << 10;
+/// A write keeps the fields of the record that it replaces if its value has at least so many bytes. For a smaller value, that
+/// would be a noticeable part of a put.
+const LARGE_VALUE_BYTES: usize = 4 << 10;
 /// These fields may use this part of the cache: one sixteenth.
 const REPLACED_PART: usize = 16;
 /// The memory for the fields of one record.
@@ -82,7 +82,7 @@ impl Hasher for RevisionHasher {
 pub(super) struct RowCache {
     /// Rows that were read from the database.
     read: Cache<Revision, Bytes, ByBytes, BuildHasherDefault<RevisionHasher>>,
-    /// The fields of large records that are no longer the newest ones of their keys.
+    /// The fields of records that are no longer the newest ones of their keys.
     replaced: Cache<Revision, Record, ByFields, BuildHasherDefault<RevisionHasher>>,
     written: Mutex<Written>,
     /// The main revision of the oldest row in `written`. Most reads of older rows need no lock.
@@ -143,15 +143,20 @@ impl RowCache {
         self.read.insert(revision, row);
     }
 
-    /// The fields of a replaced record whose row has this length.
-    pub(super) fn replaced(&self, revision: Revision, row_len: usize) -> Option<Record> {
-        if row_len < LARGE_ROW_BYTES { None } else { self.replaced.get(&revision) }
+    /// The fields of a replaced record.
+    pub(super) fn replaced(&self, revision: Revision) -> Option<Record> {
+        self.replaced.get(&revision)
     }
 
-    /// Adds the fields of a replaced record, if its value is large.
+    /// Adds the fields of a replaced record.
     pub(super) fn add_replaced(&self, record: Record) {
-        if record.value_len as usize >= LARGE_ROW_BYTES {
-            self.replaced.insert(record.modified, record);
+        self.replaced.insert(record.modified, record);
+    }
+
+    /// Adds the fields of a record that a write replaces, if its value is large.
+    pub(super) fn add_replaced_if_large(&self, record: Record) {
+        if record.value_len as usize >= LARGE_VALUE_BYTES {
+            self.add_replaced(record);
         }
     }
 

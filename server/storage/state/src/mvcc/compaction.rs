@@ -21,6 +21,7 @@ use super::epoch::Epoch;
 use super::history;
 use super::index::Change;
 use super::state_row::put_finished;
+use super::table::Place;
 use super::view::{Shared, decode_row};
 use super::weight::{Weight, row_cost};
 use crate::options::Observer;
@@ -42,7 +43,7 @@ struct Found {
     entries: Vec<(Bytes, Entry)>,
     /// The entries have all changes up to this main revision.
     read_at: i64,
-    /// The first key of the next page. `None`: there is no further page.
+    /// The lower bound of the next page. `None`: there is no further page.
     next: Option<Box<[u8]>>,
 }
 
@@ -292,11 +293,17 @@ impl Worker {
             core.commit(shared, page_rows, &[])?;
         }
         let mut step = Step { shared, batch: shared.storage.batch(), compacted, freed: 0, records: 0 };
-        let mut trimmed = Vec::new();
+        let mut trimmed = Vec::with_capacity(KEYS_A_STEP);
+        let mut rows = Vec::new();
+        let mut last_place = None;
         let mut done = 0;
         while done < keys.len().min(KEYS_A_STEP) && step.records < RECORDS_A_STEP.min(self.batch_limit) {
             let (key, read) = &keys[done];
-            let place = core.table.locate(key);
+            // The keys ascend, so most are on the page of the one before.
+            let is_on =
+                |place: &Place| core.table.page(*place).slot.end.as_deref().is_none_or(|end| **key < *end);
+            let place = last_place.filter(is_on).unwrap_or_else(|| core.table.locate(key));
+            last_place = Some(place);
             let slot = core.table.page(place).slot;
             // The entry was read without the lock. A command that has changed it since then has also raised the newest
             // revision of its page. This worker changes the entry only when it finishes the key.
@@ -316,10 +323,10 @@ impl Worker {
                 Trimmed::Unfinished => break,
                 Trimmed::Unchanged => None,
                 Trimmed::Entry(entry) => {
-                    let mut row = Vec::new();
-                    entry.encode(&mut row);
-                    step.batch.put(Column::Idx, key, &row);
-                    Some(Some(row))
+                    let from = rows.len();
+                    entry.encode(&mut rows);
+                    step.batch.put(Column::Idx, key, &rows[from..]);
+                    Some(Some(from..rows.len()))
                 }
                 Trimmed::Removed => {
                     step.batch.delete(Column::Idx, key);
@@ -334,7 +341,7 @@ impl Worker {
             .map(|(key, place, row)| Change {
                 key,
                 place: *place,
-                entry: row.as_deref(),
+                entry: row.clone().map(|row| &rows[row]),
                 main: 0,
                 new: false,
                 weight: Weight::default(),
@@ -380,8 +387,11 @@ impl Step<'_> {
     /// compacted revision.
     fn trim(&mut self, key: &[u8], mut entry: Entry) -> Result<Trimmed, Fault> {
         let storage = &self.shared.storage;
-        let mut marks = vec![entry.mark(key.len())];
-        marks.extend(entry.older().collect::<Result<Vec<_>, _>>()?);
+        let mut marks = Vec::with_capacity(1 + entry.older_len as usize);
+        marks.push(entry.mark(key.len()));
+        for mark in entry.older() {
+            marks.push(mark?);
+        }
         let last = match marks.iter().find(|mark| mark.revision.main <= self.compacted) {
             None if entry.spilled => history::find(storage, key, self.compacted)?,
             last => last.copied(),

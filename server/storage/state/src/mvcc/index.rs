@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::encoding::{decode_varint, encode_varint};
 
+use super::bounds::between;
 use super::entry::{Entry, has_history};
 use super::page::{KEYS_MAX, Page};
 use super::table::{PageRef, Place, Table};
@@ -25,7 +26,7 @@ const PASSES_MAX: usize = 8;
 pub(super) struct Slot {
     /// The lower bound of the page.
     pub first: Box<[u8]>,
-    /// The first key of the next page. `None`: this is the last page.
+    /// The lower bound of the next page. `None`: this is the last page.
     pub end: Option<Box<[u8]>>,
     /// No key on the page has changed after this main revision.
     newest: AtomicI64,
@@ -400,8 +401,8 @@ impl Index {
         let mut pages = Vec::with_capacity(parts);
         for from in (0..page.len()).step_by(step) {
             let to = (from + step).min(page.len());
-            let first = if from == 0 { slot.first.clone() } else { page.key(from)[..].into() };
-            let end = if to == page.len() { slot.end.clone() } else { Some(page.key(to)[..].into()) };
+            let first = if from == 0 { slot.first.clone() } else { bound(&page, from) };
+            let end = if to == page.len() { slot.end.clone() } else { Some(bound(&page, to)) };
             let part = page.slice(from, to);
             let live = part.live();
             let keys = part.len() as u32;
@@ -461,12 +462,17 @@ impl Change<'_> {
     }
 }
 
+/// The lower bound for the keys of a page from a position on, which is not the first.
+fn bound(page: &Page, at: usize) -> Box<[u8]> {
+    between(&page.key(at - 1), &page.key(at)).into()
+}
+
 fn put_counts(batch: &mut Batch, table: &Table, (place, keys, live): (Place, i64, i64)) {
     let page = table.page(place);
     write_counts(batch, &page.slot.first, i64::from(page.live) + live, i64::from(page.slot.keys()) + keys);
 }
 
-/// Writes the row of the page that begins at the key `first`.
+/// Writes the row of the page with the lower bound `first`.
 pub(super) fn write_counts(batch: &mut Batch, first: &[u8], live: i64, keys: i64) {
     let mut counts = [0; 20];
     let mut rest = &mut counts[..];

@@ -123,7 +123,7 @@ impl Lookup<'_> {
             return Ok(Hit::newest(entry, key.len(), key));
         }
         let cache = &self.shared.rows;
-        if let Some(record) = cache.replaced(mark.revision, mark.row_len as usize) {
+        if let Some(record) = cache.replaced(mark.revision) {
             return Ok(Hit::of_record(key, record));
         }
         let row = self.fetch(&[mark.revision])?.remove(0);
@@ -277,16 +277,29 @@ impl Lookup<'_> {
 impl Shared {
     /// The rows at these revisions, in the same order: from the cache, and the missing ones from `from`.
     pub(super) fn fetch(&self, from: &impl Read, revisions: &[Revision]) -> Result<Vec<Bytes>, Fault> {
+        self.fetch_by(revisions, |missing, visit| read_by_lookups(from, missing, visit))
+    }
+
+    /// Like [`Shared::fetch`], for many rows. Blocks with neighbouring rows are not added to the block cache.
+    pub(super) fn fetch_many(&self, from: &impl Read, revisions: &[Revision]) -> Result<Vec<Bytes>, Fault> {
+        self.fetch_by(revisions, |missing, visit| read_many(from, missing, visit))
+    }
+
+    fn fetch_by(
+        &self,
+        revisions: &[Revision],
+        read: impl FnOnce(&[(Revision, usize)], Visit<'_>) -> Result<(), Fault>,
+    ) -> Result<Vec<Bytes>, Fault> {
         let mut rows = vec![Bytes::new(); revisions.len()];
         let missing = self.visit_cached(revisions, |at, row| rows[at] = row);
-        read_by_lookups(from, &missing, &mut |at, row| rows[at] = Bytes::copy_from_slice(row))?;
+        read(&missing, &mut |at, row| rows[at] = Bytes::copy_from_slice(row))?;
         for (revision, at) in missing {
             self.rows.insert(revision, rows[at].clone());
         }
         Ok(rows)
     }
 
-    /// Like [`Shared::fetch`], for many rows.
+    /// Like [`Shared::fetch_many`], but does not collect the rows.
     fn visit(
         &self,
         from: &impl Read,
@@ -301,10 +314,7 @@ impl Shared {
             }
             visit(at, row);
         };
-        missing.chunks(SCANNED_AT_ONCE).try_for_each(|part| {
-            let read = read_by_scan(from, part, visit)?;
-            read_by_lookups(from, &part[read..], visit)
-        })
+        read_many(from, &missing, visit)
     }
 
     /// Visits the cached rows. Returns the revisions of the others in ascending order, with their positions.
@@ -323,6 +333,14 @@ impl Shared {
         missing.sort_unstable();
         missing
     }
+}
+
+/// Reads rows in the order of their revisions: by scans where they are close together, and elsewhere by lookups.
+fn read_many(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_>) -> Result<(), Fault> {
+    missing.chunks(SCANNED_AT_ONCE).try_for_each(|part| {
+        let read = read_by_scan(from, part, visit)?;
+        read_by_lookups(from, &part[read..], visit)
+    })
 }
 
 /// Reads rows with one scan as long as their revisions are close together. A separate lookup for each row would

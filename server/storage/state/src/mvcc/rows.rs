@@ -176,6 +176,25 @@ impl Rows {
         }
     }
 
+    /// Reads all rows, and drops them. Ends early if the result is no longer [wanted](is_wanted).
+    pub(crate) fn read_all(mut self) -> Result<(), Fault> {
+        if self.form == Form::KeysOnly {
+            return Ok(());
+        }
+        let mut all = Vec::with_capacity(self.len);
+        while all.len() < self.len && is_wanted() {
+            all.extend(revisions(&self.next_hits(usize::MAX)?));
+        }
+        let lookup = self.view.lookup();
+        if !self.is_read_once() {
+            return lookup.fetch(&all).map(drop);
+        }
+        // In the order of their keys, the rows would need each block many times.
+        all.sort_unstable();
+        let mut parts = all.chunks(READ_AT_ONCE).take_while(|_| is_wanted());
+        parts.try_for_each(|part| lookup.visit(part, Keep::Nothing, &mut |_, _| {}))
+    }
+
     /// Appends the next rows to `output`, each as the field `kvs` of a `RangeResponse`: as many as
     /// [`Rows::next_chunk`] returns. Returns the key of the last one, or `None` if there was no row left.
     ///
@@ -234,10 +253,9 @@ impl Rows {
         }
     }
 
-    /// True if the list has so many rows or bytes that they would evict too much from the caches. Only [`ReadAhead`] adds
-    /// such rows to the caches.
+    /// Only [`ReadAhead`] adds the rows of a long list to the caches.
     fn is_read_once(&self) -> bool {
-        self.list_len > REMEMBERED_MAX || self.encoded_len > CACHED_BYTES_MAX
+        is_long(self.list_len, self.encoded_len)
     }
 
     /// The next records: at least one, and more until their rows have `bytes_max` bytes or more. None after the last
@@ -280,6 +298,11 @@ impl Rows {
             }
         }
     }
+}
+
+/// True if so many rows, or rows with so many bytes, would evict too much from the caches.
+pub(super) fn is_long(rows: usize, bytes: usize) -> bool {
+    rows > REMEMBERED_MAX || bytes > CACHED_BYTES_MAX
 }
 
 pub(super) fn revisions(hits: &[Hit]) -> Vec<Revision> {

@@ -26,7 +26,7 @@ use super::index::{Change, Index};
 use super::query::{Query, Selection};
 use super::read_buffer::Room;
 use super::record::Record;
-use super::rows::Hit;
+use super::rows::{Hit, is_long};
 use super::sort_filter::{Choice, choose};
 use super::state_row::{StateRow, finished};
 use super::usage::Usages;
@@ -210,19 +210,26 @@ impl Mvcc {
         Ok(self.shared.fetch(&self.shared.storage, &[revision])?.remove(0))
     }
 
-    /// Like [`Mvcc::row`], for many revisions. RocksDB finds them faster together.
-    pub(crate) fn rows(&self, revisions: &[Revision]) -> Result<Vec<Bytes>, Fault> {
-        let staged = |revision: &Revision| self.staged.as_ref()?.row(*revision);
-        let stored = Vec::from_iter(revisions.iter().copied().filter(|revision| staged(revision).is_none()));
-        let mut stored = self.shared.fetch(&self.shared.storage, &stored)?.into_iter();
-        Ok(revisions.iter().filter_map(|revision| staged(revision).or_else(|| stored.next())).collect())
+    /// Like [`Mvcc::row`], for many records. RocksDB finds them faster together.
+    pub(crate) fn rows(&self, records: &[Record]) -> Result<Vec<Bytes>, Fault> {
+        let staged = |revision: Revision| self.staged.as_ref()?.row(revision);
+        let revisions = records.iter().map(|record| record.modified);
+        let stored = Vec::from_iter(revisions.clone().filter(|revision| staged(*revision).is_none()));
+        let bytes = records.iter().map(|record| record.value_len as usize).sum();
+        let shared = &self.shared;
+        let stored = match is_long(records.len(), bytes) {
+            true => shared.fetch_many(&shared.storage, &stored)?,
+            false => shared.fetch(&shared.storage, &stored)?,
+        };
+        let mut stored = stored.into_iter();
+        Ok(revisions.filter_map(|revision| staged(revision).or_else(|| stored.next())).collect())
     }
 
     /// Writes a record. Returns the previous record of the key.
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<Option<Record>, Fault> {
         let (position, previous) = self.stage_key(&key)?;
         if let Some(previous) = previous {
-            self.shared.rows.add_replaced(previous);
+            self.shared.rows.add_replaced_if_large(previous);
         }
         let modified = self.next_revision();
         let (created, version) = match previous {
@@ -241,15 +248,20 @@ impl Mvcc {
 
     /// Deletes a key. `None`: the key did not exist, and nothing was changed.
     pub fn delete(&mut self, key: Bytes) -> Result<Option<Record>, Fault> {
-        let (position, Some(previous)) = self.stage_key(&key)? else { return Ok(None) };
-        self.shared.rows.add_replaced(previous);
         let modified = self.next_revision();
+        // The event begins with the row, which ends with the key. So all three share their memory.
+        let mut kv = KeyValue { key, ..KeyValue::default() };
+        let row_len = kv.encoded_len();
+        kv.mod_revision = modified.main;
+        let event = Bytes::from(kv.encode_to_vec());
+        let row = event.slice(..row_len);
+        let key = row.slice(row_len - kv.key.len()..);
+
+        let (position, Some(previous)) = self.stage_key(&key)? else { return Ok(None) };
+        self.shared.rows.add_replaced_if_large(previous);
         self.usages.change(&key, Some(previous.value_len), None);
         let entry = Entry { modified, tombstone: true, ..Entry::default() };
-        let mut kv = KeyValue { key: key.clone(), ..KeyValue::default() };
-        let row = kv.encode_to_vec().into();
-        kv.mod_revision = modified.main;
-        self.write(key, position, entry, row, kv.encode_to_vec().into());
+        self.write(key, position, entry, row, event);
         Ok(Some(previous))
     }
 
@@ -266,11 +278,11 @@ impl Mvcc {
         }
         let Choice { count, more, hits } = self.choose(query, revision)?;
         let count = count.map_or_else(|| self.count(&query.range, revision), |count| Ok(count as i64))?;
-        let kvs = hits.into_iter().map(|hit| match query.keys_only {
-            true => Ok(hit.without_value()),
-            false => self.row(hit.revision),
-        });
-        Ok(Ok(Selection { count, more, kvs: kvs.collect::<Result<_, Fault>>()? }))
+        let kvs = match query.keys_only {
+            true => hits.iter().map(Hit::without_value).collect(),
+            false => self.rows(&Vec::from_iter(hits.iter().map(Hit::record)))?,
+        };
+        Ok(Ok(Selection { count, more, kvs }))
     }
 
     /// The bytes of records and keys that are still needed, including those of staged commands.

@@ -11,6 +11,7 @@ use numbering::{LeaseId, LogIndex};
 
 use super::runs::{Imported, Merge, Runs};
 use super::{Entry, Mvcc};
+use crate::mvcc::bounds::between;
 use crate::mvcc::core::key_cost;
 use crate::mvcc::history;
 use crate::mvcc::index::write_counts;
@@ -55,8 +56,9 @@ impl Mvcc {
         let mut first = Some(Bytes::new());
         let mut unwritten = 0;
         while let Some(key) = first {
-            unwritten += self.stage_page(&key, &mut records, attach)?;
-            first = records.next_key().cloned();
+            let (taken, last) = self.stage_page(&key, &mut records, attach)?;
+            unwritten += taken;
+            first = records.next_key().map(|next| next.slice_ref(between(&last, next)));
             if unwritten >= BATCH_RECORDS || first.is_none() {
                 self.write_imported()?;
                 unwritten = 0;
@@ -68,14 +70,15 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Stages the rows of a new page that begins at the key `first`. Returns the number of its records.
+    /// Stages the rows of a new page with the lower bound `first`. Returns the number of its records, and its last key.
     fn stage_page(
         &mut self,
         first: &[u8],
         records: &mut Merge<'_>,
         attach: Attach<'_>,
-    ) -> Result<usize, Fault> {
+    ) -> Result<(usize, Bytes), Fault> {
         let staged = self.stage();
+        let mut last = Bytes::new();
         let mut taken = 0;
         let mut keys = 0;
         let mut live = 0;
@@ -101,11 +104,12 @@ impl Mvcc {
             keys += 1;
             live += i64::from(!entry.tombstone);
             bytes += key.len() + row.len();
+            last = key;
         }
         if keys > 0 {
             write_counts(&mut staged.batch, first, live, keys as i64);
         }
-        Ok(taken)
+        Ok((taken, last))
     }
 
     /// Adds the records that the index of an interrupted import lacks. They are staged like puts and deletes.
