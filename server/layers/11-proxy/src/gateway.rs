@@ -13,18 +13,15 @@ use gotext::split_host_port;
 use net::descriptors::Caller;
 use net::listen::{self, Accepted, AsyncListener, Stream};
 use process::systemd;
-use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::lookup_host;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::discovery::DiscoveryFlags;
 use super::remotes::Remotes;
+use super::splice::Pipe;
 
 /// The retry delay if the flag is 0.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
-/// The buffers of one connection. Each filling costs two system calls, and responses can be much larger than requests.
-const REQUEST_BUFFER_BYTES: usize = 64 << 10;
-const RESPONSE_BUFFER_BYTES: usize = 256 << 10;
 
 /// The flags.
 #[derive(Debug, clap::Args)]
@@ -111,16 +108,19 @@ async fn resolve(host: &str) -> Option<Vec<IpAddr>> {
 
 /// Connects a client with an endpoint, until either side ends the connection.
 async fn forward(accepted: Accepted, remotes: Arc<Remotes>) {
-    let (mut client, _) = match Stream::new(accepted) {
-        Ok(opened) => opened,
+    let client = match Stream::new(accepted) {
+        Ok((client, _)) => client.into_tcp().expect("the gateway listens on a TCP port"),
         Err(error) => return debug!(%error, "a connection was closed before it was served"),
     };
-    // The gateway cannot know when a request arrives. Without this, it would close old connections for new ones.
-    client.first_request().arrived();
-    let Some(mut member) = remotes.connect().await else { return };
+    let (requests, responses) = match (Pipe::new(), Pipe::new()) {
+        (Ok(requests), Ok(responses)) => (requests, responses),
+        (Err(error), _) | (_, Err(error)) => {
+            return warn!(%error, "cannot serve a connection, which needs six open files: raise their limit");
+        }
+    };
+    let Some(member) = remotes.connect().await else { return };
     if let Err(error) =
-        copy_bidirectional_with_sizes(&mut client, &mut member, REQUEST_BUFFER_BYTES, RESPONSE_BUFFER_BYTES)
-            .await
+        tokio::try_join!(requests.pass_all(&client, &member), responses.pass_all(&member, &client))
     {
         debug!(%error, "a connection ended early");
     }

@@ -13,6 +13,7 @@ mod discovery;
 mod gateway;
 mod grpc;
 mod remotes;
+mod splice;
 
 use std::convert::Infallible;
 use std::ffi::OsString;

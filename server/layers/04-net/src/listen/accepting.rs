@@ -190,6 +190,15 @@ impl Stream {
         Ok((Self { socket, peeked: BytesMut::new(), first_request, waiting: Some(waiting) }, remote))
     }
 
+    /// The socket of a new connection, which is then never closed in favour of others. `None`: a Unix socket.
+    pub fn into_tcp(self) -> Option<tokio::net::TcpStream> {
+        debug_assert!(self.peeked.is_empty(), "the socket has all bytes of the client");
+        match self.socket {
+            Either::Left(stream) => Some(stream),
+            Either::Right(_) => None,
+        }
+    }
+
     /// Lets the kernel keep few bytes that it has not sent yet. Otherwise a write can block for many seconds while a client
     /// on a slow link reads, and that client would look stalled.
     pub fn limit_unsent(&self) {
