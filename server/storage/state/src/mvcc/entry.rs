@@ -125,9 +125,13 @@ impl Entry {
     }
 
     /// For a read at a main revision. Leaves `older` empty if that read sees the newest record.
-    pub(super) fn decode_for(mut bytes: &[u8], revision: i64) -> Result<Self, Fault> {
-        let whole = bytes;
-        let mut next = || decode_varint(&mut bytes).map_err(|_| corrupt(whole));
+    pub(super) fn decode_for(bytes: &[u8], revision: i64) -> Result<Self, Fault> {
+        Self::parse(bytes, revision).ok_or_else(|| corrupt(bytes))
+    }
+
+    /// A [`Fault`] is large. As the possible result of each number, it would slow down every walk of the index.
+    fn parse(mut bytes: &[u8], revision: i64) -> Option<Self> {
+        let mut next = || decode_varint(&mut bytes).ok();
         let flags = next()?;
         let main = next()? as i64;
         let sub = if flags & SUB != 0 { next()? as i64 } else { 0 };
@@ -149,7 +153,7 @@ impl Entry {
         if main > revision {
             entry.older = bytes.to_vec();
         }
-        Ok(entry)
+        Some(entry)
     }
 }
 
@@ -211,6 +215,15 @@ impl<'a> Marks<'a> {
     pub(super) fn after(main: i64, bytes: &'a [u8]) -> Self {
         Self { main, bytes }
     }
+
+    fn parse(&mut self) -> Option<Mark> {
+        let mut number = || decode_varint(&mut self.bytes).ok();
+        let head = number()?;
+        let sub = if head & 2 != 0 { number()? as i64 } else { 0 };
+        let row_len = if head & 1 == 0 { number()? as u32 } else { 0 };
+        self.main -= (head >> 2) as i64;
+        Some(Mark { revision: Revision { main: self.main, sub }, tombstone: head & 1 != 0, row_len })
+    }
 }
 
 impl Iterator for Marks<'_> {
@@ -221,24 +234,11 @@ impl Iterator for Marks<'_> {
             return None;
         }
         let whole = self.bytes;
-        let mut number = || decode_varint(&mut self.bytes).map_err(|_| corrupt(whole));
-        let mut read = || {
-            let head = number()?;
-            let sub = if head & 2 != 0 { number()? as i64 } else { 0 };
-            let row_len = if head & 1 == 0 { number()? as u32 } else { 0 };
-            Ok((head, sub, row_len))
-        };
-        match read() {
-            Ok((head, sub, row_len)) => {
-                self.main -= (head >> 2) as i64;
-                let revision = Revision { main: self.main, sub };
-                Some(Ok(Mark { revision, tombstone: head & 1 != 0, row_len }))
-            }
-            Err(fault) => {
-                self.bytes = &[];
-                Some(Err(fault))
-            }
+        let mark = self.parse();
+        if mark.is_none() {
+            self.bytes = &[];
         }
+        Some(mark.ok_or_else(|| corrupt(whole)))
     }
 }
 

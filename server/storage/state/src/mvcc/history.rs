@@ -51,7 +51,8 @@ pub(super) fn find_with(blocks: &mut Cursor<'_>, key: &[u8], main: i64) -> Resul
     // The first block whose newest mark is later than `main` may contain it …
     let later = blocks.at_or_after(&block_key(key, main + 1))?;
     if let Some((block, marks)) = later.filter(|(block, _)| is_of(block, key)) {
-        for mark in read_block(block, marks)? {
+        for mark in marks_of(block, marks)? {
+            let mark = mark?;
             if mark.revision.main <= main {
                 return Ok(Some(mark));
             }
@@ -59,7 +60,7 @@ pub(super) fn find_with(blocks: &mut Cursor<'_>, key: &[u8], main: i64) -> Resul
     }
     // … otherwise it is the newest mark of the block before.
     match blocks.at_or_before(&block_key(key, main))?.filter(|(block, _)| is_of(block, key)) {
-        Some((block, marks)) => Ok(read_block(block, marks)?.first().copied()),
+        Some((block, marks)) => marks_of(block, marks)?.next().transpose(),
         None => Ok(None),
     }
 }
@@ -133,8 +134,12 @@ fn is_of(block: &[u8], key: &[u8]) -> bool {
 }
 
 fn read_block(key: &[u8], marks: &[u8]) -> Result<Vec<Mark>, Fault> {
+    marks_of(key, marks)?.collect()
+}
+
+fn marks_of<'a>(key: &[u8], marks: &'a [u8]) -> Result<Marks<'a>, Fault> {
     let newest = key.last_chunk().map(|bytes| i64::from_be_bytes(*bytes));
     let newest =
         newest.ok_or_else(|| Fault::Corrupt { what: "history row", detail: format!("{key:02x?}") })?;
-    Marks::after(newest, marks).collect()
+    Ok(Marks::after(newest, marks))
 }

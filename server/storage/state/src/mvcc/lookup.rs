@@ -15,7 +15,7 @@ use super::rows::Hit;
 use super::table::{PageRef, Table};
 use super::view::{Shared, decode_row};
 use crate::cancel::is_wanted;
-use crate::storage::{Column, Read};
+use crate::storage::{Column, Cursor, Read};
 use crate::{Fault, KeyRange, Revision};
 
 /// A scan for the rows of a long list may skip this many unneeded rows for each row that it needs. Beyond that, single
@@ -62,7 +62,7 @@ pub(super) struct Lookup<'a> {
     pub epoch: &'a Epoch,
 }
 
-impl Lookup<'_> {
+impl<'a> Lookup<'a> {
     /// The record of a key that is live at a revision.
     pub(super) fn find(self, key: &[u8], revision: i64) -> Result<Option<Hit>, Fault> {
         let entry = self.epoch.read(
@@ -96,25 +96,22 @@ impl Lookup<'_> {
         revision: i64,
         key: impl Fn() -> Bytes,
     ) -> Result<Option<Mark>, Fault> {
-        let live = |mark: Mark| (!mark.tombstone).then_some(mark);
-        if entry.modified.main <= revision {
-            return Ok(live(Mark { revision: entry.modified, tombstone: entry.tombstone, row_len: 0 }));
-        }
-        for mark in entry.older() {
-            let mark = mark?;
-            if mark.revision.main <= revision {
-                return Ok(live(mark));
-            }
-        }
-        if !entry.spilled {
-            return Ok(None);
-        }
-        let key = key();
-        let storage = &self.shared.storage;
-        let found = self
-            .epoch
-            .read(|| history::find(storage, &key, revision), |before| history::find(before, &key, revision));
-        Ok(found?.and_then(live))
+        live_mark(entry, revision, || {
+            let key = key();
+            let storage = &self.shared.storage;
+            self.epoch.read(
+                || history::find(storage, &key, revision),
+                |before| history::find(before, &key, revision),
+            )
+        })
+    }
+
+    /// A cursor over the history column. It fits only entries that were read before this call.
+    fn history(self) -> Cursor<'a> {
+        self.epoch.read(
+            || self.shared.storage.cursor_up_to(Column::History, None),
+            |before| before.cursor_up_to(Column::History, None),
+        )
     }
 
     /// The record's fields for a range answer: from the index if it is the newest record, else from the cache or its row.
@@ -254,9 +251,15 @@ impl Lookup<'_> {
             }
             pages += 1;
             let page = if pages > SHORT_WALK_PAGES { self.page_in_passing(slot) } else { self.page(slot) }?;
+            // A new cursor costs more than a search, so the keys of a page share one.
+            let mut blocks = None;
             for at in positions(&page, range) {
                 let entry = Entry::decode_for(page.entry(at), revision)?;
-                let Some(mark) = self.at_revision(&entry, revision, || page.key(at))? else { continue };
+                let spilled = || {
+                    let blocks = blocks.get_or_insert_with(|| self.history());
+                    history::find_with(blocks, &page.key(at), revision)
+                };
+                let Some(mark) = live_mark(&entry, revision, spilled)? else { continue };
                 let hit = match fields {
                     Fields::All => self.hit(page.key(at), &entry, mark)?,
                     Fields::Position if mark.revision == entry.modified => {
@@ -333,6 +336,25 @@ impl Shared {
         missing.sort_unstable();
         missing
     }
+}
+
+/// The record of an entry that is live at a revision. `spilled` searches the history column, if that is necessary.
+fn live_mark(
+    entry: &Entry,
+    revision: i64,
+    spilled: impl FnOnce() -> Result<Option<Mark>, Fault>,
+) -> Result<Option<Mark>, Fault> {
+    let live = |mark: Mark| (!mark.tombstone).then_some(mark);
+    if entry.modified.main <= revision {
+        return Ok(live(Mark { revision: entry.modified, tombstone: entry.tombstone, row_len: 0 }));
+    }
+    for mark in entry.older() {
+        let mark = mark?;
+        if mark.revision.main <= revision {
+            return Ok(live(mark));
+        }
+    }
+    if entry.spilled { Ok(spilled()?.and_then(live)) } else { Ok(None) }
 }
 
 /// Reads rows in the order of their revisions: by scans where they are close together, and elsewhere by lookups.
