@@ -563,6 +563,19 @@ mod tests {
         }
     }
 
+    /// Regression: each bound was a whole key, so a delete of long keys wrote each one a third time.
+    #[test]
+    fn the_bounds_of_long_keys_are_short() {
+        let mut sample = crate::mvcc::sample::Sample::new();
+        for number in 0..5 {
+            sample.mvcc.put(format!("{number}{}", "x".repeat(40_000)).into(), Bytes::new(), 0).expect("put");
+            sample.commit();
+        }
+        sample.commit();
+        let bounds = sample.storage.scan(Column::Pages, b"", None).map(|row| row.expect("read").0);
+        assert_eq!(Vec::from_iter(bounds), ["", "1", "2", "3", "4"]);
+    }
+
     /// Regression: after a commit with very many new keys, the removal of an empty page moved the page before it, and the
     /// member ended.
     #[test]

@@ -403,7 +403,55 @@ pub(super) fn select(view: &View, query: &Query, revision: i64, counted: Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mvcc::sample::Sample;
+    use crate::storage::Column;
     use crate::{KeyRange, Options, State};
+
+    /// A short list, and one that is long by each measure. The order of their keys differs from that of their revisions.
+    fn samples() -> [Sample; 3] {
+        [(10, 1), (REMEMBERED_MAX + 10, 1), (10, CACHED_BYTES_MAX / 8)].map(|(keys, value_len)| {
+            let mut sample = Sample::new();
+            for number in 0..keys {
+                let key = format!("{}/{number}", number % 7);
+                sample.mvcc.put(key.into(), vec![number as u8; value_len].into(), 0).expect("put");
+            }
+            sample.commit();
+            sample.reopen();
+            sample
+        })
+    }
+
+    fn everything() -> Query {
+        Query::all(KeyRange::From(vec![0].into()))
+    }
+
+    #[test]
+    fn the_writer_reads_the_same_rows_together_as_singly() {
+        for mut sample in samples() {
+            sample.mvcc.put("3/staged".into(), "value".into(), 0).expect("put");
+            let live = sample.mvcc.live(&everything().range).expect("read");
+            let records = Vec::from_iter(live.into_iter().map(|(_, record)| record));
+            let together = sample.mvcc.rows(&records).expect("read");
+            sample.commit();
+            sample.reopen();
+            let singly = records.iter().map(|record| sample.mvcc.row(record.modified).expect("read"));
+            assert!(singly.eq(together));
+        }
+    }
+
+    #[test]
+    fn a_read_of_all_rows_misses_none() {
+        for mut sample in samples() {
+            let read_all = |sample: &Sample| sample.view().range(&everything()).unwrap().unwrap().read_all();
+            read_all(&sample).expect("read");
+            let mut batch = sample.storage.batch();
+            let (last, _) = sample.storage.scan(Column::Rev, b"", None).last().unwrap().unwrap();
+            batch.delete(Column::Rev, &last);
+            sample.storage.write(batch).expect("written");
+            sample.reopen();
+            assert!(matches!(read_all(&sample), Err(Fault::Corrupt { .. })));
+        }
+    }
 
     /// Regression: if a list had fewer rows than counted, the whole member stopped. Now only the answer ends.
     #[test]
