@@ -1,4 +1,4 @@
-//! Serves the requests to defragment. A run frees the space in the copy in etcd's format, and then in the state's files.
+//! Serves the requests to defragment. A run frees the space in the copy in etcd's format, and in the state's files.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{OnceLock, Weak, mpsc};
@@ -42,9 +42,9 @@ impl Defragmentation {
             let storage = &METRICS.storage;
             let _seconds = storage.backend_defrag_seconds.start_timer();
             storage.defrag_inflight.set(1);
-            // The copy comes first: while it lags behind a compaction, RocksDB must keep the deleted records for it.
-            self.renew_copy().await;
-            *last_failure = blocking(defragment).await.err();
+            // On a slow disk, the syncs of one part after the other would exceed the usual timeout.
+            let ((), ended) = tokio::join!(self.renew_copy(), blocking(defragment));
+            *last_failure = ended.err();
             storage.defrag_inflight.set(0);
         }
         last_failure.clone().map_or(Ok(()), Err)

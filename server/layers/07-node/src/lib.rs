@@ -421,7 +421,7 @@ impl Node {
         self.shared.whole_reads.blocking(move || read(&reader)).await.map_err(read_failure)
     }
 
-    /// Makes each defragmentation begin with a request to the thread that keeps the copy in etcd's format.
+    /// Makes each defragmentation send a request to the thread that keeps the copy in etcd's format.
     pub fn send_copy_requests_to(&self, requests: Weak<mpsc::Sender<CopyRequest>>) {
         self.shared.defragmentation.send_copy_requests_to(requests);
     }
