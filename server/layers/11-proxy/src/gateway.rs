@@ -14,11 +14,11 @@ use net::descriptors::Caller;
 use net::listen::{self, Accepted, AsyncListener, Stream};
 use process::systemd;
 use tokio::net::lookup_host;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::discovery::DiscoveryFlags;
 use super::remotes::Remotes;
-use super::splice::Pipe;
+use super::splice::pass_all;
 
 /// The retry delay if the flag is 0.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
@@ -108,20 +108,14 @@ async fn resolve(host: &str) -> Option<Vec<IpAddr>> {
 
 /// Connects a client with an endpoint, until either side ends the connection.
 async fn forward(accepted: Accepted, remotes: Arc<Remotes>) {
-    let client = match Stream::new(accepted) {
+    let mut client = match Stream::new(accepted) {
         Ok((client, _)) => client.into_tcp().expect("the gateway listens on a TCP port"),
         Err(error) => return debug!(%error, "a connection was closed before it was served"),
     };
-    let (requests, responses) = match (Pipe::new(), Pipe::new()) {
-        (Ok(requests), Ok(responses)) => (requests, responses),
-        (Err(error), _) | (_, Err(error)) => {
-            return warn!(%error, "cannot serve a connection, which needs six open files: raise their limit");
-        }
-    };
-    let Some(member) = remotes.connect().await else { return };
-    if let Err(error) =
-        tokio::try_join!(requests.pass_all(&client, &member), responses.pass_all(&member, &client))
-    {
+    let Some(mut member) = remotes.connect().await else { return };
+    let (from_client, to_client) = client.split();
+    let (from_member, to_member) = member.split();
+    if let Err(error) = tokio::try_join!(pass_all(from_client, to_member), pass_all(from_member, to_client)) {
         debug!(%error, "a connection ended early");
     }
 }
