@@ -50,7 +50,8 @@ async fn the_last_member_becomes_a_new_cluster() -> Result<()> {
     cluster.finish().await
 }
 
-/// Regression test: the leader sent a frozen follower only two of the writes.
+/// Regression test: the leader sent a frozen follower only two of the writes. And the follower dropped most requests
+/// that it had read when their connection ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_follower_finds_the_last_writes_in_its_socket() -> Result<()> {
     let mut cluster = Cluster::start(shape(3).arg("--election-timeout=5000")).await?;
@@ -59,9 +60,13 @@ async fn a_frozen_follower_finds_the_last_writes_in_its_socket() -> Result<()> {
     let sent = format!("etcd_network_peer_sent_bytes_total{{To=\"{:x}\"}}", cluster.id(2).await?);
     let received = format!("etcd_network_peer_received_bytes_total{{From=\"{:x}\"}}", cluster.id(0).await?);
     cluster[2].pause()?;
-    for number in 0..5 {
-        cluster.client(0).put(format!("k/{number}"), vec![b'v'; 8_000]).await?;
+    for number in 0..70 {
+        cluster.client(0).put(format!("k/{number}"), "").await?;
+        // The leader then sends each write in a request of its own.
+        tokio::time::sleep(Duration::from_millis(12)).await;
     }
+    // The counters of bytes show when this write has passed.
+    cluster.client(0).put("k/last", vec![b'v'; 40_000]).await?;
     until_above(&cluster[0], &sent, 40_000.0).await?;
     for at in 0..2 {
         cluster[at].kill().await?;
@@ -72,7 +77,7 @@ async fn a_frozen_follower_finds_the_last_writes_in_its_socket() -> Result<()> {
     cluster[2].terminate().await?;
     cluster[2].options_mut().args.push("--force-new-cluster".to_owned());
     cluster[2].start_again().await?;
-    ensure!(cluster.client(2).count("k/").await? == 5);
+    ensure!(cluster.client(2).count("k/").await? == 71);
     Ok(())
 }
 

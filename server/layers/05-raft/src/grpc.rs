@@ -2,6 +2,7 @@
 
 mod append;
 mod detour;
+mod drain;
 pub(super) mod fetch;
 pub(super) mod keepalive;
 mod leader_check;

@@ -27,6 +27,7 @@ use tonic::{Status, Streaming};
 
 use crate::consensus::{Consensus, Openraft};
 use crate::election::Elections;
+use crate::grpc::drain::drained_when_dropped;
 use crate::grpc::leader_check::ReportsEnd;
 use crate::grpc::wire;
 use crate::grpc::{probes, tunnel};
@@ -119,6 +120,7 @@ impl Service {
             Ok(Some(response))
         };
         let results = self.consensus.core().stream_append(requests).boxed();
+        let results = drained_when_dropped(results, self.consensus.peers.timeouts().request());
         results.filter_map(move |result| futures::future::ready(respond(result).transpose()))
     }
 
