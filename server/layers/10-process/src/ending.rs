@@ -15,7 +15,8 @@ use crate::peer_view::PeerView;
 use crate::tasks::Tasks;
 use crate::{removal, systemd};
 
-/// A follower takes entries for this time after a signal. They have already arrived, so no link or disk delays them.
+/// A follower takes entries for this time after a signal. They have already arrived, so no link delays them. Raft takes 64
+/// requests for each sync, so with a slow disk it may not reach the later ones.
 const LAST_ENTRIES: Duration = Duration::from_millis(100);
 
 /// The parts of a running member that stop in order.

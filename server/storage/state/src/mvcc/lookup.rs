@@ -360,7 +360,11 @@ fn live_mark(
 /// Reads rows in the order of their revisions: by scans where they are close together, and elsewhere by lookups.
 fn read_many(from: &impl Read, missing: &[(Revision, usize)], visit: Visit<'_>) -> Result<(), Fault> {
     missing.chunks(SCANNED_AT_ONCE).try_for_each(|part| {
-        let read = read_by_scan(from, part, visit)?;
+        let read = match read_by_scan(from, part, visit) {
+            // The block may contain only rows between the needed ones.
+            Err(fault) if fault.is_bad_block() => 0,
+            read => read?,
+        };
         read_by_lookups(from, &part[read..], visit)
     })
 }
@@ -475,10 +479,15 @@ fn positions(page: &Page, range: &KeyRange) -> std::ops::Range<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
     use super::*;
     use crate::mvcc::sample::Sample;
     use crate::storage::{Memory, Storage};
-    use crate::{Options, Query};
+    use crate::{Options, Query, manifest};
 
     fn list_at(revision: i64) -> Query {
         Query { revision, ..Query::all(KeyRange::From("a".into())) }
@@ -561,5 +570,36 @@ mod tests {
             assert_eq!(read.expect("read"), expected);
             assert_eq!(visited, (0..expected).map(|at| (at, true)).collect::<Vec<_>>());
         }
+    }
+
+    /// Regression: a long list failed at a damaged block that had none of its rows.
+    #[test]
+    fn a_long_list_needs_no_block_between_its_rows() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let options = Options::new(dir.path().join("db"));
+        let storage = Storage::open(&options.dir, true, &Memory::new(&options)).expect("open");
+        let revision = |main| Revision { main, sub: 0 };
+        let mut random = StdRng::seed_from_u64(1);
+        let mut batch = storage.batch();
+        for main in 2..=6 {
+            // Each row fills a block.
+            let mut row = vec![0; 20_000];
+            random.fill(&mut row[..]);
+            batch.put(Column::Rev, revision(main).to_key(false).as_ref(), &row);
+        }
+        storage.write(batch).expect("written");
+        storage.flush().expect("flushed");
+        let table = manifest::tables(&options.dir).expect("listed").remove(0);
+        let mut bytes = std::fs::read(&table).expect("read");
+        // In the row of revision 4.
+        bytes[50_000] ^= 1;
+        std::fs::write(&table, bytes).expect("written");
+
+        let mut visited = BTreeSet::new();
+        let around = [(revision(2), 0), (revision(6), 1)];
+        read_many(&storage, &around, &mut |at, _| _ = visited.insert(at)).expect("read");
+        assert_eq!(visited, BTreeSet::from([0, 1]));
+        let with_damaged = [(revision(2), 0), (revision(4), 1)];
+        assert!(read_many(&storage, &with_damaged, &mut |_, _| {}).is_err_and(|fault| fault.is_bad_block()));
     }
 }
