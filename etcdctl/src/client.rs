@@ -3,8 +3,9 @@
 //! The crate `etcd-client` lacks these rules and our own RPCs.
 //!
 //! Calls that only read, or that etcd's client treats as reads, are retried while the server answers `Unavailable`.
-//! Writes are sent once: if the connection breaks, nobody knows whether the write happened. All calls are sent again if
-//! the server refused them because of an old auth token, or because the member is a learner.
+//! Writes are sent once: if the connection breaks, nobody knows whether the write happened. A write that was not sent yet
+//! waits for another connection. All calls are sent again if the server refused them because of an old auth token, or
+//! because the member is a learner.
 
 mod connector;
 mod endpoint;
@@ -40,8 +41,8 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use self::error::advice;
 pub use self::error::{CallError, describe, is_connection_error};
+use self::error::{advice, is_unsent};
 use self::pool::Pool;
 pub use self::reach::{
     NoReport, Unreached, certificates_in, dial_timeout, http_get, http_response, reach, self_report,
@@ -77,6 +78,8 @@ pub struct Client {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Retry {
     WhileUnavailable,
+    /// Only if the connection had ended before the call, and a new one failed.
+    IfUnsent,
     Never,
 }
 
@@ -137,17 +140,17 @@ calls! {
     /// Reads a range of keys.
     range(RangeRequest) -> RangeResponse = kv.range, WhileUnavailable;
     /// Puts a key.
-    put(PutRequest) -> PutResponse = kv.put, Never;
+    put(PutRequest) -> PutResponse = kv.put, IfUnsent;
     /// Deletes a range of keys.
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = kv.delete_range, Never;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = kv.delete_range, IfUnsent;
     /// Runs a transaction.
-    txn(TxnRequest) -> TxnResponse = kv.txn, Never;
+    txn(TxnRequest) -> TxnResponse = kv.txn, IfUnsent;
     /// Puts a key. Retries: the caller accepts that the key is put twice.
     put_idempotent(PutRequest) -> PutResponse = kv.put, WhileUnavailable;
     /// Runs a transaction. Retries: the caller accepts that the transaction runs twice.
     txn_idempotent(TxnRequest) -> TxnResponse = kv.txn, WhileUnavailable;
     /// Deletes old revisions.
-    compact(CompactionRequest) -> CompactionResponse = kv.compact, Never;
+    compact(CompactionRequest) -> CompactionResponse = kv.compact, IfUnsent;
     /// Grants a lease.
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = lease.lease_grant, WhileUnavailable;
     /// Revokes a lease.
@@ -159,13 +162,13 @@ calls! {
     /// Lists the members.
     member_list(MemberListRequest) -> MemberListResponse = cluster.member_list, WhileUnavailable;
     /// Adds a member.
-    member_add(MemberAddRequest) -> MemberAddResponse = cluster.member_add, Never;
+    member_add(MemberAddRequest) -> MemberAddResponse = cluster.member_add, IfUnsent;
     /// Removes a member.
-    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = cluster.member_remove, Never;
+    member_remove(MemberRemoveRequest) -> MemberRemoveResponse = cluster.member_remove, IfUnsent;
     /// Changes the peer URLs of a member.
-    member_update(MemberUpdateRequest) -> MemberUpdateResponse = cluster.member_update, Never;
+    member_update(MemberUpdateRequest) -> MemberUpdateResponse = cluster.member_update, IfUnsent;
     /// Makes a learner a voter.
-    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = cluster.member_promote, Never;
+    member_promote(MemberPromoteRequest) -> MemberPromoteResponse = cluster.member_promote, IfUnsent;
     /// Lists or changes alarms.
     alarm(AlarmRequest) -> AlarmResponse = maintenance.alarm, WhileUnavailable;
     /// Reads the status of one member.
@@ -177,45 +180,45 @@ calls! {
     /// Reads the hash of one member's key history. Does not wait for a member that has stopped.
     hash_kv_once(HashKvRequest) -> HashKvResponse = maintenance.hash_kv, Never;
     /// Defragments the database of one member.
-    defragment(DefragmentRequest) -> DefragmentResponse = maintenance.defragment, Never;
+    defragment(DefragmentRequest) -> DefragmentResponse = maintenance.defragment, IfUnsent;
     /// Transfers the leadership to another member.
-    move_leader(MoveLeaderRequest) -> MoveLeaderResponse = maintenance.move_leader, Never;
+    move_leader(MoveLeaderRequest) -> MoveLeaderResponse = maintenance.move_leader, IfUnsent;
     /// Validates, enables or cancels a downgrade.
-    downgrade(DowngradeRequest) -> DowngradeResponse = maintenance.downgrade, Never;
+    downgrade(DowngradeRequest) -> DowngradeResponse = maintenance.downgrade, IfUnsent;
     /// Gets a token for a user name and password.
-    authenticate(AuthenticateRequest) -> AuthenticateResponse = auth.authenticate, Never;
+    authenticate(AuthenticateRequest) -> AuthenticateResponse = auth.authenticate, IfUnsent;
     /// Enables authentication.
-    auth_enable(AuthEnableRequest) -> AuthEnableResponse = auth.auth_enable, Never;
+    auth_enable(AuthEnableRequest) -> AuthEnableResponse = auth.auth_enable, IfUnsent;
     /// Disables authentication.
-    auth_disable(AuthDisableRequest) -> AuthDisableResponse = auth.auth_disable, Never;
+    auth_disable(AuthDisableRequest) -> AuthDisableResponse = auth.auth_disable, IfUnsent;
     /// Reads whether authentication is enabled.
-    auth_status(AuthStatusRequest) -> AuthStatusResponse = auth.auth_status, Never;
+    auth_status(AuthStatusRequest) -> AuthStatusResponse = auth.auth_status, IfUnsent;
     /// Adds a user.
-    user_add(AuthUserAddRequest) -> AuthUserAddResponse = auth.user_add, Never;
+    user_add(AuthUserAddRequest) -> AuthUserAddResponse = auth.user_add, IfUnsent;
     /// Reads the roles of a user.
     user_get(AuthUserGetRequest) -> AuthUserGetResponse = auth.user_get, WhileUnavailable;
     /// Lists the users.
     user_list(AuthUserListRequest) -> AuthUserListResponse = auth.user_list, WhileUnavailable;
     /// Deletes a user.
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = auth.user_delete, Never;
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = auth.user_delete, IfUnsent;
     /// Changes a user's password.
-    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = auth.user_change_password, Never;
+    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = auth.user_change_password, IfUnsent;
     /// Grants a role to a user.
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = auth.user_grant_role, Never;
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = auth.user_grant_role, IfUnsent;
     /// Revokes a role from a user.
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = auth.user_revoke_role, Never;
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = auth.user_revoke_role, IfUnsent;
     /// Adds a role.
-    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = auth.role_add, Never;
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = auth.role_add, IfUnsent;
     /// Reads the permissions of a role.
     role_get(AuthRoleGetRequest) -> AuthRoleGetResponse = auth.role_get, WhileUnavailable;
     /// Lists the roles.
     role_list(AuthRoleListRequest) -> AuthRoleListResponse = auth.role_list, WhileUnavailable;
     /// Deletes a role.
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = auth.role_delete, Never;
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = auth.role_delete, IfUnsent;
     /// Grants a role the permission for a key range.
-    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = auth.role_grant_permission, Never;
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = auth.role_grant_permission, IfUnsent;
     /// Revokes the permission for a key range from a role.
-    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = auth.role_revoke_permission, Never;
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = auth.role_revoke_permission, IfUnsent;
 }
 
 impl Client {
@@ -333,7 +336,7 @@ impl Client {
         deadline: Option<Instant>,
         request: FinishAdoptionRequest,
     ) -> Result<FinishAdoptionResponse, CallError> {
-        self.unary(deadline, Retry::Never, request, |connection: Connection, request| async move {
+        self.unary(deadline, Retry::IfUnsent, request, |connection: Connection, request| async move {
             connection.adoption().finish_adoption(request).await
         })
         .await
@@ -345,7 +348,7 @@ impl Client {
         deadline: Option<Instant>,
         request: SetQuotaRequest,
     ) -> Result<SetQuotaResponse, CallError> {
-        self.unary(deadline, Retry::Never, request, |connection: Connection, request| async move {
+        self.unary(deadline, Retry::IfUnsent, request, |connection: Connection, request| async move {
             connection.quota().set_quota(request).await
         })
         .await
@@ -481,10 +484,11 @@ impl Client {
         }
         match status.message() {
             proto::refusal::NOT_FOR_LEARNER => Ok(self.pool.len() > 1),
-            _ => {
-                let unavailable = status.code() == Code::Unavailable || is_connection_error(status);
-                Ok(retry == Retry::WhileUnavailable && unavailable)
-            }
+            _ => Ok(match retry {
+                Retry::WhileUnavailable => status.code() == Code::Unavailable || is_connection_error(status),
+                Retry::IfUnsent => is_unsent(status),
+                Retry::Never => false,
+            }),
         }
     }
 

@@ -1,10 +1,12 @@
 //! Members that are killed or paused, and come back.
 
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest};
-use tests::{Cluster, Shape, eventually};
+use tests::{Cluster, Program, Shape, eventually};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tonic::{Code, Request};
 
 use super::load::Load;
@@ -255,5 +257,28 @@ async fn without_a_majority_only_serializable_reads_work() -> Result<()> {
         ensure!(seen == revision);
         cluster[gone[1]].start_again().await?;
     }
+    cluster.finish().await
+}
+
+/// Regression test: the write failed with "connection refused", although it was not sent and another endpoint served.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcdctl_sends_a_write_to_another_member_if_its_own_has_ended() -> Result<()> {
+    let mut cluster = Cluster::start(shape(3)).await?;
+    cluster[1].kill().await?;
+    put_eventually(&cluster, 0, "k", "first").await?;
+    // With a user, the tool connects before it reads the transaction.
+    let mut tool = tokio::process::Command::new(Program::etcdctl());
+    tool.env_clear().args(["txn", "--interactive", "--user=any:any", "--dial-timeout=60s"]);
+    tool.args(["--endpoints", &cluster.endpoints()[..2].join(",")]);
+    let mut tool = tool.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut lines = BufReader::new(tool.stdout.take().context("no output")?).lines();
+    ensure!(lines.next_line().await?.as_deref() == Some("compares:"));
+
+    cluster[0].kill().await?;
+    cluster[1].start_again().await?;
+    put_eventually(&cluster, 1, "k", "second").await?;
+    tool.stdin.take().context("no input")?.write_all(b"\nput written once\n\n\n").await?;
+    ensure!(tool.wait().await?.success());
+    ensure!(cluster.client(1).count("written").await? == 1);
     cluster.finish().await
 }

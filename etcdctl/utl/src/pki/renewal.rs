@@ -84,7 +84,9 @@ impl Renew {
             holders.clients.retain(|client| names.iter().any(|name| name == &client[..]));
         }
         if !self.add_address.is_empty() && (names.is_empty() || !holders.clients.is_empty()) {
-            return Err(Failure::args("--add-address needs the names of hosts, and of no application"));
+            return Err(Failure::args(
+                "--add-address works only for hosts: name the hosts that get the address after the folder, and name no application",
+            ));
         }
         let addresses =
             self.add_address.iter().map(|text| Address::parse(text)).collect::<Result<Vec<_>, _>>()?;
