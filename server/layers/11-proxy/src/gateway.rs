@@ -18,10 +18,12 @@ use tracing::{debug, info};
 
 use super::discovery::DiscoveryFlags;
 use super::remotes::Remotes;
-use super::splice::pass_all;
+use super::splice::pass_both;
 
 /// The retry delay if the flag is 0.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
+/// How long a half-closed connection may be silent.
+const HALF_CLOSED_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The flags.
 #[derive(Debug, clap::Args)]
@@ -108,14 +110,12 @@ async fn resolve(host: &str) -> Option<Vec<IpAddr>> {
 
 /// Connects a client with an endpoint, until either side ends the connection.
 async fn forward(accepted: Accepted, remotes: Arc<Remotes>) {
-    let mut client = match Stream::new(accepted) {
+    let client = match Stream::new(accepted) {
         Ok((client, _)) => client.into_tcp().expect("the gateway listens on a TCP port"),
         Err(error) => return debug!(%error, "a connection was closed before it was served"),
     };
-    let Some(mut member) = remotes.connect().await else { return };
-    let (from_client, to_client) = client.split();
-    let (from_member, to_member) = member.split();
-    if let Err(error) = tokio::try_join!(pass_all(from_client, to_member), pass_all(from_member, to_client)) {
+    let Some(member) = remotes.connect().await else { return };
+    if let Err(error) = pass_both(client, member, HALF_CLOSED_PATIENCE).await {
         debug!(%error, "a connection ended early");
     }
 }
