@@ -597,6 +597,7 @@ mod tests {
 
         let mut visited = BTreeSet::new();
         let around = [(revision(2), 0), (revision(6), 1)];
+        assert!(read_by_scan(&storage, &around, &mut |_, _| {}).is_err());
         read_many(&storage, &around, &mut |at, _| _ = visited.insert(at)).expect("read");
         assert_eq!(visited, BTreeSet::from([0, 1]));
         let with_damaged = [(revision(2), 0), (revision(4), 1)];
