@@ -111,9 +111,14 @@ impl ReceiveState {
 
     fn begin(&self, manifest: pb::StateManifest, complete: &[PathBuf]) -> io::Result<Receiving> {
         let plain = |name: &str| !name.is_empty() && !name.starts_with('.') && !name.contains('/');
+        // Such a file could take the place of another file that is incomplete.
+        let is_part = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == PART);
         let mut names = HashSet::new();
         if !plain(&manifest.name)
-            || !manifest.files.iter().all(|file| plain(&file.name) && names.insert(&file.name))
+            || !manifest
+                .files
+                .iter()
+                .all(|file| plain(&file.name) && !is_part(&file.name) && names.insert(&file.name))
         {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid file name"));
         }

@@ -38,11 +38,13 @@ const SEEDS_ON_DISK: u64 = 300;
 const LOOKS_COMPRESSED: u64 = 250_592_226;
 /// This seed announces a state with two files of the same name.
 const REPEATS_A_FILE: u64 = 1_799_431_905;
+/// This seed announces the files `a.part` and `a`.
+const NAMES_A_PART: u64 = 195_591_334;
 
 /// Runs a case with new seeds. It returns whether its input was accepted. At least one input must be.
 fn run(name: &str, count: u64, case: impl Fn(&mut StdRng) -> bool) {
     let taken = Cell::new(0);
-    seeds::run(count, &[LOOKS_COMPRESSED, REPEATS_A_FILE], |seed| {
+    seeds::run(count, &[LOOKS_COMPRESSED, REPEATS_A_FILE, NAMES_A_PART], |seed| {
         taken.set(taken.get() + u64::from(case(&mut StdRng::seed_from_u64(seed))));
     });
     eprintln!("{name}: {count} inputs, {} of them taken", taken.get());
