@@ -113,8 +113,8 @@ pub fn is_connection_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
 
-/// Whether the call never left the client. After the end of its connection, a channel dials again for the next call, and
-/// returns the error of that dial in place of the response.
+/// Returns true if the client has not sent the request. tonic reconnects a closed channel before the next request. If that
+/// fails, tonic sends nothing, and returns a `ConnectError`.
 pub fn is_unsent(status: &Status) -> bool {
     let mut sources = std::iter::successors(std::error::Error::source(status), |error| error.source());
     sources.any(|error| error.is::<tonic::ConnectError>())
