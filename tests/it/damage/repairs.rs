@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb::MoveLeaderRequest;
 use tests::{Cluster, LinkFaults, Member, Options, Program, Shape, eventually, files};
 
 use super::harm::flip_largest;
@@ -15,6 +16,7 @@ use super::{
 };
 use crate::cluster::auto_membership::has;
 use crate::cluster::divergence::{await_fence, change_value, set_check_interval};
+use crate::cluster::move_leader;
 use crate::mutant::rules;
 
 const NOT_REPAIRED: &str = "this member has not repaired itself";
@@ -149,6 +151,30 @@ async fn a_member_that_is_damaged_too_often_blames_its_disk_and_still_votes() ->
     request_repair(&cluster[2])?;
     repairs(&cluster[2], 2.0).await?;
     writes.are_served_by(&cluster.client(2)).await
+}
+
+/// Regression: `move-leader` said that a fenced member runs with `--leadership=never`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_member_takes_the_leadership_only_after_its_repair() -> Result<()> {
+    let (mut cluster, _) = used(ours(), "--max-repairs-per-day=0").await?;
+    let request = MoveLeaderRequest { target_id: cluster.id(2).await? };
+    lose_table(&mut cluster[2]).await?;
+    cluster[2].start_again().await?;
+    await_fence(&cluster[2]).await?;
+    let [first, second] = [0, 1].map(|at| cluster.client(at).maintenance);
+    eventually("the refusal of the leader", || async {
+        let mut refusals = String::new();
+        for mut member in [first.clone(), second.clone()] {
+            refusals += member.move_leader(request).await.err().context("it leads")?.message();
+        }
+        ensure!(refusals.contains("it is not ready to lead"), "{refusals}");
+        Ok(())
+    })
+    .await?;
+
+    request_repair(&cluster[2])?;
+    repairs(&cluster[2], 1.0).await?;
+    move_leader(&mut cluster, 2).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

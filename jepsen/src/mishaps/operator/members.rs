@@ -320,11 +320,12 @@ fn is_refusal(status: &Status) -> bool {
 
 /// Returns true for a refusal that often ends after some seconds, or at another member.
 fn may_pass(status: &Status) -> bool {
-    const TEXTS: [&str; 6] = [
+    const TEXTS: [&str; 7] = [
         "unhealthy cluster",
         "corrupt cluster",
         "in sync with leader",
         "not leader",
+        "not ready to lead",
         "tcp connect error",
         "ID already exist",
     ];

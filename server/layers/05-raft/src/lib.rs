@@ -56,5 +56,5 @@ pub use transport::peers::{
     HEARTBEATS_HEADER, OMITS_RESPONSES_HEADER, is_refusal_of_removed, refusal_of_removed,
 };
 pub use types::Change;
-pub use types::preference::Preference;
+pub use types::preference::{Candidacy, Preference};
 pub use types::timeouts::Timeouts;

@@ -141,6 +141,9 @@ pub enum Reconfiguration {
     /// The member has `--leadership=never`.
     #[error("the transferee never leads")]
     NeverLeads,
+    /// The member cannot lead now, but may later.
+    #[error("the transferee is not ready to lead")]
+    UnfitToLead,
     /// It is not known yet whether the other member leads.
     #[error("request timed out, leader transfer took too long")]
     TransferTimedOut,

@@ -160,6 +160,10 @@ fn of_reconfiguration(why: Reconfiguration) -> (Code, &'static str) {
             Code::FailedPrecondition,
             "etcdserver: bad leader transferee: it runs with --leadership=never; choose another member",
         ),
+        Reconfiguration::UnfitToLead => (
+            Code::FailedPrecondition,
+            "etcdserver: bad leader transferee: it is not ready to lead, for example during a repair; try again later, or choose another member",
+        ),
         Reconfiguration::BadTransferee => (Code::FailedPrecondition, "etcdserver: bad leader transferee"),
         Reconfiguration::TransferTimedOut => {
             (Code::Unknown, "etcdserver: request timed out, leader transfer took too long")

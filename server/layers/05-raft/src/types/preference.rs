@@ -6,6 +6,17 @@ use config::value::Leadership;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Preference(pub(crate) i32);
 
+/// Whether another member can take the leadership, by its last answer to a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Candidacy {
+    /// It has not refused.
+    Open,
+    /// It refuses for a reason that may pass, such as a repair.
+    Unfit,
+    /// It runs with `--leadership=never`.
+    Never,
+}
+
 impl Preference {
     pub(crate) const NEVER: Self = Self(-1);
 }

@@ -7,6 +7,7 @@ use node::{Encoded, Failure, Needs, Node, Reconfiguration};
 use observe::metrics::METRICS;
 use proto::command::command::Op;
 use proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use raft::Candidacy;
 use state::Response;
 use tracing::{info, warn};
 
@@ -84,8 +85,10 @@ pub async fn move_leader(
         return Err(Reconfiguration::BadTransferee.into());
     }
     if request.target_id != leader {
-        if node.raft().never_leads(request.target_id) {
-            return Err(Reconfiguration::NeverLeads.into());
+        match node.raft().settled_candidacy(request.target_id).await {
+            Candidacy::Open => {}
+            Candidacy::Unfit => return Err(Reconfiguration::UnfitToLead.into()),
+            Candidacy::Never => return Err(Reconfiguration::NeverLeads.into()),
         }
         info!(
             "current-leader-member-id" = format!("{leader:x}"),
