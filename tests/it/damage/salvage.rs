@@ -63,7 +63,9 @@ impl Trial {
         let dir = history.member.data_dir();
         let state = "member/snap/state";
         let [sound, older] = ["sound", "older"].map(|name| history.member.dir().join(name));
-        for requests in [60, 30, 30] {
+        // RocksDB merges the files of a column at its eighth flush. That comes before the last round, so the newest file of the
+        // position has an older one behind it.
+        for requests in [60, 30, 30, 30] {
             history.go_on(requests).await?;
             history.member.terminate().await?;
             files::copy(&dir, &older)?;
@@ -133,7 +135,8 @@ impl Trial {
                 );
                 // All records are readable then.
                 let keeps_keys = self.end == End::Stop && column.is_some_and(|column| column != "rev");
-                ensure!(!keeps_keys || !wrong.iter().any(|item| matches!(item, Item::Key(_))), "{wrong:?}");
+                let lacks_keys = wrong.iter().any(|item| matches!(item, Item::Key(_)));
+                ensure!(!keeps_keys || !lacks_keys, "{NEEDLESS}: {wrong:?}");
                 Ok(())
             });
             failures.extend(checked.err().map(|error| format!("{column:?} {case:?}: {error:#}")));
@@ -144,6 +147,7 @@ impl Trial {
 }
 
 const UNREPORTED: &str = "no line covers this difference";
+const NEEDLESS: &str = "keys differ, although all records are readable";
 
 /// `DAMAGE_CASES` replaces the number of the cases, and `DAMAGE_HISTORIES` that of the histories.
 async fn holds(end: End) -> Result<()> {
@@ -215,7 +219,8 @@ async fn the_law_catches_its_mutants() -> Result<()> {
             cases.retain(|case| case.harm == Harm::Missing);
             trial.check(&cases).context("without the mutant")?;
             trial.mutant = mutant;
-            if trial.check(&cases).is_err_and(|error| error.to_string().contains(UNREPORTED)) {
+            let failures = trial.check(&cases).err().map(|error| error.to_string()).unwrap_or_default();
+            if failures.contains(UNREPORTED) || failures.contains(NEEDLESS) {
                 continue 'mutants;
             }
         }
