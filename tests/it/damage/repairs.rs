@@ -153,14 +153,14 @@ async fn a_member_that_is_damaged_too_often_blames_its_disk_and_still_votes() ->
     writes.are_served_by(&cluster.client(2)).await
 }
 
-/// Regression: `move-leader` said that a fenced member runs with `--leadership=never`.
+/// Regression: `move-leader` said that a fenced member runs with `--leadership=never`. Just after that member's start, it
+/// began the transfer, which stopped all writes until it timed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_member_takes_the_leadership_only_after_its_repair() -> Result<()> {
     let (mut cluster, _) = used(ours(), "--max-repairs-per-day=0").await?;
     let request = MoveLeaderRequest { target_id: cluster.id(2).await? };
     lose_table(&mut cluster[2]).await?;
     cluster[2].start_again().await?;
-    await_fence(&cluster[2]).await?;
     let [first, second] = [0, 1].map(|at| cluster.client(at).maintenance);
     eventually("the refusal of the leader", || async {
         let mut refusals = String::new();
@@ -171,6 +171,9 @@ async fn a_fenced_member_takes_the_leadership_only_after_its_repair() -> Result<
         Ok(())
     })
     .await?;
+    for at in [0, 1] {
+        ensure!(!cluster[at].log().contains("did not finish in time"), "{}", cluster[at].log_tail());
+    }
 
     request_repair(&cluster[2])?;
     repairs(&cluster[2], 1.0).await?;

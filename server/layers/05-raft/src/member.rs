@@ -34,6 +34,7 @@ use crate::status::Status;
 use crate::status::divergence::{self, Divergence};
 use crate::status::fence::Fence;
 use crate::storage::codec;
+use crate::types::preference::Candidacy;
 use crate::types::timeouts::Timeouts;
 
 /// A handle to this member's consensus. Clones share it.
@@ -259,6 +260,14 @@ impl Raft {
     /// True if this member has `--archive`.
     pub fn has_archive(&self) -> bool {
         self.consensus().config.archived.is_some()
+    }
+
+    /// On the leader: asks another voter whether it can take the leadership.
+    ///
+    /// # Errors
+    /// When this member does not lead, or the other one does not catch up and answer in time.
+    pub fn candidacy(&self, of: u64) -> BoxFuture<'_, Result<Candidacy, Unavailable>> {
+        Box::pin(self.service().elections.candidacy(of))
     }
 
     /// Hands leadership over to another voter. Returns when that member answers as the leader.

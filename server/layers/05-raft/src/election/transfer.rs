@@ -17,6 +17,7 @@ use crate::consensus::{Consensus, has_caught_up};
 use crate::status::Leader;
 use crate::transport::probes::Answer;
 use crate::types::Vote;
+use crate::types::preference::Candidacy;
 
 impl Elections {
     /// Returns when this member has heard from `to` as the leader.
@@ -27,6 +28,22 @@ impl Elections {
         }
         self.until_ready(to).await?;
         self.transfer(to, vote).await
+    }
+
+    /// Asks another voter whether it can take the leadership. Gives an unfit one the time of a transfer to recover.
+    ///
+    /// An older answer is not enough: the voter may have restarted with damaged data since. It would then refuse the
+    /// transfer, and the writes would stand still until that times out.
+    pub async fn candidacy(&self, heir: u64) -> Result<Candidacy, Unavailable> {
+        let deadline = Instant::now() + self.transfer_time();
+        loop {
+            self.leading_vote()?;
+            let candidacy = self.until_ready(heir).await?.candidacy();
+            if candidacy != Candidacy::Unfit || Instant::now() >= deadline {
+                return Ok(candidacy);
+            }
+            sleep(self.consensus.config.timeouts.retry_pause()).await;
+        }
     }
 
     /// Carries a transfer of the engine out.

@@ -11,7 +11,6 @@ use futures::stream::FuturesUnordered;
 use numbering::LogIndex;
 use openraft::async_runtime::WatchReceiver;
 use proto::peer::Method;
-use tokio::time::{Instant, sleep};
 
 use super::Raft;
 use crate::consensus::Consensus;
@@ -19,7 +18,7 @@ use crate::grpc::tunnel;
 use crate::transport::link::Link;
 use crate::transport::listen::Grpc;
 use crate::transport::roster::Fact;
-use crate::types::preference::{Candidacy, Preference};
+use crate::types::preference::Preference;
 use crate::types::{Indexed, is_quorum};
 
 /// The connection to another member, and how much of the log that member has.
@@ -104,7 +103,7 @@ impl Raft {
             tokio::select! {
                 is_linked = self.is_linked(leader) => match is_linked {
                     true => return,
-                    false => sleep(self.timeouts().retry_pause()).await,
+                    false => tokio::time::sleep(self.timeouts().retry_pause()).await,
                 },
                 _ = changes.changed() => {}
             }
@@ -118,7 +117,7 @@ impl Raft {
         let asked = members.voter_ids().filter(|id| *id != me && [me, *id].contains(&leader));
         let until_answer = async |id| {
             while !consensus.transport().calls_both_ways(id).await {
-                sleep(self.timeouts().retry_pause()).await;
+                tokio::time::sleep(self.timeouts().retry_pause()).await;
             }
             id
         };
@@ -146,28 +145,7 @@ impl Raft {
 
     /// True if this other member has `--leadership=never`, is fenced, or stops.
     pub fn never_leads(&self, id: u64) -> bool {
-        self.candidacy(id) != Candidacy::Open
-    }
-
-    /// Whether another member can take the leadership. Gives an unfit member the time of a transfer to recover.
-    pub fn settled_candidacy(&self, id: u64) -> BoxFuture<'_, Candidacy> {
-        Box::pin(async move {
-            let deadline = Instant::now() + self.service().elections.transfer_time();
-            while self.candidacy(id) == Candidacy::Unfit && Instant::now() < deadline {
-                sleep(self.timeouts().retry_pause()).await;
-            }
-            self.candidacy(id)
-        })
-    }
-
-    fn candidacy(&self, id: u64) -> Candidacy {
-        let answers = self.consensus().peers.answers();
-        // A member that is fenced, or stops, reports `NEVER` whatever its flag says.
-        match answers.get(&id).filter(|answer| answer.preference == Preference::NEVER) {
-            None => Candidacy::Open,
-            Some(answer) if answer.is_unfit => Candidacy::Unfit,
-            Some(_) => Candidacy::Never,
-        }
+        self.consensus().peers.answers().get(&id).is_some_and(|answer| answer.preference == Preference::NEVER)
     }
 
     /// True if this member, or another one, has reported that its data is damaged or was outvoted.

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::transport::link::Link;
 use crate::transport::peers::Peers;
-use crate::types::preference::Preference;
+use crate::types::preference::{Candidacy, Preference};
 
 /// The results of the probes of one peer.
 #[derive(Debug, Clone, Copy)]
@@ -107,6 +107,15 @@ impl Answer {
             cannot_call_back: false,
             is_fenced: false,
             committed: LogIndex::NONE,
+        }
+    }
+
+    /// A peer that is fenced, or stops, reports the lowest preference whatever its flag says.
+    pub fn candidacy(&self) -> Candidacy {
+        match self.preference {
+            Preference::NEVER if self.is_unfit => Candidacy::Unfit,
+            Preference::NEVER => Candidacy::Never,
+            _ => Candidacy::Open,
         }
     }
 }

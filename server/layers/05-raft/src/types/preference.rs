@@ -6,7 +6,7 @@ use config::value::Leadership;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Preference(pub(crate) i32);
 
-/// Whether another member can take the leadership, by its last answer to a probe.
+/// Whether another member can take the leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Candidacy {
     /// It has not refused.

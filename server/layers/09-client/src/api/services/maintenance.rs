@@ -85,7 +85,7 @@ pub async fn move_leader(
         return Err(Reconfiguration::BadTransferee.into());
     }
     if request.target_id != leader {
-        match node.raft().settled_candidacy(request.target_id).await {
+        match node.raft().candidacy(request.target_id).await.map_err(transfer_failure)? {
             Candidacy::Open => {}
             Candidacy::Unfit => return Err(Reconfiguration::UnfitToLead.into()),
             Candidacy::Never => return Err(Reconfiguration::NeverLeads.into()),
@@ -95,13 +95,17 @@ pub async fn move_leader(
             "transferee-member-id" = format!("{:x}", request.target_id),
             "leadership transfer starting"
         );
-        match node.raft().transfer_leader(request.target_id).await {
-            Err(Unavailable::TimedOut) => return Err(Reconfiguration::TransferTimedOut.into()),
-            transferred => transferred?,
-        }
+        node.raft().transfer_leader(request.target_id).await.map_err(transfer_failure)?;
         info!("leadership transfer finished");
     }
     Ok(pb::MoveLeaderResponse { header: None })
+}
+
+fn transfer_failure(cause: Unavailable) -> Failure {
+    match cause {
+        Unavailable::TimedOut => Reconfiguration::TransferTimedOut.into(),
+        other => other.into(),
+    }
 }
 
 /// Prepares the cluster for a downgrade by one minor version, cancels this, or only checks whether it is possible.
