@@ -159,8 +159,11 @@ async fn a_member_that_is_damaged_too_often_blames_its_disk_and_still_votes() ->
 async fn a_fenced_member_takes_the_leadership_only_after_its_repair() -> Result<()> {
     let (mut cluster, _) = used(ours(), "--max-repairs-per-day=0").await?;
     let request = MoveLeaderRequest { target_id: cluster.id(2).await? };
-    lose_table(&mut cluster[2]).await?;
-    cluster[2].start_again().await?;
+    move_leader(&mut cluster, 0).await?;
+    // After a kill, the leader has no answer that says that the member stops. The first call waits for the member's start.
+    cluster[2].kill().await?;
+    delete_table(&cluster[2])?;
+    cluster[2].spawn()?;
     let [first, second] = [0, 1].map(|at| cluster.client(at).maintenance);
     eventually("the refusal of the leader", || async {
         let mut refusals = String::new();
