@@ -160,7 +160,7 @@ async fn a_fenced_member_takes_the_leadership_only_after_its_repair() -> Result<
     let (mut cluster, _) = used(ours(), "--max-repairs-per-day=0").await?;
     let request = MoveLeaderRequest { target_id: cluster.id(2).await? };
     move_leader(&mut cluster, 0).await?;
-    // After a kill, the leader has no answer that says that the member stops. The first call waits for the member's start.
+    // A killed member does not tell the leader that it stops. So the first call waits for the member's start.
     cluster[2].kill().await?;
     delete_table(&cluster[2])?;
     cluster[2].spawn()?;

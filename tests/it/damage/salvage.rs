@@ -63,8 +63,8 @@ impl Trial {
         let dir = history.member.data_dir();
         let state = "member/snap/state";
         let [sound, older] = ["sound", "older"].map(|name| history.member.dir().join(name));
-        // RocksDB merges the files of a column at its eighth flush. That comes before the last round, so the newest file of the
-        // position has an older one behind it.
+        // RocksDB merges the files of a column at its eighth flush. That merge comes before the last round. So the column `meta`
+        // ends with several files, and the loss of the newest one uncovers an old log position.
         for requests in [60, 30, 30, 30] {
             history.go_on(requests).await?;
             history.member.terminate().await?;

@@ -30,7 +30,7 @@ impl Elections {
         self.transfer(to, vote).await
     }
 
-    /// Asks another voter whether it can take the leadership. Gives an unfit one the time of a transfer to recover.
+    /// Asks another voter whether it can take the leadership. Asks an unfit voter again, for up to `transfer_time`.
     ///
     /// An older answer is not enough: the voter may have restarted with damaged data since. It would then refuse the
     /// transfer, and the writes would stand still until that times out.

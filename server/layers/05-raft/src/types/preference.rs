@@ -6,14 +6,14 @@ use config::value::Leadership;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Preference(pub(crate) i32);
 
-/// Whether another member can take the leadership.
+/// The readiness of a peer to become the leader, as its answer to a probe shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Candidacy {
-    /// It has not refused.
+    /// The peer accepts the leadership.
     Open,
-    /// It refuses for a reason that may pass, such as a repair.
+    /// The peer refuses the leadership for a temporary reason, such as a repair.
     Unfit,
-    /// It runs with `--leadership=never`.
+    /// The peer runs with `--leadership=never`.
     Never,
 }
 
